@@ -52,7 +52,9 @@ def use_least_memory() -> None:
 def build_counters(
     vocabulary: str, by_tiktoken: tuple[str, ...] = OPENAI_ENCODINGS
 ) -> tokenizers.Counters:
-    """Build the functions that count tokens for one of `VOCABULARIES`."""
+    """Build the token counting functions for a tokenizer's vocabulary, such as "o200k_base".
+    Vocabularies listed in `by_tiktoken` are counted with tiktoken, and the rest with our own
+    code."""
     if vocabulary in by_tiktoken:
         count = tokenizers.tiktoken_counters(vocabulary).any_text
     else:
@@ -63,7 +65,7 @@ def build_counters(
 
 
 def token_table(vocabulary: str) -> TokenTable:
-    """Build the compact native token counter for one of `VOCABULARIES`."""
+    """Build a memory-efficient token counter for a vocabulary such as `cl100k_base`."""
     alternatives = VOCABULARIES[vocabulary].alternatives
     if vocabulary == "cl100k_base":  # A DFA has no possessive quantifiers. These only save time.
         alternatives = tuple([_POSSESSIVE.sub(r"\1", each) for each in alternatives])
@@ -72,11 +74,11 @@ def token_table(vocabulary: str) -> TokenTable:
 
 
 def _without_look_ahead(alternatives: tuple[str, ...]) -> Iterator[tuple[str, bool]]:
-    """Rewrite a tokenizer's regular expressions for our native regex engine, which has no
+    """Rewrite a tokenizer's regular expressions for our regex engine, which does not support
     lookahead.
 
-    Yields (pattern, had_lookahead) pairs. A lookahead becomes an ordinary match, and the flag tells
-    the engine to drop that extra character from the result.
+    For example, `a(?=b)` yields `("a(?:b)", True)`. True tells the engine to drop the last
+    character of each match.
     """
     for pattern in alternatives:
         if pattern == r"\s+(?!\S)":

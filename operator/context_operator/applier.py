@@ -76,10 +76,10 @@ class Applier:
         not be created because their CRDs are not installed."""
 
     async def budget(self, cluster: Cluster, observed: Observed) -> list[str]:
-        """Apply the PodDisruptionBudget that keeps Kubernetes from evicting too many nodes at once.
-        Returns error messages for the user.
+        """Apply the cluster's PodDisruptionBudget, and return any error messages for the user.
 
-        Quorum depends on the budget, so it is applied before other objects, which might fail.
+        The budget keeps pod evictions from breaking Raft's quorum. It is applied before other
+        Kubernetes objects, so that their failures cannot hold it up.
         """
         wished = cluster.spec.pod_disruption_budget.enabled
         return await self._each([(wished, access.disruption_budget(cluster, may_lose(observed)))])
@@ -241,8 +241,12 @@ class Applier:
                     await self._kube.patch("Pod", self._namespace, meta["name"], body)
 
     async def apply(self, body: Object) -> None:
-        """Create or update a Kubernetes object, unless the same content was applied within
-        `APPLY_AGAIN_S`. Raises `KubeError`, or `Foreign` if the name belongs to another owner."""
+        """Create or update a Kubernetes object. The write is skipped if the same content was
+        applied recently.
+
+        Raises `Foreign` if an object of that name exists and does not belong to this cluster, and
+        `KubeError` if a request fails.
+        """
         key = body["kind"], body["metadata"]["name"]
         text = json.dumps(body, sort_keys=True)
         before, at = self._applied.get(key, ("", 0.0))
@@ -291,12 +295,8 @@ def suppress_missing() -> Iterator[None]:
 
 
 async def keep_owner(kube: KubeClient, cluster: Cluster, found: Object, *, is_owned: bool) -> None:
-    """Set whether the Kubernetes object `found` is deleted along with the cluster, by adding or
-    removing its owner reference. An object with a different owner is left alone. Raises
-    `KubeError`.
-
-    This is needed when the user changes the retention policy, or a backup tool drops the reference.
-    """
+    """Add or remove the owner reference that makes Kubernetes delete the object `found` along with
+    the cluster. An object with a different owner is left alone. Raises `KubeError`."""
     wanted, held = (
         names.owners(cluster, is_owned=is_owned),
         found["metadata"].get("ownerReferences"),

@@ -39,8 +39,13 @@ hands over any remaining leadership as it stops."""
 
 class Executor:
     """Carries out the operator's planned actions on one cluster, such as deleting a pod or moving
-    replicas. `clock` is monotonic, and `now` returns the current time as an RFC 3339 string.
-    `crash` lets tests end the process after an action."""
+    replicas.
+
+    Args:
+        clock: Returns monotonic time.
+        now: Returns the current time as an RFC 3339 string.
+        crash: A hook with which tests end the process after an action.
+    """
 
     def __init__(
         self,
@@ -64,10 +69,11 @@ class Executor:
         admin: OperatorAdmin | None,
         outcome: ReconcileOutcome,
     ) -> ReconcileOutcome:
-        """Carry out the planned action in `outcome.decision`, such as deleting a pod.
+        """Carry out the action planned in `outcome.decision`, such as deleting a pod.
 
-        Returns `outcome`, updated with the progress of any replica moves. Raises `AdminError`,
-        `KubeError` or `Foreign` if the action fails.
+        Returns `outcome`, updated with the progress of any replica moves. Raises `AdminError` or
+        `KubeError` if a call to the nodes or to Kubernetes fails, and `Foreign` if a Kubernetes
+        object belongs to someone else.
         """
         meta, step = cluster.metadata, outcome.decision.step
         if not isinstance(step, steps.TransferLeaders):

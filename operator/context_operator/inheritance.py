@@ -1,8 +1,8 @@
-"""Copies the labels and annotations in `spec.inheritedMetadata` to a cluster's existing objects.
+"""Copies the labels and annotations in `spec.inheritedMetadata` to a cluster's existing Kubernetes
+objects.
 
-The operator does not rewrite volume claims, pods, Jobs, backups and most Secrets after their
-creation, so it patches their metadata here. This restarts no pod. New objects get the metadata from
-`names.inherit`.
+Volume claims, pods, Jobs, backups and most Secrets are written only once, so they would otherwise
+miss later changes to that field. Patching them restarts no pod.
 """
 
 from collections.abc import AsyncIterator, Callable
@@ -15,8 +15,8 @@ from context_operator.resources.spec import Cluster, Object
 
 
 class Inheritance:
-    """Keeps the labels and annotations of a cluster's objects in line with
-    `spec.inheritedMetadata`. `clock` is monotonic."""
+    """Copies the labels and annotations in a ContextCluster's `spec.inheritedMetadata` to the
+    cluster's Kubernetes objects. `clock` returns monotonic seconds."""
 
     def __init__(self, kube: KubeClient, clock: Callable[[], float]) -> None:
         self._kube, self._clock = kube, clock
@@ -24,11 +24,11 @@ class Inheritance:
         self._due = 0.0
 
     async def keep(self, cluster: Cluster, pods: list[Object]) -> None:
-        """Copy the labels and annotations in `spec.inheritedMetadata` to the cluster's objects, and
-        remove those that the user has taken off the list. Raises `KubeError`.
+        """Sync the labels and annotations in `spec.inheritedMetadata` to the cluster's Kubernetes
+        objects. Raises `KubeError`.
 
-        Call this before applying any other change to the objects. Each object has an annotation
-        that lists what was copied to it earlier, and applying the object overwrites that list.
+        Call this before applying other changes to those objects. Applying overwrites an object's
+        record of what it inherited, which is needed to remove obsolete entries.
         """
         # Skip the work if it was done recently for the same spec and pods. The pods matter because
         # a new one may have a new volume claim, made from an outdated template.

@@ -23,17 +23,19 @@ LOOK_S = 5.0
 query is repeated at the same interval."""
 
 PODS_MAX = 3
-"""Maximum number of pods to investigate at a time. Further pods usually fail for the same
-reason."""
+"""The maximum number of failing pods that the operator diagnoses at a time. A few are enough,
+because pods usually fail for the same reason."""
 
 POD_CREATION = Backoff(first_s=5.0, max_s=300.0)
-"""How long the operator waits for Kubernetes to create a missing pod or volume claim before it
-touches the StatefulSet to trigger a retry."""
+"""How long the operator waits for a missing pod or volume claim before it prompts Kubernetes to try
+creating it again."""
 
 
 class Investigator:
-    """Finds out why the pods of one cluster are not running. `clock` is monotonic, and `now`
-    returns the current time as an RFC 3339 string."""
+    """Finds out why a cluster's pods are not running.
+
+    `clock` is a monotonic clock for measuring delays. `now` returns an RFC 3339 timestamp.
+    """
 
     def __init__(
         self, kube: KubeClient, clock: Callable[[], float], now: Callable[[], str]

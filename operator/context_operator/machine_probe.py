@@ -22,9 +22,11 @@ class MachineProbe:
         self._may_exist = True
 
     async def look(self, cluster: Cluster, template: Object | None) -> bool:
-        """Return whether Kubernetes has a spare machine for one of the cluster's nodes. The first
-        call creates a test pod from `template`, and later calls check whether it has started. Pass
-        None to delete the test pod. Raises `KubeError`."""
+        """Check whether Kubernetes has a spare machine, by trying to start a test pod.
+
+        Call this repeatedly. It creates the pod from `template`, and returns True once the pod has
+        started. Pass `template=None` to delete the pod. Raises `KubeError`.
+        """
         if template is None and not self._may_exist:
             return False
         meta = cluster.metadata

@@ -67,7 +67,8 @@ class Metrics:
 
 
 class _ClusterLoop:
-    """Runs the reconciles of one cluster."""
+    """The operator's control loop for one ContextCluster. It reconciles the cluster periodically,
+    and whenever `wake` is called."""
 
     def __init__(
         self, environment: OperatorEnvironment, namespace: str, name: str, metrics: Metrics
@@ -179,11 +180,11 @@ class Manager:
             loop.policies_changed()
 
     def oldest_reconcile_s(self) -> float:
-        """Return how many seconds the most overdue cluster has gone without a finished reconcile.
-        The liveness probe uses this to detect a hung operator.
+        """Return the longest time, in seconds, that any of the operator's loops has gone without
+        finishing a pass. The liveness probe uses this to detect a hang.
 
-        The periodic listing of all clusters counts like a reconcile. Returns 0 until `run` is
-        called.
+        Each cluster has a reconcile loop, and one more loop lists the clusters. Returns 0 before
+        `run` is called.
         """
         if self._scanned_at is None:
             return 0.0

@@ -171,8 +171,8 @@ class NodeClient:
 
 
 def _is_enough(view: ClusterView) -> bool:
-    """Return whether one node's report on the cluster is good enough that the other nodes' reports
-    are not needed. That is so if it shows all nodes alive, or a leader for every shard."""
+    """Return whether the operator can rely on this node's view of the cluster without asking other
+    nodes. It can if all nodes are alive, or if every shard has a leader."""
     # Leaders suffice, because nodes ask each other about the nodes that they cannot reach.
     is_led = bool(view.shards) and all(shard.leader is not None for shard in view.shards)
     return is_led or _reached(view) == len(view.nodes)

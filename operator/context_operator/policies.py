@@ -53,14 +53,14 @@ class PolicyKeeper:
         """Whether a ContextPolicy has changed since the last sync to the nodes began, so that
         another sync is needed."""
         self._default = ""
-        """The name of the cluster's default policy (`spec.defaults.policyRef`) when policies were
-        last sent to the nodes. If the name changes, they are sent again."""
+        """The default policy's name as of the last sync to the nodes. A change of name triggers
+        another sync."""
         self.problems: list[str] = []
         """Policy errors to show in the cluster's status. The only such error is that the default
         policy named in the cluster's spec does not exist."""
 
     def forget(self) -> None:
-        """Read the policies again in the next reconcile."""
+        """Mark the cached policies as outdated, so that the next reconcile reads them again."""
         self._is_outdated = True
 
     async def keep(self, cluster: Cluster, admin: OperatorAdmin | None) -> None:
@@ -227,9 +227,12 @@ class PolicyKeeper:
         reports: list[NodePolicies],
         first: str,
     ) -> bool:
-        """Write to a ContextPolicy's status whether the cluster accepted it, and which nodes have
-        loaded it. Returns False if some nodes have yet to load it. `first` is the name of the
-        cluster's default policy."""
+        """Update a ContextPolicy's status with whether the cluster accepted the policy, and which
+        nodes have loaded it.
+
+        Returns False while some nodes have yet to load an accepted policy. `first` is the name of
+        the ContextPolicy that serves as the cluster's default.
+        """
         status = policy_status(policy, response, reports, first, self._now())
         await self._write(policy, status)
         return all(one["generation"] for one in status["nodes"]) or not status["acceptedGeneration"]
@@ -254,8 +257,8 @@ class PolicyKeeper:
 
 @dataclass(frozen=True, slots=True)
 class AcceptedPolicy:
-    """The nodes' confirmation that they have stored a policy, with its version number
-    (`generation`) and the time when it was first stored (RFC 3339)."""
+    """The nodes' confirmation that they have stored a policy. `generation` is the policy's version
+    number, and `created_at` is when the policy was first stored (RFC 3339)."""
 
     generation: int
     created_at: str
@@ -271,8 +274,11 @@ def newest(reports: list[NodePolicies]) -> list[NodePolicies]:
 
 
 def first_default(responses: Iterable[tuple[ContextPolicy, AcceptedPolicy | str | None]]) -> str:
-    """Return the name of the default policy, or an empty string. If several policies are marked as
-    the default, the oldest wins."""
+    """Return the name of the oldest policy that is marked as the default, or "" if there is none.
+
+    `responses` pairs each policy with the result of sending it to the cluster. Only accepted
+    policies count.
+    """
     marked = [
         (response.created_at, policy.metadata.name)
         for policy, response in responses
@@ -363,11 +369,11 @@ def policy_status(
 
 
 def _node_status(report: NodePolicies, policy: str, stored: int, accepted: int) -> Object:
-    """Build the entry in a ContextPolicy's status that says whether one node has loaded the
-    policy's latest valid version.
+    """Build one node's entry in a ContextPolicy's status, which shows whether the node has loaded
+    the policy.
 
-    The nodes and Kubernetes number versions independently. `stored` is the nodes' number for this
-    version, and `accepted` is the Kubernetes generation.
+    `stored` and `accepted` both identify the policy's latest valid version. `stored` is its version
+    number on the nodes, and `accepted` is its `metadata.generation` in Kubernetes.
     """
     # Policies are stored in the shards, so a node without replicas has nothing to load.
     is_current = report.policies.get(policy, 0) >= stored or not report.replicas

@@ -35,9 +35,9 @@ STALE_S = 300.0
 liveness probe."""
 
 CRASHES = "CONTEXTSTORE_OPERATOR_CRASHES"
-"""The name of an environment variable for testing crash recovery. When it is set, the operator
-restarts itself the first time it reaches each of its built-in crash points. The value is a
-directory in which it records the points already used."""
+"""The environment variable that makes the operator simulate crashes, for tests. The operator then
+restarts once at each of several points in its code. The value is a directory in which to record the
+points already tested."""
 
 HANGS = "CONTEXTSTORE_OPERATOR_HANGS"
 """The name of an environment variable with which tests make the operator hang. Its value is a

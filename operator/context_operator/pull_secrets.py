@@ -17,8 +17,8 @@ namespace."""
 
 
 def with_pull_secrets(cluster: Cluster, secrets: Sequence[str]) -> Cluster:
-    """Return a copy of the ContextCluster with the operator's image pull secrets added to
-    `spec.imagePullSecrets`. The added entries name the cluster's own copies of `secrets`."""
+    """Return a copy of the ContextCluster that also uses the operator's image pull `secrets`. Pods
+    cannot use Secrets from another namespace, so the new entries refer to per-cluster copies."""
     added = [{"name": names.pull_secret(cluster.metadata.name, name)} for name in secrets]
     spec = replace(cluster.spec, image_pull_secrets=[*cluster.spec.image_pull_secrets, *added])
     return replace(cluster, spec=spec)

@@ -80,8 +80,8 @@ JOB_S = 3.0
 class OperatorEnvironment:
     """The Kubernetes client, clocks and settings that all reconcilers share.
 
-    `epoch` is a fencing token that grows with each start of an operator. `clock` is monotonic, and
-    `now` returns the time in RFC 3339.
+    `epoch` grows each time an operator starts, so that nodes can reject requests from a replaced
+    one. `clock` is monotonic, and `now` returns the time in RFC 3339.
     """
 
     kube: KubeClient

@@ -1,7 +1,8 @@
-"""Waits for a cluster's Secrets and ConfigMaps while a tool such as Velero restores its namespace.
+"""Makes the operator wait while a backup tool such as Velero restores a cluster's Secrets and
+ConfigMaps.
 
-The objects arrive in any order, and such tools skip objects that already exist. So a credential
-that the operator generated too early would displace the saved one.
+The ContextCluster may be restored before its Secrets. If the operator generated new ones right
+away, the tool would find that they exist, and would not restore the originals.
 """
 
 import secrets
@@ -18,16 +19,19 @@ Secrets and ConfigMaps before it goes on without them."""
 
 
 def is_recreated(cluster: Cluster, now: str) -> bool:
-    """Return whether the ContextCluster was recently restored by a tool such as Velero, so that its
-    other objects may still arrive."""
+    """Return whether a backup tool such as Velero has recently restored this ContextCluster. If so,
+    the tool may still be restoring the cluster's other Kubernetes objects."""
     meta = cluster.metadata
     name, _, uid = meta.annotations.get(names.SEEN_AS, "").partition("/")
     return name == meta.name and uid != meta.uid and is_recent(meta, now)
 
 
 def is_recent(meta: Meta, now: str) -> bool:
-    """Return whether a resource was created less than `WAIT_S` seconds ago. If a backup tool has
-    restored it that recently, the tool may still be restoring related Secrets."""
+    """Return whether a Kubernetes resource is less than `WAIT_S` seconds old.
+
+    Such a resource may come from a namespace restore that is still running, so its Secrets may not
+    exist yet.
+    """
     return age_s(meta.creation_timestamp, now) < WAIT_S
 
 
@@ -56,9 +60,12 @@ async def await_objects(kube: KubeClient, cluster: Cluster, now: str) -> str:
 
 
 def waiting_for(what: str, annotation: str) -> str:
-    """Return a status message saying that the operator is waiting for a backup tool to restore
-    `what`, such as "Secret demo-api-key". The message says that removing `annotation` skips the
-    wait."""
+    """Build the status message shown while the operator waits for a backup tool to restore an
+    object.
+
+    `what` names the object, such as "Secret demo-api-key". `annotation` is the one that the user
+    can remove to skip the wait.
+    """
     return (
         f"This resource is a saved copy, so it waits up to {WAIT_S / 60:.0f} minutes for {what} to"
         f" be restored. To go on without it, remove the annotation {annotation}."

@@ -44,8 +44,8 @@ class Reporter:
         """The message of the last Kubernetes event about the operator's work, such as "Restarting
         pod 2." Kept so that the event is not repeated."""
         self._rejection: tuple[str, float] = ("", 0.0)
-        """The reason why a change such as a scale-down is blocked, and since when. Used to create
-        one warning event if it stays blocked."""
+        """Why a change to the cluster, such as a scale-down, is blocked, and since when: (reason,
+        monotonic seconds). The operator warns the user once if this lasts too long."""
         self._services = service_health.Transitions()
         self._missing_kinds: set[str] = set()
 
@@ -121,7 +121,9 @@ class Reporter:
     async def _report_majority(
         self, cluster: Cluster, before: list[Object], conditions: list[Object]
     ) -> None:
-        """Warn when one machine begins to hold a majority of a shard's replicas."""
+        """Emit a Kubernetes warning event when a majority of a shard's replicas end up on one
+        machine, whose failure would stop the shard. `before` and `conditions` are the cluster's old
+        and new status conditions."""
         old, new = (
             [
                 one["message"]
@@ -144,8 +146,8 @@ class Reporter:
             await self.event(cluster, "Warning", FOREIGN_BACKUPS, sentence)
 
     async def _report_step(self, cluster: Cluster, decision: Decision) -> None:
-        """Emit a Kubernetes event if the operator's action removes a pod, volume or node, or is
-        part of repairing a lost node."""
+        """Announce `decision` as a Kubernetes event if it is a repair, or removes a pod, volume or
+        node."""
         is_removal = isinstance(decision.step, DeletePod | DeleteVolume | RemoveNodes)
         if (is_removal or decision.operation == "Repair") and decision.sentence != self._step:
             self._step = decision.sentence

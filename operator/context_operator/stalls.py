@@ -35,13 +35,14 @@ class StallTimer:
         errors: Sequence[str],
         lack: Diagnosis | None,
     ) -> ReconcileOutcome:
-        """Return a copy of `outcome` that marks the cluster as `Stalled` if a problem has lasted so
-        long that the user must act.
+        """Mark the cluster as `Stalled` if a problem has lasted so long that the user must act.
+        Returns the updated `outcome`.
 
         Args:
+            outcome: The result of the current reconcile.
             cause: Why a pod is not running, if that is known.
-            errors: This reconcile's error messages.
-            lack: The cluster's worst health problem. Only a full disk counts here.
+            errors: The reconcile's error messages.
+            lack: The cluster's worst health problem. It is ignored unless it is a full disk.
         """
         lasted_s = _lasted_s(self._cause, cluster, cause.reason if cause else "")
         if cause is not None and lasted_s >= cause.report_s:
@@ -59,9 +60,11 @@ class StallTimer:
 
 
 def _lasted_s(stopwatch: Stopwatch, cluster: Cluster, reason: str) -> float:
-    """Return for how many seconds the cluster has had the problem named `reason`. The count
-    restarts when the spec changes. A problem that the status already reports as `Stalled` counts as
-    very old."""
+    """Return how many seconds the cluster has had the problem `reason` under its current spec.
+
+    Returns a huge value if the cluster is already marked `Stalled` for this problem, so that
+    restarting the operator does not clear the mark.
+    """
     generation, stalled = cluster.metadata.generation, find_condition(cluster, "Stalled")
     lasted_s = stopwatch.read(reason and f"{reason} {generation}")
     is_known = (stalled.get("reason"), stalled.get("observedGeneration")) == (reason, generation)

@@ -12,9 +12,11 @@ class Stopwatch:
         self._clock, self._what, self._since = clock, "", clock()
 
     def read(self, what: str) -> float:
-        """Return for how many seconds consecutive calls have passed the same `what`, such as the
-        name of an error. A different string restarts the count. An empty string means that there is
-        nothing to time, and returns 0."""
+        """Return how many seconds the condition named `what` has lasted, such as an error.
+
+        The stopwatch restarts whenever `what` differs from the previous call's. Pass "" when there
+        is nothing to time, which returns 0.
+        """
         if what != self._what:
             self._what, self._since = what, self._clock()
         return self._clock() - self._since if what else 0.0

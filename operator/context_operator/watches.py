@@ -58,8 +58,8 @@ def build_registry(manager: Manager) -> kopf.OperatorRegistry:
 
 
 def kopf_settings() -> kopf.OperatorSettings:
-    """Return settings with which kopf writes nothing to Kubernetes and restarts its watches
-    often."""
+    """Configure kopf to only watch resources, and never write to Kubernetes. Watches are restarted
+    regularly, because they can silently stop delivering events."""
     settings = kopf.OperatorSettings()
     settings.posting.enabled = False
     settings.scanning.disabled = True

@@ -326,9 +326,9 @@ class AsyncStore:
     async def forget(self, user: Mapping[str, Any], id: int) -> None:
         """Erase a remembered fact about a user (`DELETE /profile/{id}`).
 
-        The model could learn the fact again if the chat that it came from were quoted in the user's
-        other chats. So such quotes are blocked too, for all messages up to the end of the answer
-        that saved the fact.
+        To keep the model from learning the fact again, its source is no longer quoted in the user's
+        other chats. This covers the answer that saved the fact, and all earlier messages of that
+        chat.
 
         Raises:
             NotFound: The user has no fact with this `id`.
@@ -1329,8 +1329,8 @@ class AsyncTurn:
 
     @property
     def messages(self) -> list[dict[str, Any]]:
-        """The messages stored so far in answer to the question, including tool calls and their
-        results."""
+        """The messages stored so far in reply to the user's message in this turn, including tool
+        calls and their results."""
         return self._calls.messages
 
     async def write(
@@ -1342,16 +1342,16 @@ class AsyncTurn:
             async for chunk in stream:
                 await turn.write(chunk.choices[0].delta.content)
 
-        The next `append` or `step` replaces the text with the model's whole response. Without one,
-        the text becomes the answer when the `with` block ends.
+        When the turn's `with` block ends, the streamed text becomes the answer. To store the
+        model's whole response in its place, call `append` or `step` before then.
 
         Args:
             text: The new text. It is saved in the background, about every two seconds.
-            window: The window that the model is answering.
+            window: The window that was sent to the model.
             finish_reason: The provider's finish reason, such as `length`, if this chunk has one.
 
         Raises:
-            Stopped: The answer was stopped before this text. The `with` block catches it.
+            Stopped: Someone has stopped the answer. The turn's `with` block catches this error.
             ContextStoreError: An earlier save was refused, or the answer was erased.
         """
         await self._store._run(self._calls.write(text or "", window, finish_reason))
@@ -1412,8 +1412,11 @@ class AsyncTurn:
         return await self._store._run(self._calls.step(messages, read, window))
 
     async def leave(self) -> None:
-        """Stop working on the question, so that another worker can answer it if it has no answer
-        yet. Any text streamed so far stays in the history, marked as `stopped`."""
+        """Stop answering the user's message. If it has no answer yet, another worker can then take
+        over.
+
+        Any text streamed so far stays in the history, marked as `stopped`.
+        """
         await self._leave(None)
 
     async def _leave(self, error: object) -> None:

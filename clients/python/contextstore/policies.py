@@ -61,8 +61,8 @@ class StrategyConfig(TypedDict, total=False):
     """The number of messages at the start of the chat that always stay, not counting system
     messages; 0 (the default) to 100."""
     keep_question: bool
-    """Whether a long new question takes priority over the opening messages that `keep_first`
-    protects. If true and they do not all fit, the opening messages are shortened first."""
+    """Decides what is truncated first when a long new user message does not fit. If true, it is the
+    chat's opening messages (see `keep_first`). By default, it is the new message."""
     identifiers: bool
     """Whether the window keeps a list of the ids, paths and similar values from removed
     messages."""
@@ -86,10 +86,11 @@ class AutoConfig(StrategyConfig, total=False):
     default it also lists the ids and paths from dropped messages (`identifiers`)."""
 
     cache_lifetime_s: int
-    """The lifetime of the provider's prompt cache, in seconds. If a chat pauses for longer, the
-    store shrinks its window early, because there is no cache left to invalidate.
+    """The lifetime of the provider's prompt cache, in seconds. Unset by default; 300 suits a coding
+    agent.
 
-    This is off by default. 300 suits a coding agent.
+    Shrinking a window invalidates that cache. So if a chat is idle until the cache expires anyway,
+    the store takes the chance to shrink the window early.
     """
     exclude_tools: list[str]
     """The names of tools whose results stay in the window when other old results are dropped, such
@@ -192,8 +193,10 @@ class Recall(TypedDict, total=False):
     """Maximum tokens of old messages to quote for one question, 64 to 32,000. The default depends
     on the window's budget."""
     ratio: float
-    """How much better a dropped message must match a new question than anything in the window does,
-    before it is quoted. This is a ratio of search scores, and applies with `when="auto"`.
+    """The threshold for quoting an old message back into the window, with `when="auto"`.
+
+    Messages are scored by how well they match the user's new question. An old message is quoted if
+    its score beats the best score in the window by this factor.
 
     The default is 1.5, or 1 for budgets of 8,000 tokens and more.
     """

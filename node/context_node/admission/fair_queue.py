@@ -25,18 +25,18 @@ SLICE_S = 0.001
 not run by then wait for a later iteration."""
 # Below the log writer's `QUIET_TURNS`, so that writes before and after the break share one fsync.
 REST_TURNS = 2
-"""After client requests have used all the time allowed in one event loop iteration, busy clients
-must pause for this many iterations. The pause lets requests that have already started make
-progress."""
+"""How many event loop iterations busy clients must wait after requests have used up one iteration's
+time budget. This lets running requests make progress."""
 LONG_REST_TURNS = 10
-"""How many event loop iterations busy clients must pause so that a quiet client's request is served
-quickly. The pause is long enough for a write to reach the Raft log."""
+"""How many event loop iterations to hold back busy clients' requests while a quiet client is being
+served. This gives the quiet client's write time to reach the Raft log."""
 LONG_TURN_S, OVERTAKERS_MAX = 0.02, 4
-"""When an event loop iteration takes longer than `LONG_TURN_S` seconds, up to `OVERTAKERS_MAX`
-small requests may start without queueing. Queueing would delay them by two more slow iterations."""
+"""When the event loop is slow, up to `OVERTAKERS_MAX` small requests may skip the queue, to keep
+their latency low. Slow means that an iteration takes more than `LONG_TURN_S` seconds."""
 BUSY_TURN_S = 0.004
-"""If an event loop iteration takes more seconds than this, the node is assumed to be busy with
-background work, such as replication."""
+"""An event loop iteration longer than this many seconds suggests background work, such as
+replication. The time measured per request is then unreliable, so a client with a single request is
+not throttled for it."""
 BURST_FACTOR, OVERLOAD_FACTOR, WAIT_MAX_FACTOR = 4, 0.2, 10
 """Multipliers of the setting `queue_wait_s` that decide when a queued request is refused.
 
@@ -52,12 +52,13 @@ JOBS_MAX = 8
 further requests of that kind wait in the queue."""
 REJECTIONS_PER_TURN_MAX = 8
 REJECTIONS_PER_S, REJECTED_BYTES_PER_S = 20, 4 * MIB
-"""Target rates for rejecting one client's requests during overload, in requests and in body bytes
-per second. Rejecting costs CPU time too, so a client that exceeds these rates gets a longer
+"""How many of one client's requests, and how many body bytes, an overloaded node is willing to
+reject per second. Even rejecting costs CPU time, so a client that sends more gets a longer
 `Retry-After`."""
 REJECTED_SHARE = 0.1
-"""The tolerated ratio of a client's rejected requests to its accepted requests during overload. A
-client that exceeds both this ratio and `REJECTIONS_PER_S` gets a longer `Retry-After`."""
+"""How many rejected requests per accepted one an overloaded node tolerates from a client. Beyond
+that, it slows the client down with a longer `Retry-After`. A rate up to `REJECTIONS_PER_S` is
+always tolerated."""
 RETRY_AFTER_S_MAX = 10
 REQUEST_BYTES = 32 * KIB
 """Estimated memory of a request in progress, excluding its body."""
@@ -66,11 +67,11 @@ BUFFERED_BYTES_MAX = 256 * KIB
 queued."""
 IDLE_FLOWS_MAX = 1024
 PEAK_FACTOR, PEAK_BYTES_MAX, SETTLE_S = 16, 144 * MIB, 1.5
-"""Constants that keep a burst of large requests from exhausting the node's memory.
+"""When memory is short, large requests are started `SETTLE_S` seconds apart, so that a burst cannot
+exhaust it.
 
-A request is assumed to need `PEAK_FACTOR` times its size in memory, up to `PEAK_BYTES_MAX`. If less
-than that is free, the request waits until `SETTLE_S` seconds after the previous large request
-started.
+Memory counts as short if less than `min(PEAK_FACTOR * request size, PEAK_BYTES_MAX)` bytes are
+free.
 """
 FREE_BYTES_MIN = 40 * MIB
 """A request with a very large body waits until the process has at least this much free memory. The
@@ -86,7 +87,8 @@ class Lane(IntEnum):
     UPLOADS = 2
     """Requests with large bodies."""
     STREAMS = 3
-    """Open event streams, whose buffers count towards their client's share of memory."""
+    """The request category for open event streams. Their buffers count towards the client's memory
+    limit."""
 
 
 FlowId = tuple[str, Lane]
@@ -104,10 +106,10 @@ class Flow:
     """Long-running requests that have paused to let others run, and are waiting to resume."""
     prefers_new: bool = False
     spent_s: float = 0.0
-    """Seconds of event loop time charged to the requests of this queue. The queue with the lowest
-    value is served next. Fair queueing calls this virtual time."""
+    """The seconds of event loop time charged to this queue's requests. For fairness, the queue that
+    has used the least is served next."""
     tickets: int = 0
-    """Number of requests that are waiting or in progress."""
+    """The number of this client's requests that are queued or running."""
     thread_jobs: int = 0
     held_bytes: int = 0
     unsent_bytes: int = 0
@@ -118,8 +120,8 @@ class Flow:
     late_since_s: float = 0.0
     """When this client's requests began to wait too long in the queue, in monotonic seconds."""
     starts: int = 0
-    """Number of this client's requests that have started since the client began to overload the
-    node. It is used to calculate `Retry-After` for the requests that are refused."""
+    """How many of this client's requests have left the queue and started since `late_since_s`. This
+    gives the rate at which the client is served, for estimating `Retry-After`."""
     late_at_s: float = -math.inf
     """When one of this client's requests was last found to have been queued for too long, in
     monotonic seconds."""
@@ -127,8 +129,8 @@ class Flow:
     """Whether this client is persistently sending requests faster than the node serves them. A
     short burst does not set this flag, and a briefly empty queue does not clear it."""
     return_at_s: float = 0.0
-    """The monotonic time by which the client should have retried all its refused requests. Each
-    refusal moves it later, so that the `Retry-After` values spread the retries out."""
+    """The latest retry time given to this client through `Retry-After`, in monotonic seconds. Each
+    refused request gets a later time, so that the retries do not arrive together."""
 
 
 @dataclass(slots=True, eq=False)
@@ -140,11 +142,12 @@ class Ticket:
     body_bytes: int
     arrived_s: float
     is_new: bool
-    """True until the request first runs. Only such requests can be refused for waiting too long."""
+    """Whether the request has yet to start running. Once it has started, it can no longer be
+    refused for waiting too long."""
     held_bytes: int = 0
     is_reservation: bool = False
-    """True if this queue entry is not an incoming request, but a wait for enough memory to read a
-    large piece of stored data. `body_bytes` is then the amount of memory needed."""
+    """Whether this queue entry only reserves memory for a large read of stored data. If so,
+    `body_bytes` is the amount to reserve rather than the size of a request body."""
 
 
 class FairQueue:
@@ -169,40 +172,43 @@ class FairQueue:
         self.waiting = 0
         """Number of requests that wait to start."""
         self.is_busy = False
-        """Whether a request has run in this event loop iteration, or is ready to run in the
-        next."""
+        """Whether requests are running or ready to run. While this is true, `next_turn` must be
+        called in every event loop iteration."""
         self.large_bytes = limits.in_flight_bytes_max // 4
-        """A request larger than this many bytes could crowd out all others, so it waits until the
-        running requests use little memory."""
+        """The size in bytes above which a request counts as large. A large request waits until it
+        can run and still leave memory for small ones."""
         self.free_bytes: Callable[[], float] = lambda: math.inf
         """A function that returns how many more bytes of memory the process may use."""
         self._large_at_s: float | None = None
-        """When a request with a large body last started, so that such requests can be spaced out
-        when memory is low. It is reset to None after `SETTLE_S` seconds."""
+        """When the last request with a large body started, or None if none has in the past
+        `SETTLE_S` seconds. Used to space out such requests when memory is low."""
         self._limits = limits
         self._flows: dict[FlowId, Flow] = {}
         self._flows_max = IDLE_FLOWS_MAX
         self._backlogged: dict[Flow, None] = {}
         self._buffered_bytes = 0
         self._floor_s = 0.0
-        """The minimum number of seconds of event loop time that every client is treated as having
-        used. Clients that have used less are served first, so without this minimum a client could
-        save up priority by staying idle."""
+        """A lower bound on each client's recorded use of the event loop, in seconds.
+
+        The client that has used the least time is served first. This bound rises as clients are
+        served, so that a client cannot build up priority by staying idle.
+        """
         self._is_contended = False
         """Whether queued requests are ready to run, so that new arrivals must queue too."""
         self._running: Ticket | None = None
-        """The last request that was allowed to run in this event loop iteration."""
+        """The request that most recently got its turn to run in this event loop iteration, if any.
+        The time that passes until the next turn is charged to it."""
         self._running_since_s = 0.0
         self._slice_ends_s = 0.0
         self._runs = 0
         """Number of requests that ran in this event loop iteration."""
         self._calls = 2
-        """How many queued requests to wake in the next event loop iteration. It is kept slightly
-        above the number that recently had time to run in one iteration."""
+        """How many queued requests to wake in the next event loop iteration: slightly more than
+        recent iterations managed to run."""
         self._rest_turns = 0
         self._light: Ticket | None = None
-        """The most recent request from a quiet client that was served ahead of busy clients, or
-        None once it has ended. Busy clients are slowed down while it is in progress."""
+        """The latest request that skipped the queue because its client causes little load, or None
+        once it has ended. Busy clients are slowed down until then."""
         self._turn_ended_s = math.inf
         """When the previous event loop iteration ended, for measuring how long iterations take. It
         is infinity if no request was queued at that time."""
@@ -210,7 +216,8 @@ class FairQueue:
         """How many seconds the previous event loop iteration took. This is measured only while
         requests are queued, and is 0 otherwise."""
         self._overtakers = 0
-        """Number of requests that have skipped the queue in this event loop iteration."""
+        """How many small requests have skipped the queue in this event loop iteration. A few may do
+        so, to keep quiet clients from waiting behind busy ones."""
 
     def flow(self, id: FlowId) -> Flow:
         """Return the queue for one client and kind of request, creating it if needed. Do not keep
@@ -218,10 +225,9 @@ class FairQueue:
         return self._flows.get(id) or self._add_flow(id)
 
     def arrive(self, id: FlowId, body_bytes: int, now_s: float, is_new: bool = True) -> Ticket:
-        """Register an incoming request, and return the `Ticket` that identifies it to the other
-        methods.
+        """Register an incoming request, and return the `Ticket` that represents it in the queue.
 
-        Pass `is_new=False` to schedule work that has already begun. Such work reserves no memory
+        Pass `is_new=False` to continue work that has already begun. Such work reserves no memory
         and is never refused.
         """
         flow = self.flow(id)
@@ -229,9 +235,9 @@ class FairQueue:
         return Ticket(flow, body_bytes, now_s, is_new)
 
     def try_run(self, ticket: Ticket, now_s: float, is_called: bool = False) -> bool:
-        """Return whether a request may run now, and if so, mark it as running.
+        """Mark a request as running and return True, or return False if it has to wait.
 
-        Pass `is_called=True` for a queued request that `next_turn` has just selected to be woken.
+        Pass `is_called=True` if the request has already waited in the queue and its turn has come.
         """
         flow, running = ticket.flow, self._running
         if running is not None and now_s >= self._slice_ends_s:
@@ -254,10 +260,10 @@ class FairQueue:
         return True
 
     def try_overtake(self, ticket: Ticket, now_s: float) -> bool:
-        """Try to start a small request without queueing it, and return whether that is allowed.
+        """Try to let a small request skip the queue, and return whether it may start now.
 
-        This keeps quiet clients responsive while the event loop is slow. It applies only if the
-        client has no other request of the same kind.
+        This keeps latency low for light users while the node is busy. A request qualifies only if
+        its client has no other of the same kind (such as another write) in progress.
         """
         flow, is_overdue = ticket.flow, now_s - self._slice_ends_s > LONG_TURN_S
         is_long = self._turn_s > LONG_TURN_S or (self._running is not None and is_overdue)
@@ -417,8 +423,8 @@ class FairQueue:
     def _fits(self, ticket: Ticket) -> bool:
         """Return whether there is enough memory to start a request.
 
-        A client may use only as much memory as it leaves free, so other clients always find room
-        (Choudhury and Hahne: Dynamic Queue Length Thresholds, 1998).
+        A client may take at most half of the memory that other clients are not using, so some is
+        always left for them (Choudhury and Hahne: Dynamic Queue Length Thresholds, 1998).
         """
         bytes_max = self._limits.in_flight_bytes_max
         whole, eighth = REQUEST_BYTES + ticket.body_bytes, bytes_max // 8

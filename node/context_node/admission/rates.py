@@ -46,8 +46,8 @@ class KeyRates:
         self.counts: defaultdict[str, KeyCounts] = defaultdict(KeyCounts)
         """Each API key's request counts on this node since it started."""
         self.reported: defaultdict[str, KeyCounts] = defaultdict(KeyCounts)
-        """For each API key, how many of its requests other nodes have refused, according to their
-        reports since this node started."""
+        """The requests that other nodes have reported refusing for rate or storage limits, counted
+        by API key since this node started."""
         # A bucket is stored as the time at which it is full again (the generic cell rate algorithm,
         # ITU-T I.371).
         self._full_at_s: dict[str, float] = {}
@@ -90,8 +90,8 @@ class KeyRates:
         return reports
 
     def receive(self, reports: Mapping[str, KeyReport], now_s: float) -> None:
-        """Count the requests that another node has reported against each API key's rate limit on
-        this node. This is what makes the limits apply to the whole cluster."""
+        """Add another node's usage of each API key to this node's counts, so that rate limits apply
+        to the whole cluster. `reports` is keyed by API key id."""
         for key_id, report in reports.items():
             full_at_s = max(self._full_at_s.get(key_id, now_s), now_s)
             self._full_at_s[key_id] = full_at_s + report.spent_s

@@ -1,10 +1,10 @@
-"""Suspends and wakes the asyncio tasks of requests, so that clients share the node fairly.
+"""Makes requests take turns, so that clients share the node fairly.
 
-A request waits here before it starts, and again whenever it pauses during long work. `FairQueue`
-decides the order. The current request is kept in a `ContextVar`, so it does not have to be passed
-from function to function.
+A request waits for its turn before it starts, and again at intervals during long work. `FairQueue`
+decides the order. The current request is tracked in a `ContextVar`.
 
-Once a request has started, only `grow_body` and `reserve_memory` can still refuse it.
+A running request is refused only when it asks for more memory, through `grow_body` or
+`reserve_memory`.
 """
 
 import asyncio
@@ -25,7 +25,8 @@ POLL_S = 0.05
 """How often, in seconds, to check on requests that are waiting for free memory or a free thread."""
 THREADS_PER_FLOW_MAX = 2
 LARGE_WORK_BYTES = MIB
-"""A request must reserve memory before it reads at least this much stored data."""
+"""The size from which a read of stored data counts as large. A request must reserve memory from the
+scheduler before a large read."""
 COPIES = 4
 """Multiplier for estimating the memory needed to read stored data. The data is in memory several
 times at once: as database rows, as Python objects and in encoded form."""
@@ -61,9 +62,8 @@ class Admission:
         """The future that each queued request is waiting on. Its result is True if the request may
         try to run, or False if the request has been refused."""
         self._siblings: dict[Ticket, asyncio.Event] = {}
-        """A request may run several asyncio tasks, but it has only one place in the scheduler's
-        queue. While one task waits in the queue, the others wait on the request's event in this
-        dict."""
+        """Lets the asyncio tasks of one request share a single place in the queue. One task queues,
+        and the others wait on the event stored here."""
         self._threads: WeakValueDictionary[FlowId, asyncio.Semaphore] = WeakValueDictionary()
         self._is_turn_due = False
         self._poll: asyncio.TimerHandle | None = None
@@ -74,15 +74,15 @@ class Admission:
     async def admit(
         self, flow: FlowId, body_bytes: int = 0, is_new: bool = True, is_reservation: bool = False
     ) -> "Admitted":
-        """Wait until the node has capacity for a request, or raise `Overloaded`. Returns a context
-        manager inside which the request must be handled.
+        """Wait until the node has capacity for a request, or raise `Overloaded`. Handle the request
+        inside the returned context manager.
 
         Args:
             flow: The client's identity and the kind of request.
-            body_bytes: The memory to reserve for the request's body.
+            body_bytes: The memory to reserve, normally for the request's body.
             is_new: False for work that has already begun. Such work reserves no memory and is
                 never refused.
-            is_reservation: True if `body_bytes` is memory for reading stored data instead.
+            is_reservation: True if the memory is for reading stored data, not for a request body.
         """
         now_s = self.clock()
         ticket = self.queue.arrive(flow, body_bytes, now_s, is_new)
@@ -108,8 +108,8 @@ class Admission:
         return admitted
 
     async def resume(self, ticket: Ticket) -> None:
-        """Wait until the scheduler allows a request that has already started to continue
-        running."""
+        """Wait for a paused request's next turn on the event loop. `ticket` is the request's place
+        in the scheduler's queue."""
         while not self.queue.try_run(ticket, self.clock()):
             # Concurrent tasks of one request share its place in the queue, and its time slice.
             if ticket not in self._waiters:
@@ -119,8 +119,8 @@ class Admission:
 
     @asynccontextmanager
     async def thread_job(self, id: FlowId, flow: Flow) -> AsyncIterator[None]:
-        """A context manager that limits how many worker threads a client uses at once. Entering it
-        waits until the client is below the limit."""
+        """Reserve a worker thread for a client during an `async with` block. Waits if the client
+        already uses too many. `id` identifies the client, and `flow` tracks its usage."""
         threads = self._threads.setdefault(id, asyncio.Semaphore(THREADS_PER_FLOW_MAX))
         flow.thread_jobs += 1
         try:
@@ -206,8 +206,8 @@ class Admitted:
     flow: FlowId
     ticket: Ticket
     may_be_refused: bool = True
-    """Whether an overloaded node may refuse this request if it is forwarded there. This becomes
-    False after the first call to another node, since that call may have written data."""
+    """Whether another node may reject this request because of overload. Only the request's first
+    call to another node may be rejected, because after that it may have written data."""
     has_ended: bool = False
     """Whether the request has finished. Background tasks that outlive the request are then no
     longer scheduled as part of it."""
@@ -358,11 +358,11 @@ def grow_body(size: int) -> None:
 
 
 def next_caller() -> Caller | None:
-    """Return the identity and limits of the current request's client, to be sent with a call to
-    another node. Returns None outside a request.
+    """Describe the current request's client and its limits, for a call to another node. Returns
+    None outside a request.
 
-    Call this once for each remote call, because only the first result permits the other node to
-    refuse the call for overload.
+    Do not reuse the result. It also says whether an overloaded node may refuse the call, which is
+    safe only for a request's first call, before anything has been written.
     """
     if (request := _current()) is None:
         return None

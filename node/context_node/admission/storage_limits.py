@@ -1,14 +1,11 @@
-"""Enforces the limit on how many bytes an API key may store.
+"""Enforces the storage quotas of API keys.
 
-A key's contexts share an id prefix and are spread over all shards. Each node measures their total
-size regularly, and estimates it between measurements by adding the writes that it has accepted
-itself.
+Each node regularly measures the total size of a key's contexts. Between measurements, it adds up
+the writes that it accepts. It measures again before it rejects a request body, so space that was
+just freed can be used at once.
 
-The remaining space is sent with each write to the shard's leader, which makes the final check in
-`Replica.propose`. Only the leader knows how much a write adds, and whether it is just a retry.
-
-Usage is always measured again before a request body is rejected as too large. Space that was freed
-by permanently deleting contexts is therefore available immediately, on every node.
+The shard's leader makes the final check, in `Replica.propose`, because only it knows how many bytes
+a write really adds.
 """
 
 import asyncio
@@ -31,12 +28,12 @@ WRITE_BYTES = 1024
 when checking an API key's storage limit."""
 RECOUNTS_MAX = 20
 RECOUNT_PAUSE_S = 0.1
-"""Seconds to wait before checking a write against its storage limit again. A write is rechecked if
-it would fit but for the space that concurrent writes have reserved."""
+"""Seconds to wait before rechecking a write that seems to exceed its storage limit. Other writes
+may be counted twice while they are in progress, so there may be room once they finish."""
 
 Reserve = Callable[[int], Awaitable[None]]
-"""A function to call with the real size of a request's body, once that is known. It corrects the
-space that the request has reserved under its API key's storage limit."""
+"""A callback that adjusts how much of an API key's storage quota is reserved for a request. Call it
+with the body's size in bytes, once that is known."""
 
 
 @dataclass(slots=True)
@@ -74,15 +71,14 @@ class StorageLimits:
     async def write(
         self, request: Admitted, prefix: str, limit: int, body_bytes: int
     ) -> AsyncIterator[Reserve]:
-        """Set aside part of an API key's storage limit while the `async with` block performs a
-        write. If the write does not fit, the block raises `StorageLimitExceeded`.
+        """Reserve `body_bytes` of an API key's storage quota during a write, so that concurrent
+        writes cannot claim the same space.
 
-        The key may store `limit` bytes in the contexts whose ids start with `prefix`. `body_bytes`
-        is the body size that the client declared.
+        The quota is `limit` bytes for all contexts whose ids start with `prefix`. The `async with`
+        block raises `StorageLimitExceeded` if the write does not fit.
 
-        Yields a function that corrects the amount set aside. Call it with the real size after
-        reading and decompressing the body, so that concurrent writes do not count on the same free
-        space.
+        Yields a function that resizes the reservation. Call it once the body's decompressed size is
+        known.
         """
         usage, reserved = self._usages[prefix], 0
 
@@ -120,10 +116,10 @@ class StorageLimits:
                 usage.written_bytes += WRITE_BYTES + request.body_bytes
 
     def expire(self, prefix: str) -> None:
-        """Invalidate the cached storage usage of the contexts whose ids start with `prefix`.
+        """Force the storage usage of the tenant with this id `prefix` to be measured again.
 
-        The cached value is kept up to date by adding the sizes of request bodies. Call this after a
-        write that stored more data than its body contained.
+        Between measurements, usage is estimated from the sizes of requests. Call this after a small
+        request that stores a lot, such as copying a chat.
         """
         if (usage := self._usages.get(prefix)) is not None:
             usage.measured_at_s = -math.inf

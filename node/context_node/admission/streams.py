@@ -64,7 +64,7 @@ class StreamMemory:
         self.flow = self._ticket.flow
         # CPU time is scheduled in a separate queue, because a flow with many unsent bytes is not
         # allowed to run.
-        self._turns = f"streams of {client}", Lane.STREAMS  # `flow` gets none while it holds much.
+        self._turns = f"streams of {client}", Lane.STREAMS
         self._held_bytes = self._kept_bytes = 0
 
     def hold(self, size: int) -> None:
@@ -98,9 +98,12 @@ class StreamMemory:
         self.hold(self._held_bytes + size)
 
     async def turn(self) -> Admitted:
-        """Wait until the scheduler gives this stream CPU time. Returns a context manager inside
-        which the stream must do its work. All the streams of a client share one allowance of
-        time."""
+        """Wait until it is this stream's turn to run, and return a context manager in which to do
+        its work.
+
+        CPU time is shared out per client, so opening more streams does not give a client more of
+        it.
+        """
         admitted = await self._budget.admission.admit(self._turns, is_new=False)
         admitted.may_be_refused = False
         return admitted

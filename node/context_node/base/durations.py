@@ -34,8 +34,8 @@ def parse_duration_s(text: str) -> int:
 
 
 def stored_retention(text: str) -> str:
-    """Normalize a retention period for storage, so that `1h0min` becomes `1h`. Invalid text, such
-    as the ambiguous `6m`, is returned unchanged for the node to reject."""
+    """Normalize a retention period for storage, so that `1h0min` becomes `1h`. Invalid text is
+    returned unchanged, to be rejected by later validation."""
     if re.fullmatch(STORED_RETENTION_PATTERN, text) or not re.fullmatch(RETENTION_PATTERN, text):
         return text
     left_s, spelled = parse_duration_s(text), ""

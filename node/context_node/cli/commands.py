@@ -1,11 +1,11 @@
-"""The entry point of `contextstore`, with the list of all commands. Also defines `dev` and `serve`,
-which run a node.
+"""The entry point of the `contextstore` command line. Also defines `dev` and `serve`, which run a
+node.
 
-A command is imported only when it is called, so that `--help` is fast and a node loads no other
-command. Other packages can add commands through the entry-point group `contextstore.commands`.
+Subcommands are imported only when called. This keeps `--help` fast, and a broken subcommand cannot
+affect the others.
 
-A built-in command takes precedence over a plugin with the same name. A command that cannot be
-loaded reports the reason when it is called, and does not affect the others.
+Plugins can add subcommands through the entry-point group `contextstore.commands`, but cannot
+replace built-in ones.
 """
 
 import gc
@@ -230,8 +230,12 @@ def run_node(
     is_dev: bool,
     upstream: str | None = None,
 ) -> None:
-    """Load the settings, run a node until a signal, and exit with the node's exit code. Raises
-    `CannotStart` for invalid settings."""
+    """Run a node until it is stopped, then exit the process. Raises `CannotStart` for invalid
+    settings.
+
+    `is_dev` prints the banner of `contextstore dev`. If `upstream` is given, a gateway to that
+    model server is started too.
+    """
     try:
         loaded = load_settings(flags=flags, config=config, defaults=defaults)
     except SettingsError as error:

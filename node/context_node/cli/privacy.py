@@ -115,8 +115,11 @@ async def _send(
     *,
     quiet: bool,
 ) -> None:
-    """Erase the selected contexts, or only count them in a dry run, and fill in `receipt`. `total`
-    is the expected number of contexts, for the progress bar."""
+    """Ask the cluster to erase the contexts that match `selector`, and record the outcome in
+    `receipt`. With `receipt.dry_run`, they are only counted.
+
+    `total` is the expected number of contexts, for the progress bar.
+    """
     async with connected(url, key) as client:
         title = "search" if receipt.dry_run else "erase"
         with ProgressBar(title, total, unit=" contexts", quiet=quiet) as progress:

@@ -5,9 +5,8 @@ open an event stream with a short-lived signed token instead (see `tickets`). On
 such as health checks, need no credentials. Keys are never logged, and are sent back only when a
 WebSocket handshake has to echo the subprotocol.
 
-A tenant may access only the contexts whose ids start with its prefix, and policies are also checked
-by name. These checks read no stored data, so a response cannot reveal whether another tenant's data
-exists (promise S6 in docs/promises.md).
+A tenant's access depends only on the context's id or the policy's name. No stored data is read, so
+a refusal cannot reveal whether another tenant's data exists (promise S6 in docs/promises.md).
 
 A node can also run without keys. It then checks the `Host` and `Origin` headers to keep malicious
 web pages out.
@@ -91,11 +90,11 @@ class Access:
     hosts: Hosts
 
     def identify(self, request: web.Request, route: Route, ticket_key: str | None) -> Identity:
-        """Identify the API key behind a request, and check that it has the permission that `route`
-        needs. Raises `Unauthenticated` or `Forbidden`.
+        """Identify a request's API key, and check that it may call `route`. Raises
+        `Unauthenticated` or `Forbidden`.
 
-        A browser may open a stream with a signed ticket instead of a key. The caller then verifies
-        the ticket, and passes the id of the key that created it as `ticket_key`.
+        If the request has a temporary stream token instead of a key, verify the token first. Then
+        pass the id of the key that issued it as `ticket_key`.
         """
         if self.keyring is None:
             if "Origin" in request.headers:

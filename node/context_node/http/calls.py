@@ -387,8 +387,8 @@ async def _read_chunks(request: web.Request, bytes_max: int) -> bytes:
 
 
 def _coding(given: str) -> str:
-    """Parse a `Content-Encoding` header. Returns "" for an uncompressed body. Raises
-    `UnsupportedMediaType`."""
+    """Return the compression that a `Content-Encoding` header names, or "" for none. Raises
+    `UnsupportedMediaType` if the node does not support it."""
     coding = given.strip().lower()
     if coding in ("", "identity"):
         return ""

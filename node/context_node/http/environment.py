@@ -94,8 +94,8 @@ class OpenStreams:
         return iter(tuple(self._slots))
 
     def limit_of(self, identity: Identity) -> int | None:
-        """Return the maximum number of open streams for an API key, or None if only the node's
-        limit applies."""
+        """Return how many streams this API key may have open at once, or None if there is no
+        per-key limit."""
         return self._key_streams_max if identity is not ANYONE and self._streams_max else None
 
     @contextmanager
@@ -170,7 +170,8 @@ class OpenStreams:
 
 @dataclass(slots=True, kw_only=True)
 class Environment:
-    """The objects that the middlewares and handlers of one application share."""
+    """The dependencies that all HTTP handlers and middlewares share, such as the node's service,
+    limits and metrics."""
 
     service: Service
     limits: HttpLimits
@@ -211,12 +212,13 @@ class Environment:
         return self.admission.refused + self.metrics.refused_streams
 
     def drain(self) -> None:
-        """Fail the readiness check from now on, but continue to serve."""
+        """Start failing the readiness check, so that load balancers stop sending traffic. Requests
+        that still arrive are served."""
         self.is_draining = True
 
 
 ENVIRONMENT = web.AppKey("environment", Environment)
 
 STREAMED_BYTES = web.RequestKey("streamed_bytes", int)
-"""The key under which an aiohttp request stores how many bytes its streaming response holds in
-memory. They count towards the client's memory limit until the response has been sent."""
+"""`request[STREAMED_BYTES]` is the memory held by a streaming response, in bytes. It counts towards
+the client's memory limit until the response has been sent."""

@@ -100,8 +100,8 @@ class Deadlines:
             self.begin(task)
 
     def has_expired(self, task: Task) -> bool:
-        """Return whether the timeout has cancelled the task. Only valid between `begin` and
-        `end`."""
+        """Return whether the request that `task` handles has timed out. Call this only after
+        `begin(task)` and before `end(task)`."""
         return task not in self._ends
 
     def end(self, task: Task) -> None:
@@ -220,12 +220,11 @@ class Middlewares:
         route: Route,
         admitted: Admitted,
     ) -> Admitted | None:
-        """Make any response bytes that are buffered on `connection` count towards the client's
-        memory limit.
+        """Count the connection's unsent response bytes against the client's memory limit.
 
-        `admitted` is the capacity that the node has reserved for this request. It is normally
-        returned unchanged. Streams and long polls are mostly idle, so for them it is released and
-        None is returned.
+        Returns `admitted`, the request's slot among the running requests, for the caller to
+        release. Streams and long polls are mostly idle, so their slot is released here and None is
+        returned.
         """
         if not route.is_waiting:
             if connection is not None:

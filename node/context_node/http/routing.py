@@ -46,8 +46,8 @@ class Confinement(Enum):
     """A tenant may call the route only if the context id in the URL path belongs to that tenant.
     The handler must check any other ids in the request itself, with `auth.py`."""
     HANDLER = auto()
-    """Tenants may call the route, and the handler itself must restrict them to their own data, with
-    `auth.py`. This is for routes without a context id in the path, such as lists."""
+    """The route's handler is responsible for limiting each tenant to its own data (see `auth.py`).
+    Use this for routes with no context id in the path, such as lists."""
     SHARED = auto()
     """Any tenant may call the route, because the response is the same for everyone and reveals
     nothing about contexts."""
@@ -170,7 +170,8 @@ class Routes(list[Route]):
 
 
 def _read_signature(handler: RouteHandler) -> dict[str, Any]:
-    """Derive fields of `Route` from a handler's name, docstring and type hints."""
+    """Inspect an HTTP handler's name, docstring and type hints, and return the keyword arguments
+    for its `Route`."""
     types = get_type_hints(handler, include_extras=True)
     returns = types.pop("return")
     summary, _, description = (getdoc(handler) or "").partition("\n\n")

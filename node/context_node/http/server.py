@@ -37,15 +37,18 @@ TLS_HANDSHAKE_S = 10.0
 the server's other limits on a connection begin only afterwards."""
 BACKLOG = 4096
 LISTENERS_PER_SOCKET = 32
-"""How many asyncio servers accept connections from each listening socket. Under uvloop, each
-accepts only one connection per event loop iteration. With just one, a burst of new clients would
-delay health probes."""
+"""How many asyncio servers share each listening socket.
+
+Under uvloop, a server accepts only one connection per event loop iteration. Several servers keep a
+burst of new clients from delaying health probes.
+"""
 READ_AHEAD_BYTES = 64 * 1024
 """The size of aiohttp's read buffer for a request body. aiohttp pauses the socket when twice this
 much is waiting for the handler."""
 STOP_REASON = "the node is stopping"
 HEADERS_BYTES_MAX = 64 * 1024
-"""Maximum combined size of a request line and headers that are still arriving."""
+"""Maximum bytes to buffer while waiting for the end of a request's headers, including the request
+line."""
 FIELD_BYTES_MAX = 16 * 1024
 """Maximum size of one header."""
 ALL_HEADERS_BYTES_MAX = 16 * 1024 * 1024
@@ -282,17 +285,16 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
         """Whether the connection was upgraded to a WebSocket. Its incoming bytes then no longer
         count against the limits on HTTP headers."""
         self.flow: Flow | None = None
-        """The object that tracks this client's memory use, to which buffered response bytes are
-        added. None if the current request is exempt from memory limits, as health probes are."""
+        """Tracks this client's memory use, including responses that are not sent yet. None if the
+        current request is exempt from memory limits, as health probes are."""
         self.response_bytes = 0
-        """The size of the response being sent, or 0 if unknown. This much counts towards the
-        client's memory limit if the client reads slowly, because the whole response stays in memory
-        until it is sent."""
+        """The size of the response being sent, or 0 if unknown. A slow client keeps the whole
+        response in memory, so this size counts towards that client's memory limit."""
         self._connections = connections
         self._handler = create_handler()
         self._timer: asyncio.TimerHandle | None = None
-        """A pending timer that will close this connection. It serves as the timeout for the first
-        request's headers, and as the grace period after invalid HTTP has been rejected."""
+        """The timer that will close this connection, or None. It runs while the first request's
+        headers are awaited, and after a malformed request has been rejected."""
         self._is_admitted = False
         self._is_rejected = False
         self._body: StreamReader | None = None
@@ -302,8 +304,9 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
         """The number of bytes received for upcoming requests, whose handlers have not started
         yet."""
         self._pending_requests = 0
-        """An estimate of how many requests on this connection have complete headers but have not
-        reached their handler yet. It counts blank lines in the input, so it can be too high."""
+        """The number of requests on this connection that are waiting for their handler to start. It
+        can be too high, because any blank line received is taken for the end of a request's
+        headers."""
         self._last_bytes = b""
         """The last three bytes received from the socket. They are kept to detect the blank line
         that ends the HTTP headers, even if it is split across two reads."""
@@ -456,9 +459,11 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
 
 
 class _Unsent:
-    """Tracks a response that is stuck in the socket's buffer because the client is not reading fast
-    enough. Its bytes count against the client's memory limit until `release`. If other requests
-    need the memory, a slow client is disconnected."""
+    """Accounts for the memory of a response that a slow client has not read yet.
+
+    The bytes count against that client's memory limit until `release()` is called. The client is
+    disconnected if other requests need the memory.
+    """
 
     def __init__(
         self, connections: ClientConnections, socket: asyncio.Transport, flow: Flow, size: int

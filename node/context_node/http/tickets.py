@@ -42,9 +42,8 @@ class Ticket:
 
     context_id: str
     incarnation: int | None
-    """A context's id can be reused after the context is erased. This number identifies the
-    particular context that the token is for, so that it cannot open a later one. None if the
-    context did not exist when the token was issued."""
+    """Tells the ticket's context apart from any later one with the same id, which the ticket must
+    not open. None if the context did not exist when the ticket was issued."""
     key_id: str
     """The id of the API key that created the ticket."""
     expires_at: float
@@ -63,11 +62,14 @@ class Ticket:
 
 
 class Tickets:
-    """Issues and verifies tickets, the signed tokens with which browsers open streams without an
-    API key. `now` returns seconds since the epoch.
+    """Issues and verifies tickets: signed tokens that let a browser open a stream without an API
+    key.
 
-    `keys` returns one signing key, or two during a rotation. A ticket is signed with each, so any
-    node that has either key accepts it.
+    Args:
+        keys: Returns the signing keys. During a rotation there are two, and tickets are signed
+            with both, so that a node needs only one of them.
+        ttl_s: How long a ticket is valid.
+        now: Returns the Unix time in seconds.
     """
 
     def __init__(
@@ -78,11 +80,13 @@ class Tickets:
         self._now = now
 
     def issue(self, context_id: str, incarnation: int | None, key_id: str) -> str:
-        """Create a signed token that lets a browser open a stream of one context within `ttl_s`
-        seconds, on behalf of the API key `key_id`.
+        """Create a short-lived signed token with which a browser can open a context's event stream.
 
-        `incarnation` distinguishes the context from any later one that reuses its id. Pass None if
-        the context does not exist yet.
+        Args:
+            context_id: The context to which the token gives access.
+            incarnation: Tells that context apart from a later one with the same id. None if it does
+                not exist yet.
+            key_id: The id of the API key on whose behalf the browser acts.
         """
         now = self._now()
         return self._sign(Ticket(context_id, incarnation, key_id, now + self.ttl_s, now + ACCESS_S))
@@ -142,8 +146,8 @@ def seq_in(last_event_id: str) -> str:
 
 
 def ticket_in(last_event_id: str) -> str:
-    """Return the access token from a `Last-Event-ID` header of the form `SEQ~TOKEN`, or "" if the
-    header has only a seq."""
+    """Extract the access token that a browser sends back when it reconnects to a stream. Its
+    `Last-Event-ID` header has the form `SEQ~TOKEN`. Returns "" if there is no token."""
     return last_event_id.partition(SEPARATOR)[2]
 
 
@@ -156,19 +160,23 @@ class EventIds:
     """
 
     def __init__(self, renew: Callable[[], str] | None, last_seq: str) -> None:
-        """Start the event ids at `last_seq`, the seq that a reconnecting client sent in
-        `Last-Event-ID`, or "" for a new stream. `renew` returns a fresh access token to add to each
-        id, and is None if the client uses an API key."""
+        """Set up the ids for one stream of server-sent events.
+
+        Args:
+            renew: Returns a fresh access token, which is embedded in each id so that a browser can
+                reconnect. None if the client uses an API key.
+            last_seq: The seq from the client's `Last-Event-ID` header, or "" for a new stream.
+        """
         self._renew = renew
         self._last = last_seq.encode()
         self._highest = int(last_seq) if last_seq.isdecimal() else 0
 
     def for_seq(self, seq: int, is_branch: bool = False) -> bytes:
-        """Return the SSE id for an event about the message `seq`. A reconnecting client resumes
-        from this id, so it is normally the highest seq sent so far.
+        """Return the `id` field for a server-sent event about message `seq`.
 
-        Pass `is_branch=True` if the event switches an edited chat to another of its versions. The
-        id is then reset to `seq`, even if that is lower.
+        A client resumes from this id when it reconnects, so the id holds the highest seq sent so
+        far. Pass `is_branch=True` if the chat has switched branches, for example after a message
+        was edited. The id is then reset to `seq`, even if that is lower.
         """
         # An update to an old message must not make a reconnecting client replay the later ones.
         self._highest = seq if is_branch else max(self._highest, seq)

@@ -227,8 +227,9 @@ class ConfState:
     - Ids are in `[1, 2**64)`.
     - A group with any members has at least one voter.
     - No replica is both a voter and a learner.
-    - `learners_next` is a subset of `voters_outgoing`.
-    - `auto_leave` is set only during a membership change by joint consensus.
+    - A replica that is being demoted to a learner was a voter before the change.
+    - The flag that completes a membership change automatically (`auto_leave`) is set only during
+      one.
     """
 
     voters: tuple[int, ...] = ()

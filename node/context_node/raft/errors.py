@@ -1,8 +1,7 @@
-"""The errors of Raft groups.
+"""Exceptions raised by a Raft group. All except `ReplicaPanicked` leave the group unchanged.
 
-The extension `_native` looks these classes up by name and creates them with positional arguments,
-so change both together. Invariant: every error except `ReplicaPanicked` leaves the group as it was
-before the call.
+The Rust extension `_native` creates these exceptions. Update it if you rename one or change its
+arguments.
 """
 
 

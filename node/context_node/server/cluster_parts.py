@@ -45,8 +45,11 @@ class ClusterParts:
         spawn: Spawn,
         spawn_harmless: Spawn,
     ) -> None:
-        """Create the components. If a task started with `spawn` fails, the process exits. Failures
-        of tasks started with `spawn_harmless` are only logged."""
+        """Create and connect the components that a node needs to take part in a cluster.
+
+        `spawn` starts a background task whose failure ends the process. `spawn_harmless` starts one
+        whose failure is only logged.
+        """
         self.options, now_ms = options.cluster, clock.now_ms
         self.members = Members(store, options.node_name, options.revision)
         self.connections = MemberConnections(

@@ -144,8 +144,8 @@ class HealthWatch:
         return 0 if log is None else log.notes.crashes_since(self.clock.own_ms() - CRASHES_MS)
 
     def _has_future_times(self) -> bool:
-        """Return whether one of this node's shards holds a timestamp in the future, left by a wrong
-        clock. In a cluster, the timestamp must be ahead of most nodes' clocks."""
+        """Return whether a wrong clock has left a future timestamp in one of this node's shards. In
+        a cluster, "future" means ahead of most nodes' clocks."""
         passed_ms = self.clock.passed_ms()
         latest_ms = max(passed_ms, self.clock.now_ms()) + 2 * SKEW_MS
         return passed_ms > 0 and self.store.logged_ms() > latest_ms

@@ -32,8 +32,12 @@ _HAS_GLIBC = hasattr(_libc, "gnu_get_libc_version")
 
 
 def tune_allocator(limit_bytes: int) -> None:
-    """Configure memory allocation so that the process shrinks again after a burst of requests. If
-    `limit_bytes` is small, this re-executes the process with `PYTHONMALLOC=malloc`."""
+    """Configure the allocator to return freed memory to the operating system after a burst of
+    requests.
+
+    If the node's memory limit (`limit_bytes`) is low, this restarts the process with
+    `PYTHONMALLOC=malloc`.
+    """
     # Python's own allocator is faster, but one live object pins an arena of 1 MiB, and a burst
     # leaves dozens of those.
     if _HAS_GLIBC and limit_bytes < UNLIMITED_BYTES and "PYTHONMALLOC" not in os.environ:

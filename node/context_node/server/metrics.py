@@ -44,7 +44,8 @@ the metric is left out of that scrape. Later scrapes are faster than the first."
 
 @dataclass(frozen=True)
 class Metrics(Collector):
-    """A collector that calls `read` for each scrape."""
+    """A Prometheus collector that gets its metrics by calling the function `read` on each
+    scrape."""
 
     read: Callable[[], Iterable[Metric]]
 

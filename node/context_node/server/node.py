@@ -134,8 +134,8 @@ class Node:
         self.runs = Scheduler(
             self.store, options.rules, self.clock.now_ms, self.histories.stored_messages
         )
-        """Decides which windows should next be shortened by a summary model or a webhook. The
-        workers that make those calls are started in `process.py`."""
+        """Schedules the background calls to summarization models and webhooks that shorten long
+        windows."""
         self.admission = Admission(options.limits.admission)
         if self.cluster is not None:
             members, connections = self.cluster.members, self.cluster.connections

@@ -30,8 +30,8 @@ RESERVED_BYTES = 256 * MIB
 unflushed changes."""
 
 CACHED_SHARE = 0.8
-"""The share of the memory above `RESERVED_BYTES` that caches get. The rest is for requests and
-fragmentation."""
+"""The fraction of the node's memory that caches get, after subtracting `RESERVED_BYTES`. The rest
+is headroom for requests and heap fragmentation."""
 
 CACHES_BYTES_MIN = 32 * MIB
 

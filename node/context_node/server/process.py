@@ -564,7 +564,7 @@ def reloadable_files(
     peer_tls: Credentials | None,
     secrets: ClusterSecrets | None,
 ) -> list[Reloaded]:
-    """Return a reloader for each configured source of keys, certificates or secrets."""
+    """List the credentials that the node should reload when their files change."""
     # `is not None`, as an empty key ring is false but its file must be watched too.
     named: list[tuple[str, Reloadable | None]] = [
         ("keys", keyring),

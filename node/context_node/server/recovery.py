@@ -46,10 +46,11 @@ class Recovery:
     async def open(
         self, make_engine: Callable[[LogStore], Engine], *, is_process_start: bool
     ) -> tuple[Engine, LogNotes]:
-        """Read the Raft log, join the cluster and open the replicas.
+        """Read the Raft log, join the cluster and open the replicas. Returns the Raft engine and
+        the node's saved metadata.
 
-        Returns the Raft engine, and the node's own metadata that is stored with the log. On
-        failure, this closes all files and ports and raises the same errors as `Node.start`.
+        If `is_process_start` is true, the start is recorded so that repeated crashes can be
+        detected. On failure, all files and ports are closed; see `Node.start` for the errors.
         """
         store, cluster = self.store, self.cluster
         store.directory.create()
@@ -96,8 +97,8 @@ class Recovery:
         return True
 
     async def catch_up(self, engine: Engine) -> None:
-        """At startup, wait until the shards that have no other Raft voter are ready: this node must
-        become their leader and replay their logs."""
+        """At startup, bring up the shards in which this node is the only Raft voter. Returns once
+        the node leads them and has replayed their logs."""
         replicas = engine.replicas
         # Replayed entries may change the voters, so the list is computed again in each round.
         while waiting := [

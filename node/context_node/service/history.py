@@ -47,9 +47,12 @@ class Cold(Protocol):
     async def read(
         self, context_id: str, incarnation: int, first: int, last: int, *, descending: bool = False
     ) -> list[StoredMessage]:
-        """Read the messages with seqs `first` to `last` inclusive from the archive, newest first if
-        `descending`. If the messages are large, only some are returned, but always at least one.
-        Raises `ArchiveUnavailable` on failure."""
+        """Read the messages with seqs `first` to `last` inclusive from the archive. `incarnation`
+        tells apart contexts that have reused an id.
+
+        A large result is cut short, but has at least one message. Raises `ArchiveUnavailable` on
+        failure.
+        """
         ...
 
     def forget(self, context_id: str) -> None:
@@ -188,7 +191,8 @@ def _with_patches(replica: Replica, context: Context, rows: Iterable[BodyRow]) -
 
 
 def patched_body(body: bytes, members: bytes) -> bytes:
-    """Return a stored message's JSON with the changed metadata fields, `members`, applied."""
+    """Apply metadata edits to a stored message's JSON, and return the new JSON. `members` is a JSON
+    object of the edited fields."""
     if members == NO_MEMBERS:
         return body
     message = msgspec.json.decode(body)

@@ -37,8 +37,8 @@ Spawn = Callable[[Coroutine[Any, Any, None], str], None]
 node stops."""
 
 UNLEASED_TICKS = OPEN_MS // 1000
-"""The number of seconds without a save after which a streaming answer counts as abandoned. It
-applies to apps that send no heartbeats while they stream, such as clients of release 0.2."""
+"""Seconds without a save after which a streaming answer counts as abandoned, if its app sends no
+heartbeats. Clients of release 0.2 send none. One tick is one second."""
 
 
 @dataclass(slots=True)
@@ -47,18 +47,22 @@ class Lease:
     the node assumes that the app has died and ends the answer."""
 
     status: LeaseStatus = "held"
-    """Whether the app may go on streaming its answer: `held` if it may, `stopped` if it has been
-    told to stop, and `lost` if it has finished or timed out."""
+    """Whether the app may keep streaming its answer. `held` means yes, `stopped` that the app was
+    told to stop, and `lost` that the lease was released or has expired."""
     idle_ticks: int = 0
     seq: int = 0
-    """The seq of the question that the app is answering. Once the app has saved some of its answer,
-    this is the seq of the answer's newest message instead."""
+    """The seq of the newest saved message of a streaming answer. If none is saved yet, it is the
+    seq of the user's question."""
     waiting: set[str] = field(default_factory=set)
-    """Only one of an app's workers may answer a question at a time. These are the ids sent by the
-    other workers, which asked to answer it too and were refused."""
+    """The lease ids of the app's other workers that asked to answer the same question. They were
+    refused, because only one worker may answer at a time."""
     stopped_waiting: set[str] = field(default_factory=set)
-    """The ids of an app's standby workers that were waiting to take over this answer when the user
-    pressed stop. They are remembered so that none of them restarts the answer."""
+    """The ids of the app's workers that must not restart this answer, because the user has stopped
+    it.
+
+    Only one worker writes an answer, while others may wait to take over. These are the ones that
+    were waiting when it was stopped.
+    """
     is_revoked: bool = False
     """Whether the answer is no longer wanted, for example because its question was edited or
     purged."""
@@ -69,8 +73,8 @@ class Lease:
         self.status, self.stopped_waiting = "stopped", set(self.waiting)
 
     def revoke(self) -> None:
-        """Tell the app to stop streaming an answer that is no longer wanted, and refuse any new
-        messages that it appends for that answer."""
+        """Cancel an app's permission to write an answer. The app is told to stop streaming, and may
+        append no new messages to that answer."""
         if self.status != "lost":
             self.stop()
             self.is_revoked = True
@@ -86,11 +90,12 @@ class Draft:
     size_bytes: int = 0
     piece: Piece | None = None
     may_store_piece: bool = False
-    """Whether the app permits the node to save the answer's latest streamed text if the app
-    crashes. If not, only the text that the app has saved itself is kept."""
+    """Whether the node may save the streamed but unsaved text of this answer if the app crashes.
+    The app chooses this."""
     watched_ticks: int = 0
-    """For how many more seconds this streaming answer counts as watched by a client of another
-    node. The countdown restarts whenever such a node polls the leader for new text."""
+    """A countdown, in seconds, that restarts whenever another node polls for this answer's new
+    text. While it is above zero, the app that writes the answer is told that someone is
+    watching."""
 
 
 class LiveContext:
@@ -125,8 +130,8 @@ class LiveContext:
         return LeaseView(status, is_followed, seq)
 
     def lease_drafts(self) -> None:
-        """Start a heartbeat timeout (a lease) for each unfinished answer that has none, as after a
-        change of leader. An answer whose app has died is then ended when its timeout expires."""
+        """Start a timeout for each unfinished answer that lacks one, for example after a change of
+        leader. Without it, an answer would stay open forever if the app writing it had died."""
         for seq, draft in self.drafts.items():
             if draft.lease_id not in self.leases:
                 self.leases[draft.lease_id] = Lease(seq=seq)
@@ -160,11 +165,11 @@ class LiveContext:
                 done.set()
 
     def tick(self, *, has_leases: bool) -> list[str]:
-        """Advance the heartbeat timeouts (leases) of the context's streaming answers by one second,
-        and return the ids of the leases that have expired.
+        """Return the ids of the context's expired leases. Call this once a second.
 
-        Pass `has_leases=False` while apps may be unable to send heartbeats, such as right after an
-        election. The longer timeout `UNLEASED_TICKS` then applies.
+        An app holds a lease while it streams an answer, and renews it to show that it is alive.
+        Pass `has_leases=False` to allow more time when renewals may not get through, as after an
+        election.
         """
         for draft in self.drafts.values():
             draft.watched_ticks = max(0, draft.watched_ticks - 1)
@@ -223,9 +228,12 @@ class LiveAnswers:
         return live
 
     def check_writer(self, context: Context | None, lease_id: str) -> None:
-        """Reject a late append from an app whose answer was stopped, if the user has since moved
-        on, for example by editing the question. Accepting it would switch the chat back to the old
-        question. Raises `VersionConflict`."""
+        """Raise `VersionConflict` if an app tries to save a stopped answer after the chat has moved
+        on.
+
+        For example, the user stops an answer and edits the question. Saving that answer now would
+        switch the chat back to the old question. `lease_id` identifies the answer.
+        """
         if context is None or context.meta.status != ACTIVE:
             return
         live = self.contexts.get(context.id)
@@ -247,12 +255,10 @@ class LiveAnswers:
         return live.drafts[seq].piece if live is not None and seq in live.drafts else None
 
     def discover(self, replica: Replica, context: Context, read: Iterable[BodyRow] = ()) -> None:
-        """Start tracking a context's unfinished answers that this process does not know of yet, as
-        after a restart. Otherwise they would never time out, and clients would wait for them
-        forever.
+        """Find a context's unfinished answers and start tracking them, for example after a restart.
+        An untracked answer would never time out, so clients could wait for it forever.
 
-        `read` holds any messages that the caller has just read. They are checked for unfinished
-        answers too.
+        `read` gives additional stored messages to check.
         """
         if context.meta.status != ACTIVE:
             return
@@ -265,8 +271,8 @@ class LiveAnswers:
                 self._note_message(replica, context.id, seq, body)
 
     def note_follower(self, replica: Replica, context: Context) -> None:
-        """Record that a client has begun watching a context through this node, so that it gets the
-        text of any answers that are streaming."""
+        """Record that a client has begun watching a chat through this node. The client will then
+        get the live text of any answer that is being generated."""
         self.discover(replica, context)
         if (live := self.contexts.get(context.id)) is not None:
             self._note_change(live)

@@ -59,10 +59,10 @@ token budget."""
 async def find_context(
     shards: ShardDirectory, context_id: str, local: int | None = None
 ) -> tuple[Replica, Context]:
-    """Look up a context, and return `(this node's replica of its shard, context)`.
+    """Look up a context on this node, and return it with the replica that holds it.
 
-    By default the read is linearizable (promise H5 in docs/promises.md). To allow a stale read,
-    pass the lowest acceptable version of the context as `local`.
+    By default the result reflects every acknowledged write (promise H5 in docs/promises.md). With
+    `local=N` it may be stale, but the context's version is at least N.
 
     Raises `ContextNotFound` if there is no such context, and `Unavailable` if the replica cannot
     catch up.
@@ -91,8 +91,8 @@ async def find_context(
 
 
 async def find_with_memory(shards: ShardDirectory, context_id: str) -> tuple[Replica, Context]:
-    """Find a context with a linearizable read, and reserve memory for working on its whole window.
-    Raises `ContextNotFound`, or `Overloaded` if memory is short."""
+    """Look up a context's latest state, and reserve enough RAM to process its window. Raises
+    `ContextNotFound`, or `Overloaded` if RAM is short."""
     replica, context = await find_context(shards, context_id)
     size = window_bytes(context)
     if size < LARGE_WORK_BYTES:
@@ -199,8 +199,8 @@ def _own_settings(config: Config, policies: dict[str, Policy]) -> dict[str, Any]
 def context_view(
     context_id: str, meta: ContextMeta, state: ShardState, own: Preamble = NO_PREAMBLE
 ) -> ContextView:
-    """Build the API's description of a context from its stored settings and counters (`meta`),
-    without loading its messages. `own` holds the instructions and tools to include, if any."""
+    """Describe a context for an API response, without loading its messages. To show its system
+    instructions and tool definitions too, pass them as `own`."""
     config, expires_at_ms = followed_config(meta.config, state.policies), state.expires_at_ms(meta)
     trigger, target = resolve_ratios(
         config.trigger_ratio, config.target_ratio, strategy_for(config.policy, state.policies)
@@ -246,9 +246,11 @@ def context_view(
 def window_members(
     meta: ContextMeta, plan: Plan, model: str | None, needs_refill: bool
 ) -> dict[str, Any]:
-    """Return the fields of a window response that name the model and list warnings, for example
-    that the policy's summarizer is failing. `needs_refill` adds a warning that the window may lack
-    old messages that would now fit."""
+    """Return the model information and the warnings for a window response. One such warning is that
+    summaries are failing.
+
+    Set `needs_refill` to warn that dropped messages may fit again but have not been put back yet.
+    """
     members, run = model_members(meta.config, model), meta.window.run
     if needs_refill:
         members["warnings"] = [*members.get("warnings", ()), NOT_REFILLED]
@@ -268,9 +270,11 @@ def window_members(
 
 
 def model_members(config: Config, model: str | None = None) -> dict[str, Any]:
-    """Return the fields of a window response that describe the context's model: its name, and
-    warnings such as "the model is unknown". If the read asks for a different `model`, the warnings
-    are about that model."""
+    """Return the model's name and any warnings about it, as fields for a window response. An
+    unknown model causes a warning, for example.
+
+    Pass `model` if the request overrides the context's model. It affects only the warnings.
+    """
     names = {"model": config.alias, "model_family": config.model}
     if not config.alias:
         names = {"model": config.model} if config.model else {}
@@ -336,8 +340,8 @@ def _policy_view(spec: PolicySpec, policies: dict[str, Policy]) -> PolicyView:
 
 
 class Tenants:
-    """Tells which tenant a context belongs to: `tenants.of(context_id)`. All contexts count as one
-    tenant's until `use` installs the real lookup function."""
+    """Looks up the tenant that owns a context: `tenants.of(context_id)`. The result is always ""
+    until a lookup function is set with `use`."""
 
     def __init__(self) -> None:
         self.of: Callable[[str], str] = lambda _: ""

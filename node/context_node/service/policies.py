@@ -79,8 +79,8 @@ class NamedPolicies(Operations):
     """Serializes writes of policies, so that two concurrent writes cannot together exceed the size
     limit for all policies."""
     _copying: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Makes this node copy large policies to its shards one at a time, instead of to all at
-    once."""
+    """Held while a large policy is copied to a shard. Every shard needs its own copy, and this
+    keeps the node from writing them all at once."""
 
     @write(On.SYSTEM_LEADER)
     async def put_policy(self, name: str, request: PutPolicy) -> NamedPolicyView:
@@ -165,8 +165,8 @@ class NamedPolicies(Operations):
             await self._copy(record)
 
     async def keep_copying(self) -> None:
-        """Keep copying new and changed policies to the shards that this node leads, until
-        cancelled. This catches up a shard that had no leader when a policy changed."""
+        """Periodically copy new and changed policies to the shards that this node leads, until
+        cancelled. A shard could otherwise miss a change made while it had no leader."""
         while True:
             await asyncio.sleep(COPY_INTERVAL_S)
             system = self.shards.held(SYSTEM_SHARD)
@@ -279,9 +279,11 @@ def _check_key(compactor: Compactor | None, keys_dir: Path | None) -> None:
 
 
 def _with_retention_dates(system: Replica, record: PolicyRecord, now_ms: int) -> PolicyRecord:
-    """Add timestamps to a policy that is being saved: when its retention period changed, and when
-    it stopped being the default policy. Such a change starts a grace period, so that a mistake does
-    not delete idle chats at once."""
+    """Return the policy `record` with the start times of its grace periods filled in.
+
+    A grace period keeps a mistaken edit from deleting idle chats at once. One starts when a
+    policy's retention changes, or when it becomes or stops being the default.
+    """
     present = system.machine.policies.get(record.name)
     old = present.record if present else msgspec.structs.replace(record, deleted=True)
     since_ms, until_ms = old.retention_since_ms, old.default_until_ms

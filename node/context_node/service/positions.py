@@ -56,9 +56,12 @@ def _scan(
     count: int,
     before: Position | None,
 ) -> Iterator[Position | None]:
-    """Yield `(sort value, context id)` for each context that matches the filter `wanted`, in order.
-    During a long scan, also yield None now and then, as a signal for the caller to let other
-    requests run."""
+    """List up to `count` contexts that match `wanted`, between the pagination bounds `after` and
+    `before`.
+
+    Yields `(sort value, context id)` in order. An occasional None tells the caller to let other
+    requests run.
+    """
     changes, streams = replica.machine.changes, list[Iterable[tuple[Position, bool]]]()
     changed = {*changes.contexts, *changes.purged_ids}
     for search in wanted.searches():
@@ -89,9 +92,8 @@ def _matches(replica: Replica, wanted: ListFilter, context_id: str) -> bool:
 def _pending(
     replica: Replica, wanted: ListFilter, search: Search, after: Position | None
 ) -> Iterator[Position]:
-    """Yield `(sort value, context id)` for the contexts that match `wanted` and have changes that
-    are still only in memory. The database's indexes are out of date for these contexts. The results
-    are unsorted."""
+    """Find the contexts that match `wanted` among those with unsaved changes, which a database
+    query could miss. Yields `(sort value, context id)` in no particular order."""
     terms, prefix = frozenset(search.terms), wanted.prefix
     for context_id, context in replica.machine.changes.contexts.items():
         if (terms and not terms <= context.index_terms()) or not context_id.startswith(prefix):
@@ -106,8 +108,8 @@ def _pending(
 
 
 def stored_meta(replica: Replica, context_id: str) -> ContextMeta | None:
-    """Read a context's settings and counters from the database, ignoring changes that are only in
-    memory. Returns None if the context is not there or has been purged."""
+    """Read a context's settings and counters as they were last written to the database. Returns
+    None if the context is not there, or has been permanently deleted since."""
     if context_id in replica.machine.changes.purged_ids:
         return None
     row = replica.store.context_by_id(context_id)

@@ -1,9 +1,8 @@
-"""Counts the tokens of messages, and encodes the messages for the Raft log.
+"""Prepares messages for the Raft log by counting their tokens and encoding them.
 
-It also counts the *preamble*: the system instructions and tool definitions that are sent with every
-window. A policy can define a preamble for contexts with many different models. Since every loaded
-tokenizer takes memory, a shard counts that preamble only with the tokenizers that its contexts
-actually use.
+It also counts the tokens of system instructions and tool definitions. When these come from a
+policy, they may be used with many models. To save memory, a shard counts them only with the
+tokenizers that its own contexts use.
 """
 
 import asyncio
@@ -228,15 +227,19 @@ async def preamble_change(
 
 
 async def counted_copy(record: PolicyRecord, tokenizers: Iterable[str], at_ms: int) -> CopyPolicy:
-    """Build the command that copies a policy to a shard, with the token counts of the policy's
-    instructions and tools for each of the `tokenizers`."""
+    """Build the Raft command that gives a shard its own copy of a named policy.
+
+    The command includes the size of the policy's system instructions and tool definitions, counted
+    with each of the `tokenizers`.
+    """
     sizes = {name: await count_preamble(record.preamble, name) for name in sorted(tokenizers)}
     return CopyPolicy(at_ms, record, sizes)
 
 
 async def count_policy(replica: Replica, ref: str | None, tokenizer: str, at_ms: int) -> None:
-    """Make sure that the shard has token counts of a policy's instructions and tools for
-    `tokenizer`. Call this before a context with that tokenizer uses the policy."""
+    """Count the tokens in the instructions and tools of the policy named `ref`, unless the shard
+    already has the counts for `tokenizer`. A context needs these counts before it can use the
+    policy."""
     policy = None if ref is None else replica.machine.policies.get(ref)
     if policy is not None and policy.record.preamble and tokenizer not in policy.sizes:
         accepted(await replica.propose(await counted_copy(policy.record, [tokenizer], at_ms)))
@@ -250,11 +253,12 @@ async def count_open_cuts(
     rules: Rules,
     replaced_id: str | None = None,
 ) -> None:
-    """Fix the token counts of a message that began streaming under release 0.2, which stored some
-    of them only as estimates. Does nothing if the context has no such message.
+    """Recount the tokens of a context's unfinished streamed message, if release 0.2 wrote it. That
+    release stored only estimates for some counts.
 
-    `replaced_id` names a message to skip because the caller is about to overwrite it. Raises
-    `Stale` if the message grows in the meantime, and the errors of `Replica.propose`.
+    Does nothing if the message's id is `replaced_id`, which the caller passes when it is about to
+    overwrite a message. Raises `Stale` if the message grows during the count, and any error of
+    `Replica.propose`.
     """
     context = replica.context(context_id)
     opened = context and context.meta.open_message(context.meta.open_seq)
@@ -273,8 +277,8 @@ async def count_open_cuts(
 
 
 def are_long(messages: Sequence[NewMessage], chars_max: int = tokens.THREAD_CHARS_MIN) -> bool:
-    """Return whether these messages are too long to tokenize in one go on the event loop. The limit
-    is the work of tokenizing `chars_max` characters of plain text."""
+    """Return whether tokenizing these messages would block the event loop for too long, meaning
+    longer than `chars_max` characters of plain text would."""
     characters = 0
     for message in messages:
         for part in message.parts:

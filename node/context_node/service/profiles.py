@@ -1,11 +1,9 @@
-"""Keeps a user's profile: a short list of facts that the model sees at the start of each new chat.
+"""Keeps a user's profile: a short list of facts, such as "Lives in Oslo.", that the model sees at
+the start of each new chat.
 
-    entry = await profiles.remember(id, scope, "Lives in Oslo.", [3], [Source("chat-1", 12)], actor)
-    await profiles.forget(id, scope, entry.id, [], actor)
-
-A profile is stored as an ordinary context, with one message for each fact. Each fact lists the
-chats in which it was learned, including those of any facts that it replaced. That way, erasing a
-message can also erase the facts learned from it (promise H8 in docs/promises.md).
+A profile is stored as an ordinary context, with one message per fact. Each fact records its
+sources, so that erasing a message also erases the facts learned from it (promise H8 in
+docs/promises.md). A fact that replaces another inherits its sources.
 """
 
 import asyncio
@@ -39,9 +37,8 @@ from context_node.state.shard.sharing import RecallScope
 from context_windows.preparation.new_messages import NewMessage
 
 SOURCES_MAX = 5_000
-"""Each fact remembered about a user refers to the chats in which it was learned. This is the
-maximum number of such references for one user, which keeps the facts quick to load for each new
-chat."""
+"""The maximum number of links from a user's remembered facts to the chats they came from. The limit
+keeps the facts quick to load."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -59,11 +56,11 @@ class Profiles(Operations):
 
     @read(On.SHARD_REPLICA)
     async def scope_of(self, context_id: str) -> tuple[RecallScope, Source]:
-        """Find out which user a chat belongs to, in order to remember a fact from it.
+        """Return the owner and the source to record for a fact that was learned in this chat.
 
-        Returns the user's identity (a metadata value, such as a user id) and a reference to the
-        chat's last message. Raises `ContextNotFound` for an unknown chat, and `Unprocessable` if
-        memory is turned off for it.
+        The owner is the user named in the chat's metadata. The source is the chat's last message.
+        Raises `ContextNotFound` for an unknown chat, and `Unprocessable` if memory is turned off
+        for it.
         """
         replica, context = await find_context(self.shards, context_id)
         if (peers := peers_of(context, replica.machine.policies, self.tenants)) is None:
@@ -75,8 +72,9 @@ class Profiles(Operations):
 
     @read(On.SHARD_REPLICA)
     async def has_new_erasure(self, context_id: str) -> bool:
-        """Return whether any message was erased after the user's latest question. If so, the model
-        that is answering may have seen the erased text. Raises `ContextNotFound`."""
+        """Return whether an erasure has taken place in this chat since the user last asked a
+        question. If so, the model that is now answering may have seen the erased text. Raises
+        `ContextNotFound`."""
         history = (await find_context(self.shards, context_id))[1].meta.history
         return any(history.erased_version > version for _, version in history.questions[-1:])
 
@@ -135,12 +133,12 @@ class Profiles(Operations):
     async def forget(
         self, profile_id: str, scope: RecallScope, id: int, asking: Sequence[Source], actor: Actor
     ) -> None:
-        """Erase the fact `id` from the facts remembered about a user. Raises `MessageNotFound` if
-        there is no such fact.
+        """Erase a fact that is remembered about a user. Raises `MessageNotFound` if no fact has
+        this `id`.
 
-        The messages that mention the fact are also hidden from the user's other chats, so that a
-        search cannot find it again. That includes the user's request to forget it, which `asking`
-        points to.
+        The messages that the fact came from are also hidden from searches by the user's other
+        chats. So is the user's request to forget it. `asking` says where in a chat that request was
+        made.
         """
         async with self._turns.setdefault(profile_id, asyncio.Lock()):
             entries = await self.entries(profile_id)
@@ -167,10 +165,11 @@ class Profiles(Operations):
         asking: Sequence[Source],
         actor: Actor,
     ) -> None:
-        """Make sure that the newly remembered fact `entry` is not based on text that has just been
-        erased. If it may be, erase the fact too, and raise `Unprocessable`.
+        """Guard against an erasure that races with saving a fact about a user.
 
-        `old` holds the facts that it replaces, and `asking` names the chat in which it was learned.
+        The new fact, `entry`, may repeat text from the facts that it replaces (`old`) or from the
+        chat where it was learned (`asking`). If anything there has just been erased, erase `entry`
+        too and raise `Unprocessable`.
         """
         kept = await self.entries(profile_id)
         is_lost = any(each not in kept for each in old)

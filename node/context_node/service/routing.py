@@ -1,17 +1,21 @@
 """Routes each operation to the node that must run it, and retries writes that conflict with others.
 
+For example, this method can be called on any node, and runs on the leader of the context's shard:
+
     class Writes(Operations):
         @write(On.SHARD_LEADER)
         async def report_usage(self, context_id: str, request: Usage) -> ContextView: ...
 
-This method can now be called on any node, and runs on the leader of the context's shard. Its
-arguments and result travel as MessagePack, so each needs a type that msgspec can decode, and none
-may be keyword-only. Never change a released operation's name or parameters, because old and new
-nodes call each other during an upgrade.
+When you write such a method:
 
-A node that receives a forwarded call never forwards it again, and applies load limits as if the
-client had called it directly. If the response to a write is lost, the write is not resent, because
-it may already have taken effect (promise P13 in docs/promises.md).
+- Give its arguments and result types that msgspec can decode from MessagePack.
+- Do not use keyword-only parameters.
+- Never change its name or parameters after a release, because old and new nodes call each other
+  during an upgrade.
+
+The receiving node never forwards a call again, and applies its usual overload limits to it. A write
+whose response is lost is not resent, because it may already have taken effect (rule P13 in
+docs/internals/rules.md).
 """
 
 import asyncio
@@ -39,21 +43,24 @@ from context_node.state.shard.commands import Rules
 # Not 1, because some appends need a second attempt even without competition, to load an old tool
 # call.
 FREE_ATTEMPTS = 2
-"""How many times a write is tried before it gets priority. If it still conflicts with concurrent
-writes to the same context, those must wait until it has finished."""
+"""How many times a write is tried while other writes to the same context may run concurrently.
+
+If all these attempts conflict, the write blocks the others while it retries, so that it is not
+starved.
+"""
 
 RETRIES_MAX = 8
-"""When a write keeps conflicting with other writes to its context, new writes are paused to let it
-through. This is how many more times it is then tried, since writes already under way can still
-conflict with it."""
+"""The maximum number of further attempts at a conflicting write once it has been given priority.
+Priority holds back new writes to the same context, but those already under way can still
+conflict."""
 
 
 class On(Enum):
     """Says which node of the cluster must run a method decorated with `@read` or `@write`."""
 
     SHARD_LEADER = auto()
-    """Run the method on a shard's leader. The method's first argument selects the shard, and is
-    either a context id or a shard number."""
+    """A method decorated with this option, as in `@write(On.SHARD_LEADER)`, runs on a shard's
+    leader. Its first argument, a context id or shard number, selects the shard."""
     SHARD_REPLICA = auto()
     """Run the method on this node if it has a working replica of the shard, and otherwise on the
     shard's leader. The method's first argument, a context id or a shard number, selects the
@@ -89,18 +96,17 @@ Method = Callable[Concatenate[Self, P], Coroutine[Any, Any, Result]]
 
 
 def read(on: On) -> Callable[[Method[Self, P, Result]], Method[Self, P, Result]]:
-    """Return a decorator for a method that changes no stored data, and must run on the node that
-    `on` selects. The caller gets `Unavailable` if that node's response is lost."""
+    """Decorate a read-only method so that its calls are forwarded to the right node, as in
+    `@read(On.SHARD_LEADER)`. A call raises `Unavailable` if that node's response is lost."""
     return lambda method: _declare(method, on, is_write=False)
 
 
 def write(on: On) -> Callable[[Method[Self, P, Result]], Method[Self, P, Result]]:
-    """Return a decorator for a method that changes data, and must run on the node that `on`
-    selects.
+    """Decorate a method that changes data, so that calls are forwarded to the right node. `on` says
+    which node that is, such as the shard's leader.
 
-    The caller gets `OutcomeUnknown` if that node's response is lost. The method may raise
-    `NotShardLeader` only before it has changed anything, because the call is then repeated on the
-    new leader.
+    If the response is lost, the caller gets `OutcomeUnknown`. If the method raises
+    `NotShardLeader`, it is retried on the new leader, so it must not have changed anything yet.
     """
     return lambda method: _declare(method, on, is_write=True)
 
@@ -110,7 +116,8 @@ class _Operation:
     on: On
     call: RemoteCall[*tuple[Any, ...], Any]
     method: Callable[..., Awaitable[Any]]
-    """The undecorated method, which runs the operation on this node."""
+    """The original method, without the `@read` or `@write` decorator that forwards calls to the
+    right node."""
 
 
 _OPERATIONS: defaultdict[str, list[_Operation]] = defaultdict(list)
@@ -153,8 +160,11 @@ class OperationRouter:
     async def run(
         self, operation: _Operation, group: Operations, arguments: tuple[Any, ...]
     ) -> Any:
-        """Run an operation locally if possible, and otherwise forward it. Raises the operation's
-        errors and those of `Endpoint.call_leader`."""
+        """Call a service method on the node that must handle it: this node if possible, and
+        otherwise usually the shard's leader. `group` is the object that the method belongs to.
+
+        Raises the method's errors and those of `Endpoint.call_leader`.
+        """
         if operation.on is On.NODE:
             return await self.endpoint.call(arguments[0], operation.call, None, *arguments)
         shard = self._shard(operation, arguments)
@@ -219,26 +229,24 @@ class OperationRouter:
 
 
 class Proposer:
-    """Retries a write whose context has changed while its Raft command was being prepared. Such a
-    command is rejected with `Stale` (see `state.apply.checks`).
+    """Retries writes that lose a race with another write to the same context.
 
-        await proposer.repeat(context_id, attempt)    # `attempt` builds and proposes the command
-
-    In a busy context, a slow write might never succeed. So after two rejections, the other writes
-    to that context must wait until it has finished.
+    A Raft command is rejected with `Stale` if its context changed while the command was being
+    prepared. In a busy context, a slow write could lose every time. So after two rejections, other
+    writes must wait for it.
     """
 
     def __init__(self) -> None:
         self._retrying: dict[str, asyncio.Event] = {}
-        """The contexts in which new writes must wait while a conflicting write is retried. Each has
-        an event that is set when they may continue."""
+        """Locks, by context id, that hold back new writes so that a write which keeps hitting
+        conflicts can finish. Setting the event releases the lock."""
 
     async def repeat(self, name: str, attempt: Callable[[], Awaitable[Result]]) -> Result:
-        """Run a write, and return its result. `attempt` is called again whenever it raises `Stale`,
-        which means that the context `name` has changed in the meantime.
+        """Run the write `attempt`, retrying if it raises `Stale` because another write got there
+        first. `name` is the id of the context being written.
 
-        Raises `Unavailable` after `RETRIES_MAX` retries. `attempt` must not call `repeat` itself,
-        which could deadlock.
+        Returns the write's result, or raises `Unavailable` after too many retries. Nested calls can
+        deadlock.
         """
         for _ in range(FREE_ATTEMPTS):
             while name in self._retrying:

@@ -110,8 +110,8 @@ class Service:
         random_bytes: Callable[[int], bytes],
         bucket: Destination | None,
     ) -> None:
-        """Create all operations. `router` is None on a standalone node, and `bucket` is None if
-        files are not kept in object storage."""
+        """Create and connect the objects that implement the node's API. `router` is None on a
+        standalone node, and `bucket` is None if files are not kept in object storage."""
         loader = WindowLoader(histories, preparer.recount, rules)
         common = _Common(
             shards=shards, router=router, proposer=Proposer(), rules=rules, now_ms=now_ms

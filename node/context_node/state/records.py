@@ -1,10 +1,8 @@
-"""Encodes structs for storage, so that adding a field does not change the bytes until the field is
-used.
+"""Encodes structs for storage, so that old and new releases write the same bytes.
 
-Replicas compare their data byte for byte, even during an upgrade, when they run different releases
-(promise W5 in docs/promises.md). Structs are stored as arrays, for which msgspec writes every field
-despite `omit_defaults`. This module therefore drops newly added fields while they have their
-default values.
+Replicas compare their data byte for byte, even in the middle of an upgrade. A field that a new
+release adds must therefore be left out while it has its default value. msgspec's `omit_defaults`
+does not do this for structs that are stored as arrays. See promise W5 in docs/promises.md.
 """
 
 from collections.abc import Callable
@@ -43,11 +41,11 @@ def record_encoder(kind: Any) -> Callable[[Any], bytes]:
 
 
 def _find_added_fields(kind: Any, added: dict[type, list[Any]]) -> bool:
-    """Return whether the type `kind` is or contains a struct that has gained fields since its first
-    release.
+    """Find the struct fields within the type `kind` that older releases lack, and return whether
+    there are any.
 
-    As a side effect, `added` maps each such struct to the default values of its new fields. Structs
-    that merely contain one are mapped to an empty list.
+    The results go into `added`, as {struct: defaults of its new fields}, so that the encoder can
+    omit unused fields. Enclosing structs are listed too, even if they have no new fields.
     """
     if not isinstance(kind, inspect.StructType | inspect.NamedTupleType):
         members = msgspec.structs.astuple(kind) if isinstance(kind, inspect.Type) else kind

@@ -1,6 +1,6 @@
 """Renders a window as the JSON response of `GET /contexts/{id}/context`.
 
-Equal windows always give identical bytes (promise W5 in docs/promises.md).
+Equal windows must always give identical bytes, as docs/promises.md guarantees.
 """
 
 from collections.abc import Mapping, Sequence
@@ -105,11 +105,11 @@ def segments(extents: Sequence[Extent], last_seq: int) -> list[Segment]:
 def _fill(
     result: list[Segment], covers: list[tuple[int, int]], first: int, last: int
 ) -> list[tuple[int, int]]:
-    """Classify the messages from seq `first` to `last`, which are not in the window, as summarized
-    or missing. Append the resulting `summary` and `gap` segments to `result`.
+    """Describe the messages from seq `first` to `last`, which were left out of the window.
 
-    `covers` lists the seq ranges of the window's summaries. Return those that extend past `last`,
-    for use in the next call.
+    `covers` lists the seq ranges that have summaries. Each summarized stretch is appended to
+    `result` as a `summary` segment, and each other stretch as a `gap`. Returns the ranges in
+    `covers` that extend past `last`.
     """
     reached = first - 1
     used = 0

@@ -1,14 +1,14 @@
 """Manages the files in a node's data directory.
 
-`log.db` is the Raft log of all shards. Each shard's data is in `state/SHARD-GENERATION.db`, where
-the *generation* is a random id that changes when a Raft snapshot replaces the database.
+- `log.db` is the Raft log of all shards.
+- `state/SHARD-GENERATION.db` is one shard's database. GENERATION is a random id that changes
+  when a Raft snapshot replaces the database.
 
-The log records which file each shard uses, but only after that file has been synced (rule P6 in
-docs/internals/rules.md). Any other file is left over from a crash, and is deleted at the next
-start.
+The log lists each shard's current database. A database must be fsynced before it is listed.
+Unlisted databases are leftovers from a crash, and are deleted at startup.
 
-If the log is corrupt, the shards' files may be the last copy of their data. They are then kept
-until the cluster has replaced this node's replicas.
+If the log is corrupt, the databases may be the last copy of their data. They are then kept until
+the cluster has replaced this node's replicas.
 """
 
 import logging
@@ -40,8 +40,8 @@ STATE_NAME = re.compile(r"(\d+)-(\w+)\.db")
 id."""
 
 FIRST_INDEX = 1
-"""The log index, and also the term, at which a new Raft group starts. Its initial membership is
-treated as entry 1, already applied."""
+"""The log index and term of a newly created Raft group. The index is 1 because the initial member
+list counts as the first log entry."""
 
 
 class StateFile(NamedTuple):
@@ -86,8 +86,8 @@ class DataDirectory:
         )
 
     def state_path(self, shard: int, generation: str) -> str:
-        """Return the path of a shard's database file. `generation` is the random id in the file's
-        name."""
+        """Return the path of a shard's database file. `generation` is a random id that tells apart
+        different files of the same shard."""
         return os.path.join(self._state_dir, f"{shard:05d}-{generation}.db")
 
     def create(self) -> None:
@@ -144,8 +144,8 @@ class DataDirectory:
     def check_is_empty(self) -> None:
         """Raise `StorageFailed` if any shard's database holds data.
 
-        This is called when a node starts with an empty Raft log. Existing data then means that the
-        log was lost, and starting as a new node would lose that data too.
+        A node that has lost its Raft log looks like a new node. This check keeps it from starting
+        afresh and losing its databases too.
         """
         for name in self.disk.names_in(self._state_dir):
             if not name.endswith(".db"):

@@ -1,16 +1,14 @@
-"""A node's access to its disk.
+"""Helpers for accessing and monitoring a node's disk.
 
-`DiskAccess` has the file system calls that do not go through SQLite.
+`DiskAccess` makes the file system calls that do not go through SQLite.
 
-`Worker` runs blocking jobs, such as checkpoints, one at a time in a thread, at a third of the
-overhead of `run_in_executor`. It runs fsyncs in a second, native thread: there are a thousand a
-second, and a Python thread would need the interpreter lock for each.
+`Worker` runs blocking disk jobs in a thread, at a third of the overhead of `run_in_executor`. The
+frequent fsyncs get their own native thread, which does not need the GIL.
 
-`DiskSpace` says when the disk is low on space or full. New writes are refused while some space is
-still free. This *reserve* is for checkpoints, for wiping deleted data, and for the next start.
+`DiskSpace` tracks free space. Writes are refused before the disk is full, to leave a *reserve* for
+SQLite checkpoints, wiping deleted data and restarting.
 
-`DiskWatch` detects a slow disk. A node with one should not lead shards, because all their writes
-would wait for it.
+`DiskWatch` detects a slow disk, which would delay all writes to the shards that the node leads.
 """
 
 import asyncio
@@ -302,8 +300,8 @@ class Worker:
         self._sync_outcomes: deque[Outcome] = deque()
 
     def submit(self, job: Callable[[], Any], outcome: Outcome) -> None:
-        """Run `job` in the thread, then `outcome(result, error)` on the event loop. Raises
-        `RuntimeError` after `close`."""
+        """Queue `job` to run in this worker's background thread. When it ends, `outcome(result,
+        error)` is called on the event loop. Raises `RuntimeError` if the worker is closed."""
         if self.is_closed:
             raise RuntimeError("this worker was closed")
         self._jobs.put((job, outcome))
@@ -338,7 +336,8 @@ class Worker:
                 )
 
     async def run(self, job: Callable[[], Any]) -> Any:
-        """Run `job` in the thread and return its result, or raise its error."""
+        """Run the blocking function `job` in the disk worker's thread. Return its result, or raise
+        its error."""
         done: asyncio.Future[Any] = self._loop.create_future()
         self.submit(job, partial(settle, done))
         return await done
@@ -401,8 +400,8 @@ class DiskSpace:
         reserve for maintenance and the space needed by writes in progress. It is negative if the
         disk is full."""
         self.overdraft_bytes = 0.0
-        """How many bytes small writes may borrow from the disk's maintenance reserve once all other
-        space is used up. As a result, a nearly full disk refuses large writes before small ones."""
+        """How many bytes small writes may take from the disk space that is set aside for
+        maintenance. This keeps them working for a while after large writes are refused."""
         self.charged_bytes = 0
         """A running estimate of the disk space, in bytes, taken by all writes since the node
         started."""
@@ -445,7 +444,8 @@ class DiskWatch:
         self._began = now
 
     def end(self, now: float) -> None:
-        """Stop timing a commit, and update the running mean."""
+        """Record that a write to disk has finished. Its duration updates the average by which a
+        slow disk is detected."""
         if self._began is None:
             return
         self.mean_s += MEAN_WEIGHT * (now - self._began - self.mean_s)

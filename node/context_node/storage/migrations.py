@@ -61,8 +61,11 @@ DATA_FORMAT: Final = FIRST_FORMAT + len(MIGRATIONS)
 """The version of the on-disk data format that this release writes."""
 
 ROOTS_MAX: Final = 128
-"""The maximum number of tables and indexes that one upgrade may add to a database. A page is
-allocated for each of them before the migration runs."""
+"""The maximum number of tables and indexes that one upgrade may add to a database.
+
+This many spare pages are written before migrating. Otherwise SQLite would start a new table by
+reading an unwritten page, which has no checksum yet.
+"""
 
 LOG_SCRIPTS: Final = [migration.log for migration in MIGRATIONS]
 STATE_SCRIPTS: Final = [migration.state for migration in MIGRATIONS]
@@ -126,7 +129,10 @@ def other_version(
 
 
 def both_versions(release: str | None, what: str, found: int, own: int) -> str:
-    """Return the part of an error message that says which release wrote the data and which is
-    running."""
+    """Describe a version mismatch between stored data and this program, for an error message.
+
+    The text reads "was written by release 0.4 (format 5), and this is 0.3 (format 4)". Here `what`
+    is "format", `found` is 5 and `own` is 4.
+    """
     writer = f"release {release}" if release else "a development version before 0.1"
     return f"was written by {writer} ({what} {found}), and this is {__version__} ({what} {own})"

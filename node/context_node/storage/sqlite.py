@@ -87,9 +87,12 @@ class CommitMark:
     """
 
     def __init__(self, database: str, disk: DiskAccess) -> None:
-        """Read the file that records how many durable commits `database` must have. Do this before
-        SQLite opens the database. Raises `StorageCorrupt` if the database had commits but is
-        gone."""
+        """Load the expected number of commits for `database` from a small file next to it. That
+        number is used to detect lost commits.
+
+        Call this before SQLite opens the database. Raises `StorageCorrupt` if commits are expected
+        but the database is missing.
+        """
         self._database, self._path, self._disk = database, database + MARK_SUFFIX, disk
         stored = disk.read_at(self._path, 0, _RECORD_BYTES) if disk.exists(self._path) else b""
         record = without_checksum(stored)
@@ -104,7 +107,8 @@ class CommitMark:
             raise StorageCorrupt(self._database, "open", "the file is missing or empty")
 
     def check(self, connection: apsw.Connection) -> None:
-        """Raise `StorageCorrupt` if the database that was just opened has lost durable commits."""
+        """Raise `StorageCorrupt` if a newly opened database has lost commits. This compares the
+        database's commit counter with a copy kept in a separate file."""
         found = _read_commits(connection)
         if found < self._commits:
             what = (
@@ -129,15 +133,17 @@ class CommitMark:
         )
 
     def advance(self) -> None:
-        """Add one to the commit count in the file next to the database, after a commit has become
-        durable. The file is written but not fsynced, so call `sync` to make the count survive a
-        power cut."""
+        """Count one more durable commit. The count is kept in a separate file, to detect a database
+        that has lost commits.
+
+        That file is not fsynced until `sync` is called.
+        """
         self._commits += 1
         self._write()
 
     def sync(self) -> None:
-        """Fsync the file that records how many commits the database must have. Another thread may
-        safely update the count during this call."""
+        """Fsync the commit count, which is kept in a file next to the database to detect lost
+        commits. Another thread may safely update the count during this call."""
         # Set before the sync, so that a concurrent `advance` leaves the flag cleared.
         self.is_synced = True
         try:
@@ -146,14 +152,13 @@ class CommitMark:
             pass  # The next write creates it again.
 
     def checkpoint(self, connection: apsw.Connection, *, truncate: bool = False) -> bool:
-        """Run a SQLite WAL checkpoint, and update the commit count that is kept next to the
-        database to detect data loss. With `truncate`, also empty the WAL file.
+        """Copy SQLite's write-ahead log (WAL) into the database file. With `truncate`, also empty
+        the WAL. The side file that is used to detect lost commits is updated too.
 
-        Return True on success, or False if a reader blocked the checkpoint. Raises `StorageCorrupt`
-        if the database or its WAL is missing.
+        Returns False if a reader blocked the checkpoint. Raises `StorageCorrupt` if the database or
+        its WAL is missing.
 
-        No transaction may run during this call, and the previous one must have been recorded with
-        `count`.
+        Call this only between transactions, and only if `count()` was called for the last one.
         """
         self.check_file()
         try:
@@ -199,10 +204,12 @@ def check_sqlite_version(version: str | None = None) -> None:
 
 
 def open_database(path: str, options: DatabaseOptions) -> tuple[apsw.Connection, CommitMark]:
-    """Open or create the database at `path`. Returns the connection, and the commit counter that
-    detects lost commits. All checkpoints must go through that counter's `checkpoint`.
+    """Open or create the SQLite database at `path`. The caller must hold `DiskAccess.lock` on the
+    data directory.
 
-    The caller must hold the data directory's lock (`DiskAccess.lock`), and close the connection.
+    Returns a connection, which the caller must close, and a `CommitMark`, which detects lost
+    commits. Always checkpoint through `CommitMark.checkpoint`.
+
     Raises `RuntimeError` if SQLite is too old, and `StorageError` if the file cannot be opened, is
     not a database or is locked.
     """
@@ -227,7 +234,8 @@ def open_database(path: str, options: DatabaseOptions) -> tuple[apsw.Connection,
 
 
 def connect(path: str, disk: DiskAccess, statements: int = 4) -> apsw.Connection:
-    """Open or create a database whose pages have checksums. Raises `apsw.Error`."""
+    """Open or create a SQLite database with page checksums. `statements` is the number of prepared
+    statements to cache. Raises `apsw.Error`."""
     connection = apsw.Connection(path, vfs=_checksum_vfs(disk.vfs), statementcachesize=statements)
     connection.pragma("page_size", PAGE_BYTES)
     connection.reserve_bytes("main", CHECKSUM_BYTES)
@@ -278,8 +286,11 @@ def wal_file(connection: apsw.Connection) -> int:
 def check_pages(
     connection: apsw.Connection, path: str, first: int = 0, count: int = 1 << 32
 ) -> int:
-    """Verify the checksums of the database's pages [first, first + count), and return the file's
-    total number of pages. The last checkpoint must have completed. Raises `StorageCorrupt`."""
+    """Verify the checksums of `count` database pages starting at `first`, and return the total
+    number of pages in the file. Raises `StorageCorrupt` if one is damaged.
+
+    This reads the file directly, so SQLite's last WAL checkpoint must have completed.
+    """
     file = _file_address(connection, apsw.SQLITE_FCNTL_FILE_POINTER)
     pages, corrupt = _native.check_pages(file, first, count)
     if corrupt is not None:

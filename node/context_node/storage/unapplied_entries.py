@@ -4,8 +4,6 @@ apply.
 After a crash, the newest acknowledged writes may exist only in the log. A release with different
 rules for building windows could reject those writes, or get different results from them. The check
 runs before anything is migrated, so the earlier release can still open the directory.
-
-This upholds the promises H1, W5 and B6 in docs/promises.md.
 """
 
 from collections.abc import Callable, Mapping
@@ -37,11 +35,12 @@ def check_unapplied_entries(
     log: apsw.Connection,
     meta: Mapping[str, Any],
 ) -> None:
-    """Before an upgrade, raise `OtherVersion` if the Raft log has a pending entry that only an
-    earlier release can apply. Raises `StorageCorrupt` if the log is damaged.
+    """Check that this release can apply the Raft log entries that an older release left unapplied.
 
-    `path`, `log` and `meta` are the log's file, connection and metadata. `state_path` returns the
-    path of a shard's database.
+    Raises `OtherVersion` if it cannot, and `StorageCorrupt` if the log is damaged.
+
+    `path`, `log` and `meta` are the log's file, SQLite connection and metadata. `state_path`
+    returns the path of a shard's database.
     """
     for shard, found in read_log(log, path, RAFT_RECORDS).shards.items():
         outdated = [
@@ -68,9 +67,12 @@ def _has_outdated_rules(data: bytes) -> bool:
 
 
 def _is_unapplied(index: int, state_path: str, disk: DiskAccess) -> bool:
-    """Return whether the shard database at `state_path` has yet to apply the Raft log entry
-    `index`. A missing or damaged database gives False, because a later step of the node's startup
-    deals with it."""
+    """Return whether the shard's database at `state_path` is still behind the Raft log entry
+    `index`.
+
+    Return False if the database is missing or damaged. The node handles those cases later in its
+    startup.
+    """
     if not disk.size(state_path):
         return False
     state = None

@@ -1,8 +1,5 @@
-"""Backs up a cluster, and restores a backup into a new cluster, with Kubernetes Jobs that run
-`contextstore backup`.
+"""Backs up clusters, and restores backups into new clusters.
 
-    outcome = await restorer.keep(cluster, identity, observed, admin, outcome)
-    summary = await backup_keeper.keep(cluster, observed, image)
-
-All progress is stored in Kubernetes, so a restarted operator continues where it stopped.
+The work is done by Kubernetes Jobs that run `contextstore backup`. All progress is stored in
+Kubernetes, so a restarted operator continues where it stopped.
 """

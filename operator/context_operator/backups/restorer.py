@@ -47,9 +47,13 @@ class NoSource(Exception):
 
 
 class Restorer:
-    """Runs the Kubernetes Job that restores a backup into a new cluster. `now` returns the current
-    time as an RFC 3339 string. `assigns_user` is true if the platform chooses the pods' user, as
-    OpenShift does. Methods raise `KubeError`."""
+    """Runs the Kubernetes Job that restores a backup into a new cluster. Methods raise `KubeError`.
+
+    Args:
+        kube: The Kubernetes API client.
+        now: Returns the current time as an RFC 3339 string.
+        assigns_user: Whether the platform chooses the user id that pods run as, like OpenShift.
+    """
 
     def __init__(self, kube: KubeClient, now: Callable[[], str], *, assigns_user: bool) -> None:
         self._kube, self._now, self._assigns_user = kube, now, assigns_user
@@ -128,11 +132,11 @@ class Restorer:
     async def _restart_if_empty(
         self, cluster: Cluster, identity_map: Object, observed: Observed, outcome: ReconcileOutcome
     ) -> bool:
-        """Start over from a backup if a recreated ContextCluster finds all its volumes empty.
-        Returns whether a restore was requested.
+        """Request a restore from backup if a recreated cluster's volumes are all empty. Returns
+        whether one was requested.
 
-        This happens when a tool such as Velero restores the Kubernetes objects but not the data.
-        The cluster gets a new id.
+        Volumes can be empty because a tool such as Velero brought back the Kubernetes objects
+        without the data. The restored cluster gets a new id.
         """
         meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
         # If this same resource has served data before, its volumes may still exist somewhere. That
@@ -230,8 +234,11 @@ class Restorer:
         raise NoSource("", f"The restore waits for ContextBackup {name}.")
 
     async def _final_status(self, cluster: Cluster, identity_map: Object) -> Object:
-        """Return the cluster's `status.restore`, which tells the user whether a restore from backup
-        was completed, skipped or cancelled. A change is also announced in a Kubernetes event."""
+        """Build a ContextCluster's `status.restore`, which says whether its restore from backup was
+        completed, skipped or cancelled. Emits a Kubernetes event if that outcome is new.
+
+        `identity_map` is the ConfigMap in which the operator records a restore's result.
+        """
         meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
         if recorded := identity_map["data"].get(names.RESTORE):
             fields = {"phase": COMPLETED, **json.loads(recorded)}

@@ -92,10 +92,11 @@ def is_good(pair: Pair, authority: str, hosts: Iterable[str], now: datetime) -> 
 
 
 def check(pair: Pair, authority: str, hosts: Iterable[str], now: datetime) -> None:
-    """Check that a client that trusts the CAs in `authority` would accept the certificate for all
-    `hosts`.
+    """Raise `BadCertificate` unless the certificate in `pair` is valid for all `hosts` and trusted
+    by the CAs in `authority`.
 
-    Takes some milliseconds and writes temporary files. Raises `BadCertificate`.
+    The check includes a trial TLS handshake, so it takes a few milliseconds and writes temporary
+    files.
     """
     _check_form(pair, authority, hosts, now)
     _check_handshake(pair, authority)

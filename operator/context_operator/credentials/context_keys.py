@@ -1,13 +1,17 @@
 """Issues API keys to apps. An app requests a key with a ContextKey resource, and receives it in a
 Secret.
 
-The operator records the key's id in the resource's status, sends the key to the nodes, and only
-then writes the Secret. The nodes' list of keys is always rebuilt from the existing resources, so
-deleting a resource revokes its key even if the operator is down at that moment.
+A key is issued in this order:
 
-A Secret that belongs to someone else is never changed. Restoring a namespace from a backup can
-leave a Secret without an owner. A ContextKey takes such a Secret back only if it has the Secret's
-hash in an annotation.
+1. Its id is recorded in the ContextKey's status.
+2. It is sent to the nodes.
+3. It is written to the Secret.
+
+Deleting a ContextKey revokes its key. The operator cannot miss a deletion, because it always
+rebuilds the nodes' list of keys from the ContextKeys that exist.
+
+A Secret that belongs to someone else is never changed. A Secret with no owner, as after a namespace
+is restored from a backup, is adopted only if its hash matches an annotation on the ContextKey.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -45,8 +49,8 @@ create the Secret."""
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """What the operator must know before it hands API keys to apps: how apps connect to the
-    cluster, and which pods accept the new keys already."""
+    """The information needed to hand a new API key to an app: the cluster's URL and CA
+    certificates, and which pods may not accept the key yet."""
 
     url: str
     trust: str
@@ -59,8 +63,8 @@ class Delivery:
 
 @dataclass(frozen=True, slots=True)
 class _Issued:
-    """An API key that has been prepared for an app and is waiting to be written to the app's
-    Secret, along with any problem that prevents this."""
+    """An API key that the operator is about to write to an app's Secret. If the key cannot be
+    written, `problem` says why."""
 
     key: ContextKey
     problem: Diagnosis | None
@@ -70,8 +74,8 @@ class _Issued:
     app keeps its previous key meanwhile."""
     plain: str = ""
     secret: Object | None = None
-    """The Secret into which the app's API key should be written, if it exists already. It may
-    belong to someone else."""
+    """The existing Secret with the name requested for the app's API key, or None. The operator may
+    not have created it, so check its owner before writing."""
     hashes: dict[str, str] = field(default_factory=dict)
     """The hashes of all API keys that the app may use, by key id. After a rotation, these include
     old keys that have not expired yet."""
@@ -156,8 +160,8 @@ class ContextKeyKeeper:
     async def _issue(
         self, cluster: Cluster, key: ContextKey, operator_key: str, before: Mapping[str, str]
     ) -> _Issued:
-        """Prepare the API key that a ContextKey resource requests, rotating it if needed. The ids
-        of this key and of any old keys that are still valid are saved in the resource's status."""
+        """Create, reuse or rotate the API key for a ContextKey resource, and record the valid key
+        ids in its status. `before` holds the existing entries of the nodes' key file, by key id."""
         secret, now = await self._read_secret(key, key.secret_name), self._now()
         # A hash without a status means a restored resource, whose Secret may still be on its way.
         is_copy = names.SECRET_HASH in key.metadata.annotations and not key.status.key_id
@@ -195,11 +199,12 @@ class ContextKeyKeeper:
     async def _given(
         self, key: ContextKey, published: Mapping[str, str]
     ) -> tuple[str, Diagnosis | None]:
-        """Read an API key that the user has supplied through `spec.keySecretRef`.
+        """Read a user-supplied API key from the Secret named in `spec.keySecretRef`.
 
-        Returns `(key, None)`, or `("", problem)` if the key cannot be used. `published` maps the
-        ids of keys already given to the app to their hashes, so that no id is reused for a
-        different key.
+        Returns `(API key, None)`, or `("", problem)` if the key cannot be used.
+
+        `published` lists the keys already issued to the app, as `{key id: hash}`. A different key
+        with one of those ids is refused.
         """
         if (ref := key.spec.key_secret_ref) is None:
             return "", None
@@ -263,8 +268,11 @@ class ContextKeyKeeper:
     async def _write_secret(
         self, cluster: Cluster, one: _Issued, record: context_key.Record, delivery: Delivery
     ) -> Diagnosis | None:
-        """Write an app's API key and connection details to the app's Secret, creating the Secret if
-        needed. Returns None on success, or else what went wrong."""
+        """Create or update the Secret from which an app reads its API key.
+
+        The Secret gets the key from `one`, its rotation history from `record`, and the cluster's
+        URL and CA from `delivery`. Returns what went wrong, or None on success.
+        """
         key, held = one.key, _entries(one.secret)
         wanted = {
             URL: delivery.url,
@@ -302,9 +310,11 @@ class ContextKeyKeeper:
         return None
 
     async def _annotate(self, key: ContextKey, secret_hash: str) -> Diagnosis | None:
-        """Annotate a ContextKey resource with the hash of its Secret. If both are later restored
-        from a backup, the hash proves that they belong together. Returns the error if Kubernetes
-        rejects the annotation."""
+        """Record on a ContextKey resource the hash of the Secret that holds its API key.
+
+        After a restore from backup, the hash proves that the Secret belongs to this resource.
+        Returns an error if Kubernetes rejects the annotation, and otherwise None.
+        """
         meta = key.metadata
         if meta.annotations.get(names.SECRET_HASH) != secret_hash:
             body = {"metadata": {"uid": meta.uid, "annotations": {names.SECRET_HASH: secret_hash}}}
@@ -404,11 +414,11 @@ def _conflict(cluster: Cluster, key: ContextKey, secret: Object | None) -> Diagn
 def _published(
     key: ContextKey, secret: Object | None, held: str
 ) -> tuple[context_key.KeyStatus, dict[str, str]]:
-    """Read an app's Secret to find out which API keys the app has been given. `held` is the key now
-    in the Secret.
+    """Find the current and previous API keys that the operator has given to an app through its
+    Secret. `held` is the current key.
 
-    Returns the ContextKey resource's status (rebuilt from the Secret if it was lost), and a dict
-    from key id to key hash.
+    Returns `(status, {key id: key hash})`. The status is that of the ContextKey resource, rebuilt
+    from the Secret if it was lost.
     """
     status, trusted = key.status, key.metadata.annotations.get(names.SECRET_HASH)
     if secret is None or (record := context_key.read_record(key, secret)) is None:

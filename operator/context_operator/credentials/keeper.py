@@ -48,7 +48,7 @@ class Credentials:
     pending: list[str]
     """Messages about changes that are still being rolled out to the nodes, such as a new CA."""
     files: str
-    """A hash of the credential files that pods mount."""
+    """A hash of the credential files that pods mount, used to detect when they change."""
     probe: str
     """A special API key that appears only in the newest list of accepted keys. The operator tries
     it on a node to learn whether the node has loaded that list. Empty if there is no such key."""
@@ -161,8 +161,11 @@ class CredentialKeeper:
     # --- secrets and keys ---------------------------------------------------------------------
 
     async def _secret(self, cluster: Cluster, has_begun: bool) -> str:
-        """Return the operator's API key, creating it if it is missing. For a new cluster, also
-        create the secret with which nodes authenticate each other."""
+        """Return the operator's API key, creating it if it is missing.
+
+        For a new cluster, also create the secret with which nodes authenticate each other. Raises
+        `Unusable` if a cluster that has already started (`has_begun`) has lost that secret.
+        """
         meta = cluster.metadata
         name = names.secrets(meta.name)
         found = await self._get("Secret", cluster, name)
@@ -248,8 +251,11 @@ class CredentialKeeper:
         before: _KeyFile,
         news: list[str],
     ) -> list[str]:
-        """Rebuild the Secret that lists the API keys which the nodes accept. Returns error
-        messages."""
+        """Rebuild the Secret that lists the API keys which the nodes accept. `before` is its
+        previous content. Clients' keys are left out during a restore.
+
+        Returns error messages for the user, and appends warnings to `news`.
+        """
         errors = []
         try:
             lines = await read_keys(

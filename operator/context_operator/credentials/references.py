@@ -1,8 +1,7 @@
-"""Reports Secrets that a cluster's spec refers to, but that do not exist.
+"""Reports Secrets that are named in a cluster's spec but do not exist. Kubernetes would not report
+them, because the pods mount most Secrets as optional.
 
-Pods mount most Secrets as optional, so Kubernetes itself would not report a missing one. Secrets
-for API keys, certificates and restores are checked by the code that reads them, and Secrets in
-`podTemplate` by `planning/causes.py`.
+The Secrets for API keys, certificates, restores and `podTemplate` are checked elsewhere.
 """
 
 from collections.abc import Iterator

@@ -43,8 +43,11 @@ class MountedTls:
 
 
 class TlsKeeper:
-    """Creates, checks and renews a cluster's TLS certificates. `apply` applies a Kubernetes object,
-    and `crash` lets tests end the process between two writes."""
+    """Creates, checks and renews a cluster's TLS certificates.
+
+    The constructor's `apply` callback creates or updates a Kubernetes object. Its `crash` callback
+    is a test hook that simulates a crash between two writes.
+    """
 
     def __init__(
         self,
@@ -55,8 +58,8 @@ class TlsKeeper:
     ) -> None:
         self._kube, self._now, self._apply, self._crash = kube, now, apply, crash
         self._passed: tuple[object, datetime] | None = None
-        """Caches the last successful validation of the user's TLS certificate, so that it is not
-        repeated on every reconcile. Holds the validated inputs and the time."""
+        """The user-supplied TLS certificate that last passed validation, as (what was checked,
+        when). This saves checking it again on every reconcile."""
         self._peers_kept: tuple[str, datetime] | None = None
         """When the node-to-node TLS certificate was last checked for renewal, as `(cluster uid,
         time)`. Used to avoid checking on every reconcile."""
@@ -78,12 +81,13 @@ class TlsKeeper:
         self._peers_kept = uid, now
 
     async def keep_for_clients(self, cluster: Cluster, *, is_in_use: bool) -> str:
-        """Create or renew the certificate that nodes present to clients. Raises `Unusable` if it is
-        missing or invalid, and `Foreign` if a needed object belongs to another owner.
+        """Keep the TLS certificate that nodes present to clients up to date.
 
-        If clients already use TLS (`is_in_use`), a switch to another CA is delayed so that they can
-        learn to trust it. Returns a status message during that delay, and otherwise an empty
-        string.
+        If clients already use TLS (`is_in_use`), a switch to a new CA is delayed to give them time
+        to trust it. Returns a status message during that delay, and otherwise "".
+
+        Raises `Unusable` if no valid certificate is available, and `Foreign` if a needed Kubernetes
+        object belongs to someone else.
         """
         name, now = names.tls(cluster.metadata.name), datetime.fromisoformat(self._now())
         mounted = parse_tls_secret(await self._get("Secret", cluster, name))

@@ -83,10 +83,10 @@ def stored_fields(result: Object) -> Object:
 
 
 def pruned(backups: Sequence[Backup], removed: Sequence[str]) -> list[Backup]:
-    """Return the ContextBackup resources whose backups no longer exist in storage.
+    """Return the ContextBackup resources whose data has been deleted from storage.
 
-    `removed` names backups that were just deleted as too old. Any still older backups of the same
-    cluster and destination count as deleted too. `backups` must be sorted oldest first.
+    These are the backups named in `removed`, plus all older ones with the same cluster and
+    destination. `backups` must be sorted oldest first.
     """
     gone: list[Backup] = []
     series: list[object] = []
@@ -112,9 +112,12 @@ def to_seconds(time: str) -> str:
 
 
 def erasure_fields(state: job_state.JobState, created_at: str, destination: str) -> Object:
-    """Return the fields of `status.backup` that report an erasure Job's result, or {} while it
-    runs. Such a Job stores a list of erased data next to the backups, so that a restore does not
-    bring that data back."""
+    """Return the `status.backup` fields for the Job that records erasures, or {} while it is
+    running.
+
+    That Job saves a list of what was erased next to the backups, so that a restore does not bring
+    the data back.
+    """
     tried = {"erasuresTriedAt": created_at}
     match state:
         case job_state.Succeeded({"other_clusters": others}):
@@ -135,8 +138,8 @@ def summarize(
     """Summarize a cluster's backups for its status: the last success, the last failure, and the
     `BackupHealthy` condition.
 
-    `erasures` holds extra fields to include in `status.backup`. They report on the Job that saves a
-    list of erased data next to the backups.
+    `erasures` is merged into the summary. It is the status of the Job that records erased data, so
+    that a restore does not bring that data back.
     """
     # A cluster that has started over under a new id must not claim its predecessor's backups.
     is_same = observed.cluster_id in ("", cluster.status.get("clusterId"))
@@ -200,11 +203,10 @@ def _condition(
 
 
 def _restores_another(cluster: Cluster, where: str) -> bool:
-    """Return whether a cluster that was restored from a backup would get outdated data if it were
-    recreated from the same spec.
+    """Return whether recreating a restored cluster from its spec would load outdated data.
 
-    This happens unless `spec.bootstrap.fromBackup` asks for the newest backup at `where`, the
-    location of the cluster's own backups.
+    To be safe, `spec.bootstrap.fromBackup` must ask for the newest backup at `where`, the location
+    to which the cluster now backs up.
     """
     wished, source = cluster.spec.bootstrap.from_backup, restore_source(cluster)
     if wished is None or "finishedAt" not in (cluster.status.get("restore") or {}):

@@ -29,8 +29,8 @@ SLOW_S = 600.0
 cluster's status asks the user to act."""
 
 CHANGES = ("Bootstrap", "ScaleUp", "RollingUpdate")
-"""The cluster operations that start pods from a spec that may never have worked. If a pod fails
-during one of them, the operator suspects the spec rather than the infrastructure."""
+"""The cluster operations that start pods with a possibly untested configuration. If a pod fails
+during one, the operator suspects the configuration rather than the infrastructure."""
 
 MACHINE_COMING = ("TriggeredScaleUp", "Nominated")
 """The pod events which show that Cluster Autoscaler or Karpenter is adding a machine."""
@@ -190,9 +190,12 @@ class Causes:
         )
 
     def _stuck(self, pod: Pod, found: Object, subject: str) -> Cause | None:
-        """Search a pod's Kubernetes events for why it is stuck, such as a failed volume mount.
-        Returns None if they show no cause. `subject` is the opening phrase of the resulting
-        message."""
+        """Return why a pod is stuck, such as a failed volume mount, or None if its Kubernetes
+        events show no cause.
+
+        `found` is the raw Pod object. `subject` is the text with which the explanation for the user
+        starts.
+        """
         name, events = found["metadata"]["name"], self._evidence.events.get(pod.uid) or [{}]
         advice = f"See `kubectl describe pod {name}`."
         if (found.get("status") or {}).get("phase") == "Pending":

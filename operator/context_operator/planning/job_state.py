@@ -35,8 +35,8 @@ class Blocked:
 class Succeeded:
     """The state of a backup or restore Job that has succeeded.
 
-    `result` is the JSON that the Job printed. `removed` names the old backups that it deleted
-    afterwards (only the newest, if there were many). `prune_error` is set if deleting them failed.
+    `result` is the JSON that the Job printed. `removed` lists the old backups that it deleted, and
+    may be truncated. `prune_error` says why deleting them failed, if it did.
     """
 
     result: Object

@@ -141,8 +141,12 @@ def pod_to_move(desired: Desired, observed: Observed) -> Pod | None:
 
 
 def spread(desired: Desired, observed: Observed, view: ClusterView) -> Decision | None:
-    """Return the next action in moving a pod to another machine, when a scale-down would otherwise
-    leave most replicas on one machine. Returns None if no pod has to move."""
+    """Plan the next step in moving a pod off a crowded machine, or return None if no pod has to
+    move.
+
+    A machine is crowded if it would hold a majority of the replicas after a scale-down. Losing that
+    one machine would then cost the quorum.
+    """
     pod = crowded_pod(desired, observed)
     if pod is None:
         return None

@@ -55,8 +55,11 @@ class Desired:
 
 @dataclass(frozen=True, slots=True)
 class Pod:
-    """The observed state of a pod that runs a node. `state` is what the node says about itself
-    (`starting`, `waiting` or `member`), or empty if it did not respond or was not asked."""
+    """What the operator has observed about a pod that runs a node.
+
+    `state` is the node's progress in joining the cluster: `starting`, `waiting` or `member`. It is
+    empty if the node did not respond or was not asked.
+    """
 
     ordinal: int
     uid: str
@@ -66,12 +69,14 @@ class Pod:
     state: str = ""
     cluster_id: str = ""
     configured_cluster_id: str = ""
-    """The cluster id that the pod was configured with when it started."""
+    """The id of the cluster that the pod was told to join when it started. It reveals pods that are
+    still waiting for an earlier cluster and need a restart."""
     error: str = ""
     """The error that Kubernetes reports for a pod that cannot run, such as `ImagePullBackOff`.
     Empty if there is none."""
     is_restarting: bool = False
-    """Whether the pod is starting or stopping, and has not taken unusually long."""
+    """Whether the pod is in the middle of a normal start or shutdown, as opposed to being stuck in
+    one."""
     is_tls: bool = False
     """Whether the pod serves clients over TLS."""
     is_machine_lost: bool = False
@@ -79,11 +84,11 @@ class Pod:
     is_volume_stranded: bool = False
     """Whether the pod cannot be scheduled because no remaining machine can reach its volume."""
     staying: str = ""
-    """If this pod was created while the cluster was scaling down, the target size, such as "3".
-    Otherwise "".
+    """The size to which the cluster was shrinking when this pod was created, such as "3". Empty if
+    it was not shrinking.
 
-    During a scale-down, the operator may recreate a pod to get it onto a less crowded machine. This
-    value keeps it from trying more than once.
+    A scale-down may recreate a pod to move it to a less crowded machine. This marks the new pod, so
+    that it is not moved again.
     """
     image: str = ""
 
@@ -108,7 +113,7 @@ class Observed:
     """How many pods are needed to bring all of a stopped cluster's data back online. It is 0 unless
     the StatefulSet is missing or scaled to zero."""
     has_free_machine: bool = False
-    """Whether Kubernetes has a spare machine for a node whose own machine is lost, as shown by
+    """Whether Kubernetes has a spare machine to replace a lost one. The operator finds out by
     scheduling a test pod."""
     set_hash: str = ""
     """The hash of the pod settings in the StatefulSet's current template. It shows whether a
@@ -121,7 +126,8 @@ class Observed:
 
 
 def build_desired(cluster: Cluster, image: str, replace: int | None) -> Desired:
-    """Extract the state that the user wants from a cluster's spec."""
+    """Build a cluster's desired state from its spec. `replace` is the index of a pod that the user
+    wants restarted with an empty volume, if any."""
     spec = cluster.spec
     return Desired(
         replicas=spec.replicas,
@@ -137,11 +143,11 @@ def build_desired(cluster: Cluster, image: str, replace: int | None) -> Desired:
 
 
 def with_restart(cluster: Cluster, stateful_set: Object | None) -> Cluster:
-    """Return a copy of the ContextCluster with the user's latest restart requests merged into its
+    """Return the ContextCluster with any restart requests from its StatefulSet copied into its
     annotations.
 
-    Users can request a restart by annotating the ContextCluster, or by running `kubectl rollout
-    restart` on the StatefulSet. The copy has both kinds in one place.
+    Users can request a restart on either object, for example with `kubectl rollout restart`. After
+    this call, only the ContextCluster needs checking.
     """
     if stateful_set is None:
         return cluster
@@ -327,8 +333,8 @@ def serves_plain(stateful_set: Object | None, pods: Iterable[Object]) -> bool:
 
 
 def offers_tls(cluster: Cluster, observed: Observed) -> bool:
-    """Return whether apps should connect to the cluster with TLS. When the user turns TLS on or
-    off, the old answer holds until the first pod is ready with the new setting."""
+    """Return whether apps should connect to the cluster with TLS. After the user turns TLS on or
+    off, the result changes only once a pod is ready with the new setting."""
     offered = {pod.is_tls for pod in observed.pods if pod.is_ready}
     return offered.pop() if len(offered) == 1 else cluster.spec.is_tls
 

@@ -55,8 +55,11 @@ class RunningCluster:
         self._remark = ""
 
     def decide(self) -> Decision:
-        """Choose the most urgent action that is possible now, such as adding pods or restarting
-        one. If a more urgent change is blocked, the decision also says why."""
+        """Choose the operator's next action on the cluster, such as adding or restarting a pod.
+
+        Actions are considered in order of urgency. A blocked one is skipped, and the result says
+        why.
+        """
         # In order of priority. Steps that add pods or restore replicas come before scaling down and
         # restarts, which need healthy shards.
         attempts = (
@@ -354,9 +357,8 @@ class RunningCluster:
         )
 
     def _is_stuck(self, pod: Pod) -> bool:
-        """Return whether a rolling update should restart an unready pod instead of waiting for it.
-        It should if the pod's outdated settings appear to be the cause, and the rest of the cluster
-        is healthy."""
+        """Return whether an unready pod seems to be broken by its outdated settings, and is safe to
+        restart. A rolling update restarts such a pod instead of waiting for it."""
         member = self._current.get(pod.ordinal)
         # The settings are suspect if no pod that has them is ready.
         return (

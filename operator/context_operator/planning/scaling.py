@@ -18,11 +18,11 @@ nodes, because each shard has three replicas."""
 def keep_factor(
     cluster: Cluster, desired: Desired, observed: Observed
 ) -> tuple[Cluster, Desired, Diagnosis | None]:
-    """Stop a scale-down at three nodes, because fewer would leave only one copy of the data. The
-    user can override this by setting `spec.shards.replicationFactor`.
+    """Prevent scaling below three nodes, which would leave only one copy of the data. Setting
+    `spec.shards.replicationFactor` turns this protection off.
 
-    If the limit applies, returns copies of `cluster` and `desired` that ask for three nodes, and an
-    explanation for the user. Otherwise returns both unchanged, and None.
+    Returns `cluster` and `desired`, raised to three nodes if necessary. The third value explains
+    that change to the user, or is None if there was none.
     """
     factor = FACTOR_DEFAULT_MAX
     if cluster.spec.shards.replication_factor is not None or desired.replicas >= factor:
@@ -46,8 +46,11 @@ def keep_factor(
 
 
 def smallest_size(desired: Desired, observed: Observed) -> int:
-    """Return the smallest number of pods to which the cluster can safely shrink now, but no fewer
-    than desired. Enough of the remaining pods must be running to hold all replicas of a shard."""
+    """Return the number of pods to scale down to now.
+
+    This can be more than the user wants, because the number of healthy pods that remain must be at
+    least the replication factor.
+    """
     size = observed.set_replicas or 0
     pods = {pod.ordinal: pod for pod in observed.pods}
     # Wait for a remaining pod that is restarting. Do not wait for one that cannot run, because it

@@ -27,7 +27,8 @@ class Wording:
     the embedding model."""
 
     kind: str
-    """The type of the service's condition, such as `ArchiveHealthy`."""
+    """The `type` of the Kubernetes status condition that reports an external service's health, such
+    as `ArchiveHealthy`."""
     is_configured: Callable[[Cluster], bool]
     unset: str
     """The message for when the service is not configured."""
@@ -155,7 +156,8 @@ def coarse_lag(archive: ArchiveView) -> str:
 
 
 def _coarse(number: int) -> int:
-    """Round down to a power of two."""
+    """Round down to a power of two, so that small changes in a figure do not cause a status
+    update."""
     return 1 << max(0, number.bit_length() - 1)
 
 

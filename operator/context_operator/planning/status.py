@@ -194,10 +194,10 @@ def merged(
 
 
 def _worse(stall: Diagnosis | None, fault: Diagnosis | None) -> Diagnosis | None:
-    """Choose which of two problems to show in the cluster's `Ready` condition.
+    """Choose which problem to show in the cluster's `Ready` condition.
 
-    `stall` is a problem that only the user can fix, and `fault` is a symptom of bad health. `stall`
-    is preferred because it says what to do, except that a lost quorum always comes first.
+    A lost quorum comes first. Next is `stall`, a problem that only the user can fix, because its
+    message says what to do. Last is any other health problem in `fault`.
     """
     return fault if fault is not None and fault.reason == "QuorumLost" else stall or fault
 

@@ -66,8 +66,8 @@ class RemoveNodes:
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """An operator action that moves replicas between nodes. Necessary moves, as for a repair, are
-    always made. With `balances`, replicas are also moved to even out the nodes."""
+    """An operator action that moves replicas between nodes, for example to repair a shard. If
+    `balances` is true, it also spreads the replicas evenly."""
 
     balances: bool
 
@@ -103,8 +103,8 @@ class DeleteVolume:
 
 @dataclass(frozen=True, slots=True)
 class RequestReplace:
-    """Request that a pod restart with a new, empty volume, by setting the ContextCluster's
-    `replace` annotation as a user would."""
+    """A planned action that restarts a pod with a new, empty volume. The operator triggers it by
+    setting the `replace` annotation on the ContextCluster."""
 
     ordinal: int
 
@@ -157,8 +157,8 @@ class Cause:
     report_s: float = 10.0
     """How long a pod must have this problem before the cluster's status reports it."""
     stall_s: float = STALL_S
-    """How long a pod must have this problem before the cluster's `Stalled` condition asks the user
-    to act."""
+    """How many seconds a pod's problem must last before the cluster is marked `Stalled`, which
+    tells the user to step in."""
 
     @property
     def sentence(self) -> str:
@@ -186,8 +186,8 @@ class Decision:
 
     step: Step
     operation: str = ""
-    """The larger change that the operator's next action belongs to, such as `ScaleDown`, or an
-    empty string."""
+    """The multi-step operation that this decision is part of, such as `ScaleDown`. Empty if there
+    is none."""
     target: str = ""
     """The pods or nodes that the operator's next action affects, as text for the status, such as
     `pods 3, 4`."""
@@ -197,8 +197,8 @@ class Decision:
     """Why a change that the user has asked for, such as a scale-down, cannot be made now. None if
     nothing is blocked."""
     refused_operation: str = ""
-    """When a requested change is blocked, the operator may do other work in the meantime. This then
-    names the blocked change, such as `ScaleDown`. Otherwise it is empty."""
+    """The name of a blocked change, such as `ScaleDown`, that the operator has set aside to do
+    other work. Empty if there is none."""
     stall: Diagnosis | None = None
     """A problem that the user must solve, which marks the cluster as `Stalled`."""
 
@@ -256,11 +256,11 @@ class ReconcileOutcome:
     stalls: tuple[Diagnosis, ...] = ()
 
     def with_stall(self, reason: str, sentence: str) -> "ReconcileOutcome":
-        """Return a copy of the reconcile's results with an added problem that only the user can
-        solve. `sentence` names the cause and says what to do.
+        """Return a copy of this outcome that also reports a problem which only the user can fix.
+        `sentence` tells them the cause and what to do.
 
-        The problem sets the cluster's `Stalled` condition, clears `Ready` and causes a warning
-        event, but does not stop the operator's work. Deployment tools treat `Stalled` as a failure,
-        so do not use this for temporary problems.
+        The cluster becomes `Stalled` instead of `Ready`, and gets a warning event. The operator
+        keeps working. Do not use this for temporary problems, because deployment tools treat
+        `Stalled` as a failure.
         """
         return replace(self, stalls=(*self.stalls, Diagnosis(reason, sentence)))

@@ -100,8 +100,8 @@ def is_discardable(claim: Claim, cluster: Cluster) -> bool:
 
 
 def needs_request(claim: Claim, wanted: Storage) -> bool:
-    """Return whether a volume claim must be patched to the size in the spec: its volume is smaller,
-    and it does not request that size yet."""
+    """Return whether the operator must request a resize of this volume claim. That is so if the
+    volume is too small and the wanted size has not been requested yet."""
     # After a failed resize the request may also go down, but Kubernetes accepts only a size above
     # the capacity.
     return _is_small(claim, wanted) and parse_bytes(claim.request) != parse_bytes(wanted.size)

@@ -54,9 +54,12 @@ def level_due(cluster: Cluster, desired: Desired, observed: Observed, now: str) 
 
 
 def event(before: Object, status: Object) -> tuple[str, str, str] | None:
-    """Compare a cluster's old and new status, and return a Kubernetes event (type, reason, message)
-    if an upgrade has just reached all nodes or has just been made permanent. Otherwise return
-    None."""
+    """Return a Kubernetes event (type, reason, message) about an upgrade's progress between two
+    cluster statuses, or None.
+
+    Two moments get an event: when all nodes run the new version, and when a rollback stops being
+    possible.
+    """
     level = status.get("featureLevel", 0)
     if level > before.get("featureLevel", level):
         sentence = f"The cluster has feature level {level}. Older versions cannot run it any more."

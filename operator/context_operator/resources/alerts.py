@@ -56,11 +56,11 @@ STATUS_ALERTS = {
         "erasures-are-not-saved",
     ),
 }
-"""The Prometheus alerts for backup and restore problems. Maps each alert's name to its delay,
-severity, summary and runbook section.
+"""The Prometheus alerts for backup and restore problems, as `{name: (delay, severity, summary,
+runbook section)}`.
 
-No metric reveals these problems. Instead, the operator installs an always-firing rule for as long
-as it sees the problem.
+These problems have no metric. The operator raises such an alert by adding a rule that always fires,
+and removes the rule when the problem is gone.
 """
 
 
@@ -82,7 +82,8 @@ class Target:
 
     @property
     def matchers(self) -> str:
-        """The PromQL label matchers for the cluster's nodes, whichever job scrapes them."""
+        """The PromQL label matchers that select the metrics of this cluster's nodes, by namespace
+        and pod name."""
         return f'namespace="{self.namespace}",pod=~"{self.name}-[0-9]+"'
 
     @property
@@ -486,13 +487,14 @@ def _of_archive_and_backups(target: Target | None) -> Iterator[Alert]:
 
 
 def _expected(role: str, metric: str, alert: str) -> str:
-    """Build a PromQL query for the Prometheus jobs that ought to be exporting `metric`. An alert
-    needs this list to notice that a job has gone silent.
+    """Build a PromQL query for the Prometheus jobs that should be exporting `metric`, so that an
+    alert can notice when one stops.
 
-    Args:
-        role: "node", "gateway" or "operator". Jobs labelled `contextstore=<role>` always count.
-        metric: Jobs that exported this metric within the last day count too.
-        alert: The alert's name. It is used to keep an active alert firing beyond that day.
+    A job is included if any of these holds:
+
+    - It has the label `contextstore=<role>`, such as `contextstore=node`.
+    - It exported `metric` within the last day.
+    - The alert named `alert` is already active for it.
     """
     # The empty `context_cluster` excludes the per-cluster alerts that the operator installs, which
     # have the same names and carry the nodes' job.

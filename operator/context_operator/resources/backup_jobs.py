@@ -57,11 +57,14 @@ RESOURCES: Object = {"requests": {"cpu": "100m", "memory": "256Mi"}}
 def cron_jobs(
     cluster: Cluster, image: str, *, is_tls: bool, is_serving: bool, assigns_user: bool
 ) -> list[tuple[bool, Object]]:
-    """Build a cluster's three backup CronJobs. One schedules backups, one lists them, and one
-    records erased data so that a restore does not bring it back.
+    """Build a cluster's three CronJobs for backups, as `(should exist, CronJob)` pairs.
 
-    Returns `(should exist, CronJob)` pairs, so that the caller can delete those not needed.
-    `is_serving` means that the cluster has started and is not being restored.
+    - One starts the scheduled backups.
+    - One lists the existing backups.
+    - One records what has been erased, so that a restore does not bring it back.
+
+    `is_serving` means that the cluster has started and is not being restored. `assigns_user` means
+    that the platform chooses the pods' user id, as OpenShift does.
     """
     wished, source = cluster.spec.backup, restore_source(cluster)
     own = None if wished is None else wished.destination
@@ -109,9 +112,11 @@ def problems(cluster: Cluster, fields: Object) -> list[str]:
 
 
 def _schedule(cluster: Cluster, wished: BackupSpec, image: str, assigns_user: bool) -> Object:
-    """Build the spec of the CronJob that acts as the timer for scheduled backups. Its Jobs are
-    suspended and never run. The operator replaces each with a ContextBackup resource, so scheduled
-    and manual backups share one queue."""
+    """Build the spec of the CronJob that triggers scheduled backups.
+
+    The CronJob is only a timer. It creates a suspended Job, which the operator replaces with a
+    ContextBackup resource. That way, scheduled and manual backups share one queue.
+    """
     # The pod never runs, but its template must still pass the namespace's admission rules.
     resources = _resources(cluster)
     container = {"name": CONTAINER, "image": image, "args": ["--version"], "resources": resources}
@@ -161,8 +166,11 @@ def _erasures(
 
 
 def _listing(cluster: Cluster, destination: Destination, image: str, assigns_user: bool) -> Object:
-    """Build the spec of a suspended CronJob that lists backups. `kubectl contextstore backups` uses
-    it as a template for Jobs."""
+    """Build the spec of the CronJob that lists backups. It never runs by itself, but serves as a
+    Job template for `kubectl contextstore backups`.
+
+    `assigns_user` is true if the platform chooses the pod's user id, as OpenShift does.
+    """
     container = _container(cluster, destination, "localhost", "", [LIST], is_tls=False)
     container["image"] = image
     spec = _job_spec(cluster, destination, container, assigns_user, is_read_only=True)
@@ -187,9 +195,12 @@ def backup(
     is_tls: bool,
     assigns_user: bool,
 ) -> Object:
-    """Build the spec of a Job that stores the backup `name`, then deletes the cluster's expired
-    backups. Backups of unrelated clusters in the same destination are left alone. `is_tls` says
-    whether the nodes currently serve TLS."""
+    """Build the spec of a Job that creates the backup `name`, then deletes this cluster's expired
+    backups.
+
+    `is_tls` says whether the nodes currently serve TLS. `assigns_user` is true if the platform
+    chooses the pod's user, as OpenShift does.
+    """
     meta = cluster.metadata
     container = _container(
         cluster,

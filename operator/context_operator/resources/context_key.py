@@ -1,11 +1,12 @@
 """Defines the ContextKey resource, with which an app requests an API key and receives it in a
 Secret. Also generates and rotates those keys.
 
-A generated key is computed from its id and the operator's own API key. This lets the operator send
-the key to the nodes before storing it anywhere, so an app never gets a key that does not work yet.
+An app must never get a key that does not work yet, so the nodes get it first. The key need not be
+stored meanwhile, because it can be recomputed from its id and the operator's own API key.
 
-Restoring a namespace from a backup loses the resource's status, so the app's Secret holds a copy of
-it (`Record`). The resource is annotated with a hash of that copy, to detect forgeries.
+The Secret also holds a copy of the resource's status, which would otherwise be lost when a
+namespace is restored from a backup. A hash in the resource's annotations protects that copy against
+forgery.
 """
 
 import hashlib
@@ -95,9 +96,11 @@ UnixSeconds = Annotated[int, msgspec.Meta(ge=0, le=2**35)]
 
 
 class Record(msgspec.Struct, frozen=True):
-    """The rotation history of an app's API key, stored in an annotation on the app's Secret. It
-    duplicates the ContextKey resource's status, which is lost if the namespace is restored from a
-    backup."""
+    """The rotation history of an app's API key, stored in an annotation on its Secret.
+
+    The ContextKey resource has the same data in its status, but a status does not survive restoring
+    the namespace from a backup.
+    """
 
     name: str
     cluster: str
@@ -120,8 +123,8 @@ class ContextKey(msgspec.Struct, frozen=True):
 
     @property
     def stem(self) -> str:
-        """The prefix of the key ids generated for this resource. It depends on the uid, so a
-        recreated resource gets different ids."""
+        """The id prefix of the API keys generated for this ContextKey. It includes a hash of the
+        Kubernetes uid, so a recreated resource gets different ids."""
         return f"{identity.CONTEXT_KEY_ID}-{identity.short_hash(self.metadata.uid)}-"
 
     def valid_until(self, previous: PreviousKey, now: str) -> datetime:
@@ -133,8 +136,8 @@ class ContextKey(msgspec.Struct, frozen=True):
 
 
 def rotated(key: ContextKey, given: str, now: str) -> KeyStatus:
-    """Return a ContextKey resource's status, updated for any API key rotation that the user has
-    requested. Old keys whose grace period has ended are dropped.
+    """Return a ContextKey's new status, after rotating its API key if the user has asked for that.
+    Replaced keys stay listed until their grace period ends.
 
     `given` is an API key that the user has supplied, or "" if there is none.
     """
@@ -162,11 +165,11 @@ def id_and_hash(plain: str) -> tuple[str, str]:
 
 
 def plain(key_id: str, known_hash: str, held: str, operator_key: str) -> str:
-    """Return the plaintext of the API key `key_id`, or "" if it cannot be recovered.
+    """Recover the plaintext of the API key `key_id`, or return "" if that is impossible.
 
-    `held` is the key now in the app's Secret, and is returned if it has this id and `known_hash`.
-    Otherwise the key is recomputed from `operator_key`, which works only for keys that the operator
-    generated.
+    First try `held`, the value in the app's Secret, by checking its id and comparing its hash with
+    `known_hash`. Failing that, a key that the operator generated is derived again from
+    `operator_key`.
     """
     # Preferring the stored key keeps it valid even after the operator's key has changed.
     if key_id and id_and_hash(held) == (key_id, known_hash):
@@ -177,11 +180,10 @@ def plain(key_id: str, known_hash: str, held: str, operator_key: str) -> str:
 
 
 def record(key: ContextKey, hashes: dict[str, str]) -> Record:
-    """Build the rotation history of an app's API key, to be saved on the app's Secret in case the
-    ContextKey resource loses its status.
+    """Build a record of an app's previous API keys, and of when each was replaced.
 
-    `hashes` maps key ids to key hashes. Every entry of `key.status.previous_keys` must have
-    `replaced_at` set.
+    The record is saved on the app's Secret, in case the ContextKey resource loses its status.
+    `hashes` maps key ids to hashes. Every previous key must have `replaced_at` set.
     """
     previous = {
         one.key_id: (hashes[one.key_id], int(datetime.fromisoformat(one.replaced_at).timestamp()))
@@ -205,15 +207,19 @@ def read_record(key: ContextKey, found: Object) -> Record | None:
 
 
 def secret_hash(kept: Record, held: str) -> str:
-    """Hash the API key (`held`) and its rotation history (`kept`) in an app's Secret. The
-    ContextKey stores this hash, to recognize its own Secret after the namespace is restored from a
+    """Return a fingerprint of an app's Secret, made from its API key (`held`) and rotation history
+    (`kept`). The operator uses it to recognize the Secret after the namespace is restored from a
     backup."""
     return hashlib.sha256(msgspec.json.encode((kept, held))).hexdigest()
 
 
 def recovered(status: KeyStatus, kept: Record, held: str) -> KeyStatus:
-    """Rebuild a ContextKey's status after a restore of the namespace has lost it. The app's Secret
-    supplies the current API key (`held`) and its rotation history (`kept`)."""
+    """Rebuild the lost status of a ContextKey, the Kubernetes resource that issues an API key to an
+    app.
+
+    `held` is the current API key, and `kept` is the history of its rotations. Both come from the
+    app's Secret.
+    """
     previous = [
         PreviousKey(key_id, f"{datetime.fromtimestamp(at_s, UTC):%Y-%m-%dT%H:%M:%SZ}")
         for key_id, (_, at_s) in kept.previous.items()
@@ -240,8 +246,9 @@ def line(key: ContextKey, key_id: str, key_hash: str) -> str:
 
 
 def secret(cluster: Cluster, key: ContextKey, kept: Record, entries: dict[str, str]) -> Object:
-    """Build the Secret from which apps read their API key. Kubernetes deletes it with the
-    ContextKey."""
+    """Build the Secret from which an app reads its API key. `entries` is its data, and `kept` is
+    the key's rotation history. Kubernetes deletes the Secret along with its owner, the ContextKey
+    resource `key`."""
     meta = key.metadata
     owner = {"apiVersion": f"{GROUP}/{VERSION}", "kind": KIND, "name": meta.name, "uid": meta.uid}
     return {

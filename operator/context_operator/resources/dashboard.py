@@ -16,7 +16,8 @@ LABEL = {"grafana_dashboard": "1"}
 """The label that Grafana's sidecar searches for by default."""
 
 CHOSEN = 'job="$job",namespace="$namespace"'
-"""The label matchers with which the queries in `dashboard.json` select the nodes."""
+"""The PromQL label filter that the queries in `dashboard.json` use. The operator replaces it with a
+filter for one cluster's nodes."""
 
 GATEWAYS = 'context_cluster="$context_cluster",namespace="$namespace"'
 OPERATOR = 'cluster_namespace="$namespace",context_cluster="$context_cluster"'
@@ -28,14 +29,18 @@ HAS_GATEWAY = (
     f' or up{{{GATEWAYS},contextstore="gateway"}}'
     f' or ALERTS{{{GATEWAYS},alertname="ContextStoreGatewayDown"}})'
 )
-"""The PromQL fragment with which the generic Grafana dashboard guesses whether a cluster has a
-gateway. The operator replaces it with a constant in each cluster's own dashboard."""
+"""A PromQL expression in the Grafana dashboard that guesses from metrics whether a cluster has a
+gateway.
+
+When the operator generates a dashboard for a specific cluster, it knows the answer and replaces
+this expression with a constant.
+"""
 
 BACKUP_AGE_MAX = (
     f"(max({alerts.BACKUP_AGE_MAX}{{{CHOSEN}}}) or vector({alerts.BACKUP_AGE_S_DEFAULT}))"
 )
-"""The PromQL fragment with which the generic Grafana dashboard looks up how old the last backup may
-be. The operator replaces it with a constant in each cluster's own dashboard."""
+"""PromQL for the maximum allowed age of the last backup, as it appears in the Grafana dashboard's
+template. The operator replaces it with each cluster's own limit."""
 
 
 def config_map(cluster: Cluster) -> Object:
@@ -63,8 +68,8 @@ def config_map(cluster: Cluster) -> Object:
 
 @lru_cache(maxsize=32)
 def _shown(name: str, choices: tuple[tuple[str, str], ...]) -> str:
-    """Render one cluster's dashboard as JSON, applying the text replacements in `choices`. Cached,
-    because every reconcile needs it."""
+    """Return the Grafana dashboard for the cluster `name` as JSON. `choices` are (old, new) text
+    replacements that adapt the generic dashboard's queries to this cluster."""
     text = _generated()
     for general, own in choices:
         text = text.replace(_escaped(general), _escaped(own))

@@ -46,11 +46,11 @@ def identity(cluster: Cluster, cluster_id: str, is_bootstrapped: bool) -> Object
 
 
 def default_image(cluster: Cluster, known: Object) -> str:
-    """Return the container image that was saved as this cluster's default, or "" if none was. The
-    default applies when the spec names no image.
+    """Return the container image to use if the cluster's spec names none, or "" if no default was
+    saved.
 
-    The image is read from `known`, the cluster's identity ConfigMap, with the cluster's status as a
-    fallback.
+    `known` is the ConfigMap in which the operator saves that default. If it has none, the cluster's
+    status is used.
     """
     data = known.get("data") or {}
     return str(data.get(names.DEFAULT_IMAGE) or cluster.status.get(names.DEFAULT_IMAGE, ""))
@@ -88,8 +88,8 @@ def backup_key(cluster: Cluster, operator_key: str) -> Object:
 
 
 def _backup_key(operator_key: str) -> str:
-    """Derive the backup Jobs' API key from the operator's key, so that the nodes can accept it
-    before the first Job needs it."""
+    """Compute the API key for backup Jobs from the operator's own key. Because it is known in
+    advance, the nodes can be given it before any Job runs."""
     secret = hmac.new(operator_key.encode(), BACKUP_KEY_ID.encode(), "sha256").hexdigest()
     return f"cs_{BACKUP_KEY_ID}_{secret}"
 
@@ -97,8 +97,8 @@ def _backup_key(operator_key: str) -> str:
 def api_key(
     cluster: Cluster, key_id: str, client_secret: str, previous: Sequence[str] = ()
 ) -> Object:
-    """Build the Secret with the read-and-write API key that the operator generates for clients.
-    `previous` holds the hashed entries of older keys that should stay valid."""
+    """Build the Secret with the read-write API key that the operator generates for clients.
+    `previous` lists older keys that should stay valid, in hashed form."""
     kept = {names.KEYS_FILE: "".join(line + "\n" for line in previous)} if previous else {}
     return {
         "apiVersion": "v1",
@@ -111,8 +111,11 @@ def api_key(
 
 
 def policy_list(cluster: Cluster, known: dict[str, str]) -> Object:
-    """Build the ConfigMap that lists which of the nodes' policies came from ContextPolicy
-    resources. It is kept as long as the volumes are."""
+    """Build the ConfigMap that records which policies the operator has created on the nodes. The
+    keys of `known` are their names.
+
+    The operator needs this record to delete a policy once its ContextPolicy is gone.
+    """
     return {
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -135,16 +138,18 @@ def compactor_keys(cluster: Cluster, keys: dict[str, str]) -> Object:
 
 
 def is_owned(cluster: Cluster) -> bool:
-    """Return whether the ConfigMap with the cluster's id and its generated Secrets should be
-    deleted along with the cluster. They are deleted only if the data volumes are too."""
+    """Return whether deleting the cluster should also delete its generated Secrets and the
+    ConfigMap that holds its id. They follow the retention policy of the data volumes."""
     return cluster.spec.storage.retention_policy.when_deleted == "Delete"
 
 
 def keys(cluster: Cluster, lines: list[str], issued: Sequence[str] = ()) -> Object:
     """Build the Secret that tells the nodes which API keys to accept.
 
-    `lines` has one JSON line per key, with its hash and permissions. `issued` repeats the lines
-    that come from ContextKey resources, whose ids are noted in an annotation.
+    Args:
+        lines: One line of JSON per key, with its hash and permissions.
+        issued: The subset of `lines` that comes from ContextKey resources. These keys' ids are
+            also listed in an annotation on the Secret.
     """
     ids = {names.CONTEXT_KEYS: " ".join(parse_line(line).id for line in issued)}
     return {
@@ -194,8 +199,8 @@ def parse_line(line: str) -> StoredKey:
 
 
 def client_lines(file: str) -> list[str]:
-    """Find the default client API keys that the operator has generated. `file` is the text of the
-    nodes' list of accepted keys, and the matching lines are returned."""
+    """Return the lines of the nodes' API key file that hold the default keys which the operator
+    generated for clients. `file` is the file's text."""
     return [
         line
         for line in file.splitlines()
@@ -205,11 +210,11 @@ def client_lines(file: str) -> list[str]:
 
 
 def with_operator(lines: Sequence[str], operator_key: str) -> list[str]:
-    """Add the API keys of the operator and the backup Jobs to the list of keys that the nodes
-    accept.
+    """Return the `lines` of the nodes' API key file, plus keys for the operator and the backup
+    Jobs.
 
-    Also adds a test key whose id contains a hash of `lines`. By calling a node with that key, the
-    operator learns whether the node has loaded this version of the list.
+    One more key is added as a version marker, with a hash of `lines` in its id. Once a node accepts
+    that key, the operator knows that the node has loaded this version of the file.
     """
     probe = f"{OPERATOR_KEY_ID}-{short_hash(*lines)}"
     return [
@@ -234,11 +239,10 @@ def is_generated(key_id: str) -> bool:
 
 
 def probe_key(operator_key: str, file: str) -> str:
-    """Return an API key with which the operator can test whether a node has loaded `file`, a list
-    of accepted API keys.
+    """Return a test API key that a node accepts only if it has loaded this version of the API key
+    file. The operator uses it to see whether a change has reached the node.
 
-    Each version of the list includes its own test key, so a node with an older version rejects the
-    key. Returns "" if `file` has no test key.
+    `file` is the file's text. Returns "" if it lists no test key.
     """
     ids = [_key_lines.decode(line).id for line in file.splitlines()]
     found = next((one for one in ids[::-1] if one.startswith(f"{OPERATOR_KEY_ID}-")), "")
@@ -255,11 +259,11 @@ def short_hash(*texts: str) -> str:
 
 
 def key_lines(entries: dict[str, str]) -> list[str]:
-    """Convert a Secret's API keys to the format that nodes read: one JSON line per key, with its
-    hash. Raises `BadKeys` for an invalid or duplicate key.
+    """Convert the API keys in a Kubernetes Secret to the JSON lines of hashed keys that nodes read.
+    Raises `BadKeys` for an invalid or duplicate key.
 
-    Each of the `entries` is a plaintext key, except `keys.jsonl`, which is already in the nodes'
-    format.
+    `entries` is the Secret's data, with one plaintext key per entry. An entry named `keys.jsonl`
+    holds ready-made lines instead.
     """
     lines = []
     for name, text in sorted(entries.items()):

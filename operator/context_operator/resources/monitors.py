@@ -111,8 +111,8 @@ def _over_tls(cluster: Cluster) -> Object:
 
 
 def _problems(cluster: Cluster) -> tuple[str, ...]:
-    """Return the names of the alerts for the backup and restore problems in the cluster's
-    status."""
+    """Check the cluster's status for backup and restore problems, and return the names of the
+    matching Prometheus alerts."""
     phase = (cluster.status.get("restore") or {}).get("phase")
     found = backup_jobs.problems(cluster, cluster.status.get("backup") or {})
     if phase in ("Pending", "Running", "Failed"):

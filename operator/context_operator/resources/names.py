@@ -35,11 +35,11 @@ KEY_RECORD = f"{GROUP}/key-record"
 """The annotation on an app's Secret that holds the rotation history of its API key, as JSON. The
 ContextKey's status is rebuilt from it after the namespace is restored from a backup."""
 SECRET_HASH = f"{GROUP}/secret-hash"
-"""The annotation on a ContextKey resource that holds a hash of the Secret created for it. If both
-are restored from a backup, the hash proves that they belong together."""
+"""The annotation in which a ContextKey resource records a hash of its Secret. After a namespace is
+restored from a backup, the operator checks this hash before it trusts the Secret."""
 CONTEXT_KEYS = f"{GROUP}/context-keys"
-"""The annotation that lists the ids of the API keys issued for ContextKey resources, separated by
-spaces. It is set on the Secret from which nodes read their accepted keys."""
+"""An annotation on the Secret that holds a cluster's API keys. It says which keys were issued for
+ContextKey resources, as space-separated key ids."""
 SEEN_AS = f"{GROUP}/seen-as"
 """The annotation in which the operator records a ContextCluster's name and uid, as NAME/UID. A copy
 restored from a backup keeps the annotation but gets a new uid, which is how the operator recognizes
@@ -57,8 +57,8 @@ FILES = f"{GROUP}/files"
 """The pod annotation that holds a hash of the pod's mounted credentials. Updating it makes kubelet
 refresh the mounted files at once, instead of about a minute later."""
 WOKEN = f"{GROUP}/woken"
-"""Annotation of a StatefulSet: a timestamp that the operator updates to make Kubernetes retry
-creating a pod or claim."""
+"""The name of a timestamp annotation on the StatefulSet. The operator changes it only to prompt
+Kubernetes to retry creating a missing pod or volume claim."""
 # Counting the volumes would not do, because a scale-down may have left extra ones behind.
 HIBERNATED = f"{GROUP}/hibernated-replicas"
 """The annotation that records how many pods a StatefulSet had before `spec.hibernate` scaled it to
@@ -68,11 +68,11 @@ STORAGE_CLASS = f"{GROUP}/storage-class"
 for, or "" for the default. The claim's own field cannot tell these cases apart, because Kubernetes
 fills in the default class."""
 STAYING = f"{GROUP}/staying"
-"""The annotation that marks a pod as created during a scale-down. Its value is the target number of
-pods.
+"""The annotation on pods that are created during a scale-down. Its value is the number of pods that
+will remain.
 
-Before a scale-down, the operator may recreate a pod in the hope that it lands on a less crowded
-machine. The annotation shows that it has already tried.
+The operator may recreate a remaining pod to move it to a less crowded machine. This annotation
+keeps it from trying twice.
 """
 REPLACE = f"{GROUP}/replace"
 """The annotation that a user sets on a ContextCluster to give one pod a new, empty volume. The
@@ -90,9 +90,8 @@ ROTATE_SECRET = f"{GROUP}/rotateSecret"
 """The annotation that a user sets on a ContextCluster to rotate the secret with which its nodes
 authenticate each other. Each new value triggers one rotation."""
 EARLIER_REQUESTS = f"{GROUP}/earlier-requests"
-"""The annotation in which the operator remembers the restart and secret rotation requests that it
-has already handled, as space-separated hashes. This keeps it from repeating one when a GitOps tool
-reverts the ContextCluster to an older version."""
+"""The annotation that lists the restarts and secret rotations already handled, as space-separated
+hashes. Without it, reverting a ContextCluster to an older manifest would trigger them again."""
 RESTART_RECORDS = (RESTARTED_AT, ROLLED_AT, EARLIER_REQUESTS)
 """The annotations in which the operator records the user's restart requests on the StatefulSet, so
 that each request restarts the pods only once."""
@@ -102,14 +101,12 @@ SCHEDULED_FOR = f"{GROUP}/scheduled-for"
 """The annotation on a scheduled ContextBackup that holds its cluster's uid. The operator uses it to
 avoid rerunning backups that were scheduled for an earlier cluster of the same name."""
 ERASURES_TO = f"{GROUP}/erasures-to"
-"""The annotation that marks a Job as an erasure Job, and names the backup location it writes to.
-Such a Job saves a list of erased data there, so that restoring a backup does not bring the data
-back."""
+"""The annotation on a Job that saves the list of erased data next to the backups. Its value is the
+backup location. The list keeps a restore from bringing that data back."""
 # The cluster is identified by the uid of its identity ConfigMap.
 RESTORE_INTO, RESTORE_FROM = f"{GROUP}/restore-into", f"{GROUP}/restore-from"
-"""The annotations on a restore Job that say what it was created for, so that the operator can
-replace an outdated Job. `RESTORE_INTO` identifies the target cluster, and `RESTORE_FROM` is a hash
-of the Job's settings and credentials."""
+"""Annotations by which the operator recognizes an outdated restore Job. `RESTORE_INTO` identifies
+the target cluster, and `RESTORE_FROM` holds a hash of the Job's settings and credentials."""
 RESTORED = f"{GROUP}/restored"
 """A label that keeps clients away while a backup is being restored. It is added to the selector of
 their Service, and since no pod has it, the Service has no endpoints."""
@@ -194,7 +191,7 @@ def peer_authority_key(cluster: str) -> str:
 
 
 def issued(cluster: str) -> str:
-    """Return the name of the Secret into which cert-manager writes the certificate."""
+    """Return the name of the Secret in which cert-manager stores the cluster's TLS certificate."""
     return f"{cluster}-cert-manager"
 
 
@@ -374,10 +371,11 @@ def inherit(
     *,
     is_owned: bool = True,
 ) -> dict[str, Any]:
-    """Build the labels and annotations for one of a cluster's Kubernetes objects, by adding those
-    in `spec.inheritedMetadata` to the object's own. The object's own values take precedence.
+    """Return a Kubernetes object's labels and annotations, merged with those in the cluster's
+    `spec.inheritedMetadata`. The object's own values win.
 
-    Pass `is_owned=False` for an object without an owner reference, to keep Argo CD from pruning it.
+    Pass `is_owned=False` if the object has no owner reference. This adds annotations that keep Argo
+    CD from deleting it.
     """
     given, reserved = cluster.spec.inherited_metadata, labels(cluster.metadata.name)
     found: dict[str, Any] = {}

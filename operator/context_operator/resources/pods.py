@@ -30,9 +30,9 @@ def template(
     mountable = {volume["name"] for volume in volumes}
 
     def fitting(containers: list[Object]) -> list[Object]:
-        """Return the user's extra containers that can run in this pod. A node's pod gets them all.
-        Gateway and backup pods skip containers that mount a volume which they lack, such as
-        `data`."""
+        """Filter the user's extra containers, dropping those that mount a volume that this pod
+        lacks. For example, gateway and backup pods have no `data` volume. A node's pod keeps all
+        containers."""
         return [
             one
             for one in containers

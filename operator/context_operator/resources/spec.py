@@ -385,8 +385,7 @@ class WebhookSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     secret_ref: SecretEntry | None = None
 
     def config(self) -> Object:
-        """Return the webhook's settings in the form that the nodes expect in a policy's
-        `config`."""
+        """Return the policy `config` that tells the nodes this webhook's URL."""
         return {"url": self.url}
 
 

@@ -18,12 +18,11 @@ RETENTION = "persistentVolumeClaimRetentionPolicy"
 
 @dataclass(frozen=True, slots=True)
 class Chosen:
-    """The inputs to the nodes' StatefulSet that come from the operator rather than straight from
-    the spec.
+    """The StatefulSet settings that the operator works out itself, instead of copying them from the
+    ContextCluster.
 
-    For example, `replicas` stays above the spec's value until a scale-down has moved the data off
-    the surplus pods. `assigns_user` is true if the platform chooses the pods' user id, as OpenShift
-    does.
+    - `replicas`: the number of pods. In a scale-down, it drops only after the data has moved.
+    - `assigns_user`: whether the platform chooses the pods' user id, as OpenShift does.
     """
 
     replicas: int
@@ -80,8 +79,9 @@ def awake_replicas(found: Object) -> int:
 
 
 def claim_of(found: Object, ordinal: int) -> Object:
-    """Build the PersistentVolumeClaim that the StatefulSet `found` would create for its pod with
-    index `ordinal`. Submitting it as a dry run reveals why Kubernetes rejects it."""
+    """Build the PersistentVolumeClaim that the StatefulSet `found` would create for pod number
+    `ordinal`. If that claim is missing, the operator can submit this one as a dry run to learn
+    why."""
     meta, template = found["metadata"], found["spec"]["volumeClaimTemplates"][0]
     at = {"name": names.claim(meta["name"], ordinal), "namespace": meta["namespace"]}
     return {
@@ -292,8 +292,8 @@ def container(cluster: Cluster, image: str) -> Object:
 
 
 def during_scale_down(cluster: Cluster, template: Object, size: int) -> Object:
-    """Adapt the pod template for a scale-down from `size` pods. Its scheduling rules ignore the
-    pods that will be removed, so that a restarted pod can take one of their machines."""
+    """Return the pod template to use while a cluster shrinks from `size` pods. It lets a restarted
+    pod be scheduled on the same machine as a pod that is about to be removed."""
     name, staying = cluster.metadata.name, cluster.spec.replicas
     leaving = {
         "key": "statefulset.kubernetes.io/pod-name",

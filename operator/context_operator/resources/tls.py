@@ -49,7 +49,8 @@ def hosts(cluster: Cluster) -> list[str]:
 
 
 def secret(cluster: Cluster, name: str, pair: Pair, trust: str, since: str) -> Object:
-    """Build the TLS Secret that pods mount. `since` is the time of its last change."""
+    """Build the TLS Secret that pods mount, from a certificate and key (`pair`) and the CA
+    certificates (`trust`). `since` is when this content last changed."""
     return {
         "apiVersion": "v1",
         "kind": "Secret",

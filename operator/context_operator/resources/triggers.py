@@ -14,11 +14,11 @@ EARLIER_VALUES_MAX = 100
 
 
 def record_request(recorded: Mapping[str, str], name: str, value: str | None) -> dict[str, str]:
-    """Detect a new one-time request, such as a restart, which a user makes by setting the
-    annotation `name` to a new `value`.
+    """Return the annotations that mark a user's request as handled, or {} if there is no new
+    request.
 
-    If the request is new, returns annotations that mark it as handled. The caller stores them and
-    passes them back as `recorded` next time. Otherwise returns {}.
+    Users request an action, such as a restart, by setting the annotation `name` to a new `value`.
+    `recorded` holds the annotations saved from earlier calls.
     """
     handled = recorded.get(names.EARLIER_REQUESTS, "").split()
     if name in recorded:

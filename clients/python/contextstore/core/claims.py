@@ -1,11 +1,11 @@
-"""A fallback lock that keeps two workers of an app from answering the same question.
+"""A lock that keeps two workers of an app from answering the same question, for 0.2 servers, which
+have no built-in lock.
 
-Servers normally provide such a lock, but not if they run 0.2 or are still upgrading from it. Remove
-this module when 0.2 is no longer supported.
+Each worker sends a no-op write with the same idempotency key. The server accepts only one, and that
+worker holds the lock. It releases the lock with another write, under a second key that all workers
+know.
 
-The fallback relies on the server accepting each idempotency key for only one request. All workers
-send a no-op write with the same key, and the one whose write is accepted holds the lock. The holder
-later signals its release by using a second agreed key.
+Remove this module when 0.2 is no longer supported.
 """
 
 from itertools import count
@@ -15,8 +15,8 @@ from contextstore.core.errors import Conflict
 from contextstore.core.exchange import Steps
 
 TIMEOUT_S = 120.0
-"""How long to wait for another worker of the app to release its lock on a question, before assuming
-that the worker has died."""
+"""How many seconds to wait for another of the app's workers that is answering the same user
+message, before assuming that it has died."""
 
 
 class Claim:
@@ -62,8 +62,8 @@ class Claim:
 
 
 def _is_free(request: Steps[object]) -> Steps[bool]:
-    """Send a request, and return False if a different request has already used its idempotency
-    key."""
+    """Send `request` to find out whether its idempotency key is still available. Returns False if a
+    different request has used the key. On old servers, such keys serve as locks."""
     try:
         yield from request
     except Conflict as error:

@@ -58,8 +58,8 @@ class WindowRead(NamedTuple):
     cache_marks: bool = True
 
     def key(self, path: str) -> Key:
-        """Return the key under which the client caches the window for these options and the context
-        at `path`. Raises `TypeError` if `format` is not a string."""
+        """Return the client-side cache key for this window request. `path` is the context's URL
+        path. Raises `TypeError` if `self.format` is not a string."""
         if not isinstance(self.format, str):
             raise TypeError(
                 'The first argument is the format of the window, as in step("openai", message).'
@@ -130,11 +130,11 @@ def context_path(context_id: Any, prefix: str) -> str:
 
 
 class ContextCalls:
-    """Implements the client's methods for one context, as generators that yield the requests to
-    send.
+    """The logic behind the client's methods for one context. It does no I/O: its generators yield
+    HTTP requests for the caller to send.
 
-    `settings`, such as the model and the budget, are sent with each append and window read. So they
-    apply even if another client uses the same context with different settings.
+    `settings` (model, budget and so on) are sent with every append and window read, in case another
+    client has changed them.
     """
 
     def __init__(
@@ -151,9 +151,10 @@ class ContextCalls:
         self._id = context_id
         self._windows = windows
         self._has_read = False
-        """Whether the app has fetched a window through this object, and so may be calling a model.
+        """Whether the app has read a window through this object.
 
-        If the chat is erased during that call, appending the model's answer must not recreate it.
+        If so, the next append may be the model's answer to that window. Such an append must not
+        recreate a chat that was erased in the meantime.
         """
         self._use(settings)
 
@@ -243,8 +244,11 @@ class ContextCalls:
     def _with_settings(
         self, send: Callable[..., Steps[Response]], body: Mapping[str, Any], *, is_needed: bool
     ) -> Steps[Response]:
-        """Send a request with the context's settings, such as its model and tools, added to `body`.
-        With `is_needed`, the settings are included even if they are empty."""
+        """Call `send` with the context's settings, such as its model and tools, added to `body`.
+
+        Empty settings are sent only if `is_needed`. They tell the server to use the settings that
+        it has stored.
+        """
         settings, name = dict(self.settings), _given({"settings_hash": self._hash})
         # Sending empty settings selects the context's stored ones, which a read of the window needs
         # if another client has used different settings.

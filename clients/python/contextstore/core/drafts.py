@@ -64,7 +64,8 @@ class Draft:
         the stored answer has exactly the text that was accepted."""
 
     def begin(self) -> Steps[None]:
-        """Start saving the answer in the background."""
+        """Start the background task that saves a model's answer to the server while it is being
+        generated."""
         self._is_saving, self._lease.on_change = True, self._on_lease_change
         yield Spawn(self._keep_saving())
 

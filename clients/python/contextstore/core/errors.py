@@ -66,8 +66,8 @@ class Conflict(ContextStoreError):
 
     @property
     def seq(self) -> int | None:
-        """The seq of the existing message, if the conflict is a message id reused with different
-        content."""
+        """If the request reused a message id for different content, the seq of the message that
+        already has that id. Otherwise None."""
         return self.details.get("seq")
 
 

@@ -31,9 +31,8 @@ UNREACHABLE_S = 60.0
 available."""
 PROBE_TIMEOUT_S = 2.0
 PROBES_FAILED_MAX = 2
-"""How many nodes may fail a reachability check before the client skips checking the rest. This
-applies only while no node has been reached directly, as when the client is outside the cluster's
-network."""
+"""The client stops probing nodes after this many failures if it has reached none directly. It is
+then probably outside the cluster's network."""
 
 T = TypeVar("T")
 
@@ -54,8 +53,8 @@ class Request:
 
 @dataclass(frozen=True)
 class Send:
-    """An instruction for the client's I/O layer: send this HTTP request. The result is a
-    `Response`, or `Lost` after a network error."""
+    """An HTTP request for the sync or async client to send. Sending it gives a `Response`, or a
+    `Lost` object after a network error."""
 
     method: str
     url: str
@@ -65,8 +64,8 @@ class Send:
 
 @dataclass(frozen=True)
 class Probe:
-    """An instruction for the client's I/O layer: send a GET to find out which node is at `url`. No
-    credentials are sent, because the host is not trusted yet."""
+    """A GET request that asks the node at `url` to identify itself. It carries no API key, because
+    the host is not trusted yet."""
 
     url: str
 
@@ -253,14 +252,13 @@ class Exchange:
         return leader.url if leader else None
 
     def _spare(self) -> Node | None:
-        """Return another known node of the cluster if the URL that the app configured is
-        unreachable. Otherwise return None."""
+        """Return a fallback node to use while the configured URL is unreachable. Returns None if no
+        fallback is needed or known."""
         return self._map.any_node() if self.nodes.is_unreachable else None
 
     def _needs_detour(self, node: Node, outcome: Response | Lost, *, is_leader: bool) -> bool:
-        """Return whether a request that was sent straight to `node` must be resent through the URL
-        that the app configured, such as a load balancer's. `outcome` is the result of the direct
-        attempt."""
+        """Return whether to retry a request through the client's configured URL, such as a load
+        balancer's. `outcome` is what happened when the request was sent directly to `node`."""
         # The node is unreachable, or its URL now belongs to another host.
         if not self._map.confirm(node, _headers(outcome)) or isinstance(outcome, Lost):
             return True
@@ -304,8 +302,12 @@ class RetryBudget:
         self._failures = 0
 
     def after_stream(self, node: int, outcome: Response | Lost) -> float:
-        """Return the seconds to wait before reopening a failed stream. Raises the error if it is
-        permanent, or if the time for retries is over."""
+        """Return how many seconds to wait before reopening a failed event stream. Raises an error
+        instead if the failure is permanent or the retry deadline has passed.
+
+        `node` is the index of the URL that failed, and `outcome` is its error response or lost
+        connection.
+        """
         if isinstance(outcome, Response) and not isinstance(error := _error(outcome), Unavailable):
             raise error
         return self.after(node, outcome)
@@ -314,8 +316,8 @@ class RetryBudget:
         """Record a failed request, and return the seconds to wait before retrying. Raises
         `Unavailable` once the retry deadline is reached.
 
-        `node` is the index of the failed URL among the configured ones, or None if it is not one of
-        them.
+        `node` is an index into the client's configured URLs, or None if the request went to another
+        URL.
         """
         now = self._nodes.clock()
         if self._until is None:

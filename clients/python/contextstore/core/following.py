@@ -12,8 +12,8 @@ from contextstore.core.exchange import Exchange, Lost, Response, RetryBudget, Se
 from contextstore.core.messages import JsonObject, with_bytes
 
 REVISIONS_MAX = 256
-"""How many streamed answers the client tracks in order to drop duplicate updates. A node may resend
-as many as 100, so this must not be lower."""
+"""The client remembers the latest revision of this many streamed answers, so that it can ignore
+duplicate updates. It must be at least 100, the number of answers that a node may resend."""
 
 
 class Follower:
@@ -37,8 +37,8 @@ class Follower:
         on_erased: Callable[[int], object] | None = None,
         on_hidden: Callable[[dict[str, Any]], object] | None = None,
     ) -> None:
-        """Prepare to stream the messages after `after_seq` from the context at `path`. With -1,
-        only new messages are delivered. `Context.follow` describes the callbacks."""
+        """Prepare to stream the messages after `after_seq` from the context at the URL `path`. Pass
+        `after_seq=-1` to get only new messages. See `Context.follow` for the callbacks."""
         self.is_over = False
         """Whether the stream has ended for good, because its context was permanently deleted."""
         self.is_behind = False
@@ -57,8 +57,8 @@ class Follower:
         answer gets a new revision each time it is saved, so this lets the client drop
         duplicates."""
         self._sealed_seq = 0
-        """An app can subscribe to only a chat's new messages. This is then the chat's last seq at
-        the time of subscribing, used to skip older, finished messages. Otherwise it is 0."""
+        """Finished messages up to this seq are skipped, because the app asked only for new
+        messages. It is 0 if the app wants older messages too."""
         self._newest: dict[str, Any] = {}
         """The last message received on the stream. While a message grows, the server may send only
         its changes, which are applied to this copy."""

@@ -34,8 +34,11 @@ Search = Callable[[str, Mapping[str, Any]], Steps[SearchResults]]
 
 
 class History(NamedTuple):
-    """The API calls with which a model's search and memory tools access one chat. The chat's full
-    context id is `prefix + id`."""
+    """Gives the model's search and memory tools access to one chat.
+
+    It bundles the chat's id with the parts of the client that those tools call. `prefix` is the
+    tenant's id prefix, such as `acme:`.
+    """
 
     calls: ContextCalls
     search: Search

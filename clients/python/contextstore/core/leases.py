@@ -15,16 +15,17 @@ from contextstore.core.errors import ContextStoreError, Deleted, NotFound
 from contextstore.core.exchange import Signal, Spawn, Steps, Wait, logger
 
 LEASE_S = 12.0
-"""The seconds after which a worker's lock on answering a question expires unless it is renewed. The
-node then assumes that the worker has died."""
+"""The lifetime, in seconds, of the lock that an app's worker holds while it answers a question. If
+the lock is not renewed in time, the node assumes that the worker has died."""
 RENEW_S = LEASE_S / 2
 RETRY_S = 1.0
 """The minimum seconds between two long polls for the status of an answer, while that status is
 unchanged. It prevents a busy loop if the polls return immediately."""
 
 _UNSUPPORTED = "route_not_found", "unprocessable"
-"""The error codes that an older cluster returns when asked to lock a question for one worker. The
-feature is missing in 0.2, and until an upgrade from 0.2 is finalized."""
+"""The error codes that mean the cluster does not support leases, the locks that keep two workers
+from answering the same question. This applies to 0.2, and until an upgrade from 0.2 is
+finalized."""
 
 
 class Lease:
@@ -45,16 +46,16 @@ class Lease:
     ) -> None:
         self.id = id
         self.seq = 0
-        """The seq of the message that this worker's answer continues from. At first that is the
-        question, and later the last stored tool call or result."""
+        """The seq of the message that the answer being written will follow. This starts as the
+        user's question, and advances as tool calls and results are stored."""
         self.draft_seq = 0
         """The seq of the message that holds the partial answer which this worker is streaming,
         according to the node. 0 if there is none."""
         self.is_followed = False
         self.is_stopped = False
         self.error: ContextStoreError | None = None
-        """The error from renewing this lock in the background, if the context turned out to be
-        deleted. It is kept here so that the app's next `write` call can raise it."""
+        """Set if renewing the lease in the background finds that the chat was deleted. The error is
+        raised when the app next adds text to its answer."""
         self.on_change: Callable[[], None] = lambda: None
         """A callback for changes in the status of the answer being written, for example when the
         user presses stop or a second tab starts reading. It runs in the background."""
@@ -77,8 +78,9 @@ class Lease:
 
     @property
     def may_be_lost(self) -> bool:
-        """Whether this lock may have expired, so that another worker could be answering the same
-        question. That can happen if a blocked event loop delays a renewal."""
+        """Whether this worker may have lost its exclusive right to answer the user's message. The
+        lease expires if it is not renewed in time, for example because the event loop was
+        blocked."""
         return not self.is_held or self._has_lapsed or self._clock() > self._renewed_at + LEASE_S
 
     def acquire(self) -> Steps[bool]:
@@ -102,14 +104,16 @@ class Lease:
             yield Spawn(self._keep(self._keeper))
 
     def touch(self) -> None:
-        """Reset this lock's idle timer, to show that the app is still working on its answer. A lock
-        that stays idle for too long is released."""
+        """Record that the app is still working on its answer. Without such activity, its lease (the
+        exclusive right to answer the question) is eventually released."""
         self._touched_at = self._clock()
 
     def listen(self, is_listening: bool) -> None:
-        """Turn long polling of the node on or off. While it is on, a worker that is writing an
-        answer learns immediately if someone stops it or starts reading it. The cost is one open
-        connection."""
+        """Turn long polling on or off while this client streams an answer.
+
+        Long polling keeps one connection open, so that the client learns at once when someone stops
+        the answer or starts watching it.
+        """
         was_listening, self._is_listening = self._is_listening, is_listening
         if is_listening and not was_listening and (keeper := self._keeper):
             keeper.set()
@@ -153,11 +157,11 @@ class Lease:
                     self.on_change()
 
     def _renew(self, keeper: Signal, wait_s: float) -> Steps[bool]:
-        """Renew this worker's lock on answering a question. Returns whether the answer's status has
-        changed, for example because the user pressed stop.
+        """Renew this worker's lock on answering a question, and wait up to `wait_s` seconds for the
+        answer's status to change. Returns True if it changed, as when the user presses stop.
 
-        This is a long poll: the node waits up to `wait_s` seconds for such a change before
-        responding.
+        `keeper` identifies the calling background task, so that a task that has been replaced
+        ignores its response.
         """
         known = {"followed": self.is_followed, "draft_seq": self.draft_seq}
         asked_at = self._clock()
@@ -183,9 +187,12 @@ class Lease:
         return True
 
     def _send(self, method: str, **options: Any) -> Steps[Any]:
-        """Send a request that acquires, renews or releases the lock, and return the response's
-        JSON. Returns None if the response is empty, or if the cluster is too old to have such
-        locks."""
+        """Send a request to acquire, renew or release this worker's lease: its exclusive right to
+        answer a question.
+
+        Returns the response's JSON. Returns None if the body is empty, or if the cluster is too old
+        to support leases.
+        """
         try:
             response = yield from self._context.send(method, self._path, **options)
         except ContextStoreError as error:

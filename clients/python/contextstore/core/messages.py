@@ -96,8 +96,8 @@ def _automatic_calls(response: JsonObject) -> list[JsonObject]:
 
 
 def _with_model(message: JsonObject, model: Any) -> JsonObject:
-    """Record in a message's metadata which model wrote it. Providers sign a model's reasoning, and
-    the store must not send those signatures to a different model."""
+    """Record in a message's metadata which model wrote it. The server needs this to avoid sending
+    one model's signed reasoning blocks to another model."""
     return with_metadata(message, {"model": model}) if isinstance(model, str) else message
 
 
@@ -184,19 +184,18 @@ def encode(value: Any) -> bytes:
 
 
 def is_list(message: Mapping[str, Any]) -> bool:
-    """Return whether a message in a window is a generated list of details from dropped messages.
+    """Return whether this message is a list that the store generated to keep details of dropped
+    messages, such as ids, paths or key sentences.
 
-    When old messages no longer fit, the store can add such a list to preserve their ids, paths or
-    key sentences. `message` must come from `chat.window("parts")`, the store's native format.
+    `message` must be in the store's native format, as returned by `chat.window("parts")`.
     """
     is_own = message["seq"] is None and "covers" not in message
     return is_own and not {"identifiers", "notes"}.isdisjoint(message["metadata"])
 
 
 def is_compressed(explained: Mapping[str, Any]) -> bool:
-    """Return whether the store has compressed some tool results to save tokens, for example by
-    minifying their JSON. `explained` is their entry in `Window.explanation`, the report of what
-    happened to each message."""
+    """Return whether an entry of `Window.explanation` reports that tool results were compressed to
+    save tokens, for example by minifying their JSON."""
     return "saved_tokens" in explained
 
 

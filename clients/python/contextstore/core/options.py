@@ -16,7 +16,8 @@ a heartbeat every 15 s."""
 VERSION = "0.3.0"
 
 Timeout: TypeAlias = tuple[float, float, float, float]
-"""Seconds to connect, read, write and wait for the pool. httpx and httpx2 both take a tuple."""
+"""The (connect, read, write, connection pool) timeouts in seconds. It is a plain tuple so that it
+works with both supported HTTP libraries, httpx and httpx2."""
 
 
 @dataclass

@@ -25,11 +25,12 @@ class Receipt:
     request_ids: list[str]
     """The ids of the erasure's requests, for looking up its events in the audit trail."""
     kept_profiles: list[str]
-    """The ids of the user profiles that the erasure left in place.
+    """The ids of the profiles (facts remembered about a user) that were not erased.
 
-    A profile holds the facts remembered about a user. Erasing by id prefix keeps it if contexts
-    outside that prefix use it too. To remove it, erase by user, as in `erase(metadata={"user":
-    "42"})`.
+    When you erase by id prefix, a profile is kept if chats outside the prefix also use it. To
+    remove such a profile, erase by user:
+
+        store.erase(metadata={"user": "42"})
     """
 
 
@@ -76,7 +77,8 @@ def erasure(
     metadata: Mapping[str, Any] | None,
     dry_run: bool,
 ) -> Steps[Receipt]:
-    """Erase all matching contexts page by page, and combine the results into one receipt."""
+    """Erase the contexts that match `metadata` and whose ids start with `store_prefix + prefix`.
+    This may take several requests, whose results are combined into one `Receipt`."""
     check_selector(prefix, metadata)
     body = {"prefix": store_prefix + prefix, "metadata": dict(metadata or {}), "dry_run": dry_run}
     parts: list[dict[str, Any]] = []

@@ -51,15 +51,15 @@ class Erased:
     """The ids of the contexts that were forked from this one, and may still have a copy of the
     erased message."""
     forks_complete: bool
-    """Contexts forked from this one may still hold a copy of the erased message. This says whether
-    the field `forks` lists all of them.
+    """Whether `forks` lists every fork of this context. Forks matter because they may still hold a
+    copy of the erased message.
 
     If False, find the rest by listing the contexts whose `forked_from` metadata equals this
     context's full id.
     """
     also_erased: tuple[int, ...] = ()
-    """The seqs of tool results that quoted the erased message, and so were erased with it. They
-    arise when the model searches the chat's history, for example."""
+    """The seqs of tool results that were erased too, because they quoted the message. An example is
+    the result of a tool that searches the chat's history."""
 
 
 @dataclass(frozen=True)

@@ -15,15 +15,15 @@ from hashlib import blake2b
 
 NODE_ID = "X-Context-Node-Id"
 DETOURS_MAX = 8
-"""How many requests may take an indirect route to their shard's leader before the client looks up
-where the leaders are. The delay spares short-lived clients that lookup."""
+"""After this many requests that did not go straight to their shard's leader, the client fetches the
+leaders' addresses. For fewer requests, the lookup is not worth its cost."""
 VERIFIED_S = 60.0
 """How long the client trusts a node's URL after the node's last response. The address could be
 reassigned, so after this time it is verified again before the API key is sent there."""
 REFRESH_S, RETRY_S, RETRY_MAX_S = 1.0, 10.0, 600.0
-"""The minimum seconds between two lookups of the shard leaders. `REFRESH_S` applies normally, and
-`RETRY_S` while some node is unreachable. A client that has never reached a node directly backs off
-up to `RETRY_MAX_S`."""
+"""The minimum seconds between two lookups of which node leads each shard: normally `REFRESH_S`, or
+`RETRY_S` while a node is unreachable. If none of the nodes' advertised addresses has ever worked,
+the delay grows to `RETRY_MAX_S`."""
 
 _ORIGIN = re.compile(r"https?://[\w.:\[\]-]+")
 
@@ -40,8 +40,8 @@ class ShardMap:
 
     def __init__(self, given_urls: Sequence[str], clock: Callable[[], float]) -> None:
         self.has_reached = False
-        """Whether the client has ever reached an individual node of the cluster directly, which may
-        be impossible from behind a load balancer."""
+        """Whether the client has ever reached a node at the node's own URL. Until then it tries
+        less and less often, since the nodes may be reachable only through a load balancer."""
         self._given_urls = given_urls
         self._clock = clock
         self._leaders: list[str] = []
@@ -79,11 +79,12 @@ class ShardMap:
         return False
 
     def note(self, headers: Mapping[str, str], *, is_direct: bool) -> None:
-        """Keep count of the requests that missed their shard's leader, to decide when to look up
-        the leaders again.
+        """Count a request if it did not go straight to its shard's leader. This count decides when
+        the client refreshes its list of leaders.
 
-        `headers` are the response's headers, or empty after a network error. `is_direct` says
-        whether the request was sent to the presumed leader.
+        Args:
+            headers: The response's headers. Empty after a network error.
+            is_direct: Whether the client believed that it was calling the leader.
         """
         is_led = is_direct and headers.get("X-Context-Leader") == headers.get("X-Context-Node", "")
         if not is_led and (self._leaders or NODE_ID in headers):  # A single node has no id.
@@ -122,8 +123,7 @@ class ShardMap:
         return id in self._advertised
 
     def candidates(self) -> list[str]:
-        """Return the URLs to probe in order to find the nodes that the client has not heard from
-        recently."""
+        """Return the URLs at which to look for nodes that have not responded recently."""
         needs_tls = any(url.lower().startswith("https:") for url in self._given_urls)
         missing = [url for id, url in self._advertised.items() if not self._node(id)]
         urls = [url for url in missing if _ORIGIN.fullmatch(url)]

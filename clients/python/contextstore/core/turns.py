@@ -1,15 +1,11 @@
-"""Stores a question and its answer exactly once, even if the app retries or runs several workers.
-Such a pair is called a turn.
+"""Stores a question and its answer (a *turn*) exactly once, even if the app retries or runs several
+workers.
 
-One worker locks the question and answers it, while any others wait for the result. Each append also
-has an idempotency key, in case two workers both believe that they hold the lock.
+One worker locks the question and answers it, while the others wait. If it fails, another takes
+over. Idempotency keys prevent duplicates even if two workers both believe that they hold the lock.
 
-An answer can span several messages, such as tool calls, and other questions may arrive in between.
-So each of these messages has the question's id in its metadata. A regenerated answer is a separate
-turn, with an id that the app chooses.
-
-While the model streams, the partial text is saved, and the complete message later replaces it. If
-the worker fails, the next one starts that message again on a new branch of the chat.
+An answer can span several messages, such as tool calls. Each is linked to the question by an id in
+its metadata.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -50,8 +46,8 @@ TAKEN = "Another worker has continued this turn. Begin it again to get the answe
 
 
 class TurnCalls:
-    """Implements one turn of a chat, a question and the messages that answer it, without doing
-    I/O."""
+    """The logic behind `Context.turn`, which stores a user's question and the answer to it. This
+    class does no I/O itself."""
 
     def __init__(
         self,
@@ -65,8 +61,8 @@ class TurnCalls:
         new_signal: Callable[[], Signal],
         timeout_s: float,
     ) -> None:
-        """Prepare to answer a question, and validate the arguments, which `Context.turn` documents.
-        No request is sent until `begin`."""
+        """Set up a turn: one user message (`question`) and the answer to it. See `Context.turn` for
+        the arguments. No request is sent until `begin` is called."""
         self._question: JsonObject | MessageName = question
         if regenerate is None or not isinstance(question, int | str):
             (self._question,) = extract_messages([question])
@@ -80,8 +76,8 @@ class TurnCalls:
         """How the answer ended, such as `completed`, `stopped` or `failed`. None if that is not
         known yet."""
         self.messages: list[dict[str, Any]] = []
-        """The messages stored so far in answer to the question, including tool calls and their
-        results."""
+        """The messages of the model's answer that have been stored so far, including tool calls and
+        their results."""
         self._context = context
         self._options = {"replaces": replaces, "recall": recall}
         self._regenerate = regenerate
@@ -95,11 +91,15 @@ class TurnCalls:
         )
         self._lease = self._new_lease("")  # It gets its name with the turn.
         self._interrupted: Callable[[], Steps[object]] | None = None
-        """A function that resends the write request currently in flight, if any. If the app's task
-        is cancelled mid-request, the cleanup code calls it to learn the request's result."""
+        """A function that repeats the write request in progress, or None if there is no such
+        request.
+
+        If the app's task is cancelled during a write, the response is lost. Cleanup code then
+        repeats the request to learn its outcome.
+        """
         self._newest: dict[str, Any] = {}
-        """The last complete message stored in answer to the question, or the question itself if
-        there is none yet."""
+        """The last complete message stored in this turn of the chat. At first this is the user's
+        question, and later the newest message of the answer."""
         self._read_seq = 0
         """The client polls the chat to see whether a question has been answered. This is the last
         seq that it has read, so the next poll starts after it."""
@@ -108,22 +108,21 @@ class TurnCalls:
         """The seqs of the erased messages seen while reading the chat. They are used to detect that
         the current question or its answer has been erased."""
         self._is_hidden = False
-        """Whether the app has hidden this question from the model, as of the time when the question
-        was loaded. A hidden question cannot be answered."""
+        """Whether the user message that starts this turn was marked as hidden from the model when
+        it was fetched. A hidden message cannot be answered."""
         self._must_switch = regenerate is not None
-        """Whether the chat must be rewound before the model is called, so that it ends with this
-        question or its answer so far. For example, regenerating an answer must first set the old
-        one aside."""
+        """Whether the chat must be rewound to this turn before the model is called. When
+        regenerating, for example, this keeps the model from seeing its old answer."""
         self._draft: Draft | None = None
         """The message that the model is currently streaming, which is saved in the background as it
         grows. None while no message is streaming."""
         self._window: Window | None = None
-        """The window that was sent to the model. It is kept until the answer starts streaming, so
-        that the saved answer can record which window it came from."""
+        """The window that was sent to the model, kept so that the saved answer can record what the
+        model saw."""
         self._finish_reason: object = None
         self._stored_draft: JsonObject | None = None
-        """A partial answer to the question that was found in the store, for example from a worker
-        that died. None if there is none."""
+        """The unfinished answer that an earlier attempt left in the store, for example because its
+        worker died. None if there is none."""
         self._has_moved_on = False
         """Whether the chat has continued after an interrupted answer to this question. If so, a
         retry keeps the partial answer, because replacing it would cut off the later messages."""
@@ -154,8 +153,8 @@ class TurnCalls:
             yield from self._context.switch_branch(head=self._newest["seq"])
 
     def _load_question(self) -> Steps[int]:
-        """Store the question, or look it up if only its seq or id was given. Then load any answer
-        that it already has, and return the question's seq."""
+        """Return the seq of the user's message that this turn answers, storing the message if
+        necessary. Any existing answer to it is loaded too."""
         if isinstance(self._question, dict):
             self._set_id(self._question["id"])
             seq = yield from self._write(self._ask)
@@ -179,7 +178,11 @@ class TurnCalls:
             )
 
     def write(self, text: str, window: Window | None, finish_reason: object) -> Steps[None]:
-        """Add text to the streaming answer, without waiting for the network."""
+        """Add text to the streaming answer, without waiting for the network.
+
+        `window` is the window that the model was given. `finish_reason` is the provider's reason
+        for ending the answer, such as `length`. Either may be None.
+        """
         lease = self._lease
         lease.touch()
         if lease.error is not None:
@@ -208,8 +211,10 @@ class TurnCalls:
     def step(
         self, messages: Sequence[Any], read: WindowRead, window: Window | None
     ) -> Steps[Window]:
-        """Append the model's output or tool results in answer to the question, and return the new
-        window."""
+        """Append model output or tool results to the answer in progress, and return the new window.
+
+        `read` has the options for the new window. `window` is the one that the model was given.
+        """
         return self._continue(messages, partial(self._context.step, read=read, window=window))
 
     def finish(self) -> Steps[None]:
@@ -261,10 +266,11 @@ class TurnCalls:
         self._lease = self._new_lease(f"{self._name}:{new_key()}")
 
     def _extras(self, response: JsonObject) -> dict[str, Any]:
-        """Return extra options for an append, which save two further requests. They ask the node to
-        also lock the question for this worker, and to return the stored messages.
+        """Return the request options for appending a question.
 
-        The dictionary `response` is filled with the node's JSON response when it arrives.
+        They ask the node to reserve the question for this worker to answer, and to send back the
+        stored messages. This avoids two extra round trips. The node's reply will be copied into
+        `response`.
         """
         # These are headers, because a node of 0.2 would reject an unknown field in the body.
         headers = {"Context-Lease": self._lease.id, "Prefer": "return=representation"}
@@ -304,9 +310,11 @@ class TurnCalls:
         return result
 
     def _write(self, steps: Callable[[], Steps[T]]) -> Steps[T]:
-        """Run the idempotent write `steps`, and return its result. If the app's task is cancelled
-        midway, the write stays in `self._interrupted`, so that cleanup code can resend it and learn
-        the result."""
+        """Run an idempotent write, `steps`, and return its result.
+
+        A cancelled write may or may not have reached the server. It is kept in `self._interrupted`,
+        so that it can be resent during cleanup.
+        """
         self._interrupted = steps
         try:
             result = yield from steps()
@@ -355,8 +363,8 @@ class TurnCalls:
         return result
 
     def _reacquire_lease(self) -> Steps[None]:
-        """Take back this worker's lock on answering the question, which may have expired while the
-        model was running. Raises `TurnTaken` if another worker has taken over in the meantime."""
+        """Take back the lock that lets only one worker answer a user's message. It may have expired
+        during the model call. Raises `TurnTaken` if another worker has taken over."""
         newest, draft = self._newest["seq"], self._draft
         is_acquired = yield from self._lease.acquire()
         yield from self._poll()
@@ -387,8 +395,11 @@ class TurnCalls:
             self._lease.drop()
 
     def _poll(self, page: JsonObject | None = None) -> Steps[None]:
-        """Fetch the chat's new messages, and collect those that answer this question. If the caller
-        already has the first page of new messages, it can pass that as `page` to save a request."""
+        """Fetch the chat's new messages, and collect the replies to the user message that began
+        this turn.
+
+        Pass `page` if the first page of new messages has already been fetched.
+        """
         # A draft changes in place, so it must be read again.
         if self._stored_draft:
             self._read_seq = self._stored_draft["seq"] - 1
@@ -414,8 +425,9 @@ class TurnCalls:
         self._lease.seq = self._newest["seq"]
 
     def _note(self, message: JsonObject) -> None:
-        """Update what is known about the answer to this question, given the next message read from
-        the chat."""
+        """Process one stored message while scanning the chat for an existing answer to the user's
+        question. Remembers the message if it is part of that answer, or an unfinished draft of
+        it."""
         metadata, parent = message["metadata"], message.get("parent", message["seq"] - 1)
         is_own = metadata.get(MARK) == self._id
         if is_own and not metadata.get(DRAFT):
@@ -458,8 +470,8 @@ def _is_question(message: Mapping[str, Any]) -> bool:
 
 
 def _as_revision(messages: list[JsonObject], id: str) -> list[JsonObject]:
-    """Return `messages` with `id` assigned to the first one. `id` belongs to a partial answer that
-    was saved during streaming, so appending the result overwrites that partial answer."""
+    """Prepare a finished answer (`messages`) so that appending it overwrites the draft that was
+    saved under `id` during streaming."""
     first, *others = messages
     if isinstance(first.get("data"), dict):  # LangChain
         return [{**first, "data": {**first["data"], "id": id}}, *others]

@@ -34,8 +34,8 @@ class Held(NamedTuple):
     base: str
     members: Mapping[str, Any]
     text_bytes: Mapping[str, list[int]]
-    """The estimated size of each field of the cached window, such as `{"messages": [120, 340]}`.
-    List elements are measured separately, so that unchanged messages need not be measured again."""
+    """Estimated sizes in bytes of the window's fields, used to limit the cache's memory. A list has
+    one size per element, as in `{"messages": [120, 340]}`."""
     size_bytes: int
 
 
@@ -121,8 +121,8 @@ if hasattr(os, "register_at_fork"):  # Windows has no forks.
 
 
 def _deep_copy(container: Any, copied: list[Any]) -> Any:
-    """Deep-copy a JSON object or array, sharing its strings. Each nested dictionary and list is
-    appended to `copied`, so that the caller can count them."""
+    """Deep-copy a JSON object or array. Each nested dict and list is also appended to `copied`, so
+    that the caller can estimate the copy's memory use."""
     made = container.copy()
     for key, each in container.items() if type(container) is dict else enumerate(container):
         if type(each) in _CONTAINERS:
@@ -132,6 +132,6 @@ def _deep_copy(container: Any, copied: list[Any]) -> Any:
 
 
 def _text_bytes(member: Any) -> list[int]:
-    """Estimate the size of each element of a list, or of a single value. `marshal` is the fastest
-    way to measure it."""
+    """Estimate the size in bytes of each element of a list. Any other value counts as a list of
+    one. Uses `marshal` for speed."""
     return list(map(len, map(marshal.dumps, member if isinstance(member, list) else [member])))

@@ -36,8 +36,8 @@ from contextstore.frameworks.model_calls import AsyncCalledContext, stale_seqs
 from contextstore.policies import Policy
 
 KEPT = "agent_framework"
-"""The name under which a stored message keeps data that only Agent Framework understands. It serves
-both as a metadata key and as the type of a content block."""
+"""The metadata key, and the content block type, for storing data that only Agent Framework
+understands."""
 APPROVAL = "data-approval"
 """The type of the content block that stores a request to approve a tool call, or the user's reply.
 Blocks whose type starts with `data-` are never sent to a model."""
@@ -312,8 +312,9 @@ def _with_breakpoints(options: Mapping[str, Any], messages: Sequence[Message]) -
 
 
 def _is_repeated(inputs: Sequence[Message], window: Sequence[Message]) -> bool:
-    """Whether the app has resent a question that the model has already answered. `window` must have
-    been read after `inputs` were stored."""
+    """Return whether `inputs` repeats a question that the model has already answered. Store
+    `inputs` before reading `window`, because the check relies on a new question being the window's
+    last message."""
     if not (inputs and window and inputs[-1].role == "user" and inputs[-1].message_id):
         return False
     # A new question would be the window's last message by now.

@@ -15,16 +15,16 @@ from contextstore.core.responses import Window
 PAGE = 500
 ERASED_TEXT = "[erased]"
 _SECOND_RESULT = ("replaced", "append")
-"""The `(state, reason)` that `Window.explanation` reports for a tool result that was superseded by
-a newer result for the same call."""
+"""How `Window.explanation` labels a tool result that was replaced by a newer result of the same
+call, as `(state, reason)`."""
 
 
 def blank_seqs(window: Window) -> list[int]:
-    """Return the seqs of the recent messages that the window omits only because the model has no
-    use for them: empty messages and superseded tool results.
+    """Return the seqs of the empty messages and superseded tool results that the window leaves out,
+    so that they can be put back for an agent framework.
 
-    Recent means newer than every message that was dropped to fit the budget. The window must be
-    read with `explain=True`.
+    The older part of the chat, which did not fit the budget, is ignored. The window must be read
+    with `explain=True`.
     """
     cut = _last_lost_seq(window)
     return [
@@ -44,10 +44,10 @@ def _last_lost_seq(window: Window) -> int:
 
 
 async def with_blanks(chat: AsyncContext, window: Window) -> list[JsonObject]:
-    """Return the window's messages, with the blank ones fetched from `chat` and put back in order.
+    """Return the window's messages, plus those that were left out for having no content for the
+    model. Agent frameworks still need these "blank" messages, such as tool approvals.
 
-    A blank message, such as a tool approval, means nothing to the model but matters to agent
-    frameworks. Read the window with `chat.window("parts", explain=True)`.
+    `window` must come from `chat.window("parts", explain=True)`.
     """
     blanks = [each for each in await read(chat, blank_seqs(window)) if each["role"] != "tool"]
     messages = []
@@ -59,10 +59,10 @@ async def with_blanks(chat: AsyncContext, window: Window) -> list[JsonObject]:
 
 
 def with_notes(window: Window) -> list[JsonObject]:
-    """Return the window's messages, with a placeholder for each erased or hidden question.
+    """Return the window's messages, with a placeholder for each erased or hidden user message.
+    Without it, Claude and Gemini would reject the answer that follows.
 
-    Claude and Gemini reject an answer without a question. Read the window with
-    `chat.window("parts", explain=True)`.
+    `window` must come from `chat.window("parts", explain=True)`.
     """
     erased = [
         each["from_seq"]

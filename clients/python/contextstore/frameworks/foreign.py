@@ -25,10 +25,11 @@ def are_foreign(messages: Iterable[JsonObject], types: Collection[str]) -> bool:
 
 
 def conversation(converted: Window, stored: Window) -> list[JsonObject]:
-    """Return a window's messages without the system prompt, which agent frameworks add themselves.
+    """Return a window's messages in OpenAI's format, without the system prompt. Agent frameworks
+    add that themselves.
 
-    Both arguments are the same window. The messages come from `converted`, which is in OpenAI's
-    format. `stored` is in the store's native format, and identifies the system prompt.
+    `converted` is the window in OpenAI's format. `stored` is the same window in the store's format,
+    and is used only to look up the system prompt.
     """
     messages, instructions = converted.messages, stored.body.get("instructions")
     # If the model's format has joined the instructions with a message, that message has to stay.

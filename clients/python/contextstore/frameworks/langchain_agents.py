@@ -3,11 +3,9 @@
     agent = create_agent(model, middleware=[ContextStoreWindow(Store(), budget=100_000)])
     agent.invoke({"messages": [question]}, {"configurable": {"thread_id": "chat-42"}})
 
-The agent's own message list is the source of truth, and the agent may edit any message in it. A
-stored history is append-only, so an edited list is stored as a new branch of the chat.
-
-A window must always come from the branch that matches the agent's list. To find that branch, each
-stored message carries a hash of the conversation up to that point.
+The agent's own message list is the source of truth. If the agent edits an earlier message, the
+stored chat branches at that point, as in Git. The window always comes from the branch that matches
+the agent's list. To find that branch, we store with each message a hash of the conversation so far.
 """
 
 import asyncio
@@ -61,15 +59,17 @@ OWN_FIELD = "langgraph"
 """The metadata key under which each stored message has a hash of the conversation up to that point.
 The hash is used to find out how much of an agent's message list is already stored."""
 ERASED = "erased_digest"
-"""When a message is erased, the agent's copy is replaced by a placeholder. This key in the
-placeholder's `response_metadata` keeps the original's hash, so that the replacement is not mistaken
-for an edit."""
+"""The `response_metadata` key that holds an erased message's original hash.
+
+Erasing a message blanks the agent's copy of it. Without the original hash, that change would look
+like an edit of the conversation.
+"""
 BATCH_BYTES = 2 << 20
-"""The size after which further messages go into a separate append request. A request may overshoot
-this by one message, and still fit the server's default limit."""
+"""Messages are appended in batches of about this many bytes. A batch may exceed this by one
+message, and still fit the server's default limit on request size."""
 TRIES_MAX = 10
-"""How often to try storing an agent's messages and reading their window. An attempt can fail if
-another agent run writes to the same chat in between."""
+"""The maximum number of attempts to store an agent's messages and then read the window. An attempt
+can fail if another run writes to the same chat between the two steps."""
 BREAKPOINTS = ("cache_control", "prompt_cache_breakpoint")
 """The keys that mark a content block as a prompt cache breakpoint."""
 CACHED_ON_BEDROCK = re.compile(r"claude-(?![123v]|instant)")
@@ -387,10 +387,11 @@ def _save(
     skills: Container[str],
     create: bool | None = None,
 ) -> tuple[int, int]:
-    """Make the stored chat match the agent's `messages`, by appending new ones or by branching
-    where they differ. Returns the last message's seq and the window's new version number.
+    """Store the agent's `messages` in the chat, and return (last seq, window version). If an
+    earlier message has changed, it is stored as an edit.
 
-    `skills` are the paths of the agent's skill files, used to tag the messages that load them.
+    `skills` are the paths of the agent's skill files (instructions loaded on demand). Messages that
+    load one are tagged.
     """
     stored = _stored(messages, skills)
     lengths = {_digest_in(each["data"]): count for count, each in enumerate(stored, 1)}
@@ -419,8 +420,12 @@ def _save(
 
 
 def _stored(messages: Sequence[BaseMessage], skills: Container[str]) -> list[JsonObject]:
-    """Convert LangChain messages to JSON for storing. Each gets a hash of the conversation up to
-    that point, by which later calls recognize what is already stored."""
+    """Convert LangChain messages to JSON for storing.
+
+    Each gets a hash of the conversation so far, so that later calls can tell what is already
+    stored. `skills` lists the paths of the agent's skill files. Messages that load one are flagged,
+    to help the policy keep them.
+    """
     stored, ids, digest = [], set(), blake2b(digest_size=16)
     calls: dict[str, JsonObject] = {}
     for message in messages:
@@ -484,10 +489,11 @@ def _typed(block: Any) -> Any:
 def _origin(
     message: BaseMessage, calls: Mapping[str, JsonObject], skills: Container[str]
 ) -> JsonObject:
-    """Return metadata that flags special messages, such as a rejected tool call, a summary or a
-    loaded skill. The policy uses it to decide what to keep in the window.
+    """Return metadata that helps the policy decide whether to keep a message in the window. For
+    example, a tool call that a person rejected gets `{"denied": True}`.
 
-    `calls` maps ids to the earlier tool calls. `skills` are the paths of the agent's skill files.
+    `calls` holds the earlier tool calls by id. `skills` are the paths of the agent's instruction
+    files, whose content is flagged too.
     """
     extra = message.additional_kwargs
     source = extra.get("lc_source")
@@ -525,8 +531,12 @@ def _digest(data: JsonObject) -> str:
 
 
 def _digest_in(message: Mapping[str, Any]) -> str:
-    """Return the hash of the conversation up to this stored message, which this adapter saves in
-    its metadata. Returns "" for a message that was written some other way."""
+    """Return the hash saved in a message's metadata, or "" if this adapter did not write the
+    message.
+
+    The hash covers the conversation up to that message. It is used to find how much of an agent's
+    conversation is already stored.
+    """
     own = message["metadata"].get(OWN_FIELD)
     return str(own.get("digest")) if isinstance(own, dict) else ""
 
@@ -539,13 +549,13 @@ def _with_new_id(message: JsonObject) -> JsonObject:
 def _longest_prefix(
     chat: Context, lengths: Mapping[str, int]
 ) -> tuple[int, int, dict[tuple[int, str], int]]:
-    """Find out how many of an agent's messages, counted from the start, are already stored.
+    """Find out how much of the start of an agent's conversation is already stored.
 
-    `lengths` maps the hash of the first N messages to N, for every N. Returns a tuple of:
+    `lengths` describes the conversation as `{hash of its first N messages: N}`.
 
-    - the seq of the last matching message, or 0;
-    - the number of matching messages;
-    - the erased messages stored after it, as `{(preceding message's seq, id): seq}`.
+    Returns `(seq, count, erased)`. The first `count` messages are stored, and end at `seq` (0 if
+    none are). `erased` lists the erased messages after that point, as `{(parent's seq, message id):
+    seq}`.
     """
     # A message is newer than its parent, so the newest match is the longest. Usually that is the
     # last message, so the first page has only one.
@@ -567,8 +577,11 @@ def _longest_prefix(
 def _batches(
     messages: Sequence[JsonObject], erased_ids: Container[str]
 ) -> Iterator[list[JsonObject] | str]:
-    """Split messages into batches that each fit one append request. A message in `erased_ids` must
-    not be stored again, so its id is yielded alone in its place."""
+    """Split messages into lists that each fit one append request.
+
+    The content of an erased message must not be stored again. For such a message, only its id is
+    yielded, so that the caller can store a placeholder.
+    """
     batch: list[JsonObject] = []
     size = 0
     for message in messages:
@@ -586,8 +599,8 @@ def _batches(
 
 
 def _branch(window: Window) -> list[int]:
-    """Return the seqs of the whole conversation that a window was made from, including dropped
-    messages but not versions replaced by an edit. The window must be read with `explain=True`."""
+    """Return the seqs of all messages on the chat's current branch, whether or not they fit in the
+    window. `window` must have been fetched with `explain=True`."""
     return _seqs(each for each in window.explanation if each["state"] != "other_branch")
 
 
@@ -623,8 +636,8 @@ def _is_untouched(chat: Context, window: Window) -> bool:
 
 
 def _with_breakpoints_of(shown: list[BaseMessage], own: list[BaseMessage]) -> list[BaseMessage]:
-    """Return the agent's original messages (`own`), with the prompt cache breakpoints copied over
-    from the window's messages (`shown`)."""
+    """Copy prompt-caching markers, such as `cache_control`, from the server's window (`shown`) to
+    the agent's own messages (`own`). Returns a new list."""
     marked = list(own)
     marked_by_app = {(each.type, each.id) for each in own if _breakpoint(each)}
     for position, message in enumerate(shown):

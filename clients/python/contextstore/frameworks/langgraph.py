@@ -2,12 +2,12 @@
 
     graph = builder.compile(checkpointer=ContextStoreSaver(Store()))
 
-A checkpoint is stored as several messages: one for the snapshot, and one for the output of each
-task that ran from it. LangGraph saves these in the background, so they can arrive in any order,
-even before earlier checkpoints.
+A checkpoint is stored as several messages: the snapshot, and the output of each task that started
+from it. LangGraph saves in the background, so these can arrive in any order, mixed with those of
+other checkpoints.
 
-Only the first of a checkpoint's messages to arrive gets a message id. Readers scan from newest to
-oldest, so on reaching that id they know that they have the whole checkpoint.
+To load a checkpoint, we scan the history backwards. Only the checkpoint's oldest message is given
+an id, which tells the scan where to stop.
 """
 
 import asyncio
@@ -51,8 +51,8 @@ MARK = {"langgraph": "checkpoints", "memory": False}
 """The metadata of a context that holds LangGraph checkpoints rather than a chat. `memory: False`
 keeps its content from being quoted in the user's chats."""
 THREAD_ID_START = re.compile(r"[A-Za-z0-9._:~@-]{0,100}")
-"""Matches the start of a LangGraph thread id, up to the first character that a context id may not
-contain. The match begins the ids of the contexts that hold the thread's checkpoints."""
+"""Matches the leading characters of a LangGraph thread id that are valid in a context id. They are
+used to name the contexts that store the thread's checkpoints."""
 FIRST_PAGE = 10
 """How many stored messages to fetch in the first request when looking for a LangGraph checkpoint.
 It is small, because each of them can be a megabyte."""
@@ -67,8 +67,8 @@ VALUE = "data-langgraph-value"
 """The type of the content block that stores a large value from a graph's state, such as an image.
 Such a value is stored once, instead of in every checkpoint."""
 _OF_FORKS = {"forked_from", "forked_at_seq"}
-"""The metadata keys that the server sets on a forked chat. They are skipped when a chat's metadata
-is copied to the contexts that hold its LangGraph checkpoints."""
+"""The metadata keys that say where a chat was forked from. LangGraph checkpoints inherit their
+chat's metadata, but not these keys."""
 
 Record: TypeAlias = dict[str, Any]
 Packed: TypeAlias = list[Any]
@@ -262,9 +262,11 @@ class ContextStoreSaver(BaseCheckpointSaver):
     def _add(
         self, config: RunnableConfig, context: Context, values: Mapping[str, bytes], record: Record
     ) -> None:
-        """Store `record`, a serialized LangGraph checkpoint or task output, creating its context if
-        necessary. `values` are the large strings that it refers to by id, which are stored
-        first."""
+        """Append a LangGraph checkpoint or task output (`record`) to `context`, creating the
+        context if needed.
+
+        Large strings are stored separately from the record. Pass them in `values`, keyed by id.
+        """
         thread_id, namespace = _location(config)
         try:
             self._add_values(thread_id, values)
@@ -328,8 +330,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
     def _create_thread(self, config: RunnableConfig) -> None:
         """Create the context for a LangGraph thread's chat messages, unless it exists.
 
-        It gets the checkpointer's metadata, such as the user's id. Erasing that user then finds the
-        chat, even if the app passed the metadata nowhere else.
+        The context gets the checkpointer's metadata, such as the user's id, so that it is found
+        when that user's data is erased.
         """
         thread = self._store.context(str(_location(config)[0]))
         with suppress(InvalidRequest):  # No context can have the id of this thread.
@@ -388,8 +390,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
                     return
 
     def _checkpoints(self, thread_id: str, namespace: str, first_page: int) -> Iterator["_Saved"]:
-        """Yield a LangGraph thread's checkpoints, newest first, each with the outputs of the tasks
-        that ran from it. `first_page` is the size of the first page to fetch."""
+        """Yield a LangGraph thread's checkpoints with their pending writes, newest first.
+        `first_page` is how many stored messages to fetch in the first request."""
         by_id: defaultdict[str, _Saved] = defaultdict(_Saved)
         waiting: deque[_Saved] = deque()
         for message in _newest_first(self._context(thread_id, namespace), first_page):
@@ -476,11 +478,16 @@ class _Thread:
     """The ids of the large values in the graph's state, such as images, that are already stored and
     need not be uploaded again."""
     own_fields: set[str] | None = None
-    """The metadata keys that the checkpointer itself sets on its contexts. Metadata copied from the
-    chat must not overwrite them. None until a run saves its first checkpoint."""
+    """The metadata keys that this checkpointer sets itself, or None before the first checkpoint is
+    saved.
+
+    Checkpoints are stored in separate contexts, which inherit the chat's metadata except for these
+    keys.
+    """
     copied: dict[str, Any] = field(default_factory=dict)
-    """The chat's metadata, as last copied to the contexts that hold its checkpoints. It is kept so
-    that the copy can be skipped if nothing has changed."""
+    """The chat's metadata, such as its user id, is copied to its LangGraph checkpoints so that
+    erasing the user finds them too. This holds the values last copied, to avoid copying them
+    again."""
     lock: threading.Lock = field(default_factory=threading.Lock)
 
 

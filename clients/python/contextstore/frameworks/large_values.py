@@ -48,8 +48,8 @@ def put_back(rest: bytes, cuts: Iterable[tuple[int, bytes]]) -> bytes:
 
 
 def to_json(value: bytes) -> dict[str, str]:
-    """Encode a large value from a LangGraph checkpoint as a JSON object, compressing it unless it
-    is base64 text."""
+    """Encode a large value from a LangGraph checkpoint as `{"zlib": ...}` (compressed), or as
+    `{"text": ...}` if it is already base64."""
     header = _DATA_URL.match(value)
     content = value[header.end() if header else 0 :]
     with suppress(ValueError):
@@ -68,7 +68,8 @@ def from_json(stored: dict[str, str]) -> bytes:
 
 
 def _decoded(data: bytes) -> Any:
-    """Decode MessagePack, including the extension types in which LangGraph nests objects."""
+    """Decode MessagePack written by LangGraph. The payload of each extension type is itself
+    MessagePack, and is decoded too."""
     return ormsgpack.unpackb(
         data, ext_hook=lambda _, inner: _decoded(inner), option=ormsgpack.OPT_NON_STR_KEYS
     )

@@ -117,8 +117,9 @@ class ContextStoreMemory(BaseMemory):
     def set(self, messages: list[ChatMessage]) -> None:
         """Replace the conversation with `messages`. An empty list erases the chat.
 
-        If they begin with the current window, only the rest is appended. Otherwise the conversation
-        starts over, and the old messages remain in the history as a separate branch.
+        If `messages` merely extends what `get()` returns, the new messages are appended. Otherwise
+        the conversation starts over, and the old messages remain in the history as a separate
+        branch.
         """
         present, messages = _without_blocks(self.get()), _without_blocks(messages)
         if not messages:
@@ -133,8 +134,8 @@ class ContextStoreMemory(BaseMemory):
         self._context.plain.delete(purge=True)
 
     def _fit_to(self, model: str, instructions: str, tools: Any) -> list[ChatMessage] | None:
-        """Refit the window for an upcoming call with this model, system prompt and tools. Returns
-        the window's messages if that changed them, or None if it did not."""
+        """Fit the window to the model, system prompt and tools of the next model call. Returns the
+        window's new messages, or None if they are unchanged."""
         earlier = self._context.latest()
         chat = self._context.for_call(model, instructions, tools)
         if chat is earlier:

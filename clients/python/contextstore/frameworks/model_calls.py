@@ -22,24 +22,23 @@ ContextT = TypeVar("ContextT", Context, AsyncContext)
 
 
 class _Calls(Generic[ContextT]):
-    """Remembers the model, system prompt and tools of an agent's latest model call, so that later
-    requests to the context use the same ones. This is the base of a sync and an async class."""
+    """Base class that remembers the model, system prompt and tools of an agent's latest model call.
+    Later requests to the store reuse them, so that the chat's settings stay the same."""
 
     def __init__(self, open: Callable[..., ContextT], settings: JsonObject) -> None:
         self._open: Callable[..., ContextT] = partial(open, **settings)
         self._model = settings.get("model")
         self.plain: ContextT = self._open()
-        """A handle for the context without any model call's system prompt or tools. Use it for
-        requests that do not involve the window, such as deleting the chat."""
+        """A client for the chat, for requests that need no system prompt or tools, such as deleting
+        it."""
         self._latest: ContextT | None = None
         self._call: JsonObject = {}
 
     def for_call(self, model: str | None, instructions: Any, tools: Any) -> ContextT:
-        """Return a handle for the context whose windows fit a call with this model, system prompt
-        and tools. If they are the same as last time, the same handle is returned.
+        """Return the chat's context object, configured with this model, system prompt and tools.
+        The object is reused until the arguments change.
 
-        Pass "" for no system prompt and [] for no tools. With None, the policy's defaults would
-        apply.
+        Pass "" for no system prompt and [] for no tools. None selects the policy's defaults.
         """
         call = {"model": self._model or model, "instructions": instructions, "tools": tools}
         if self._latest is None or call != self._call:
@@ -58,11 +57,12 @@ class _Calls(Generic[ContextT]):
 
 
 class AsyncCalledContext(_Calls[AsyncContext]):
-    """Wraps a context, and remembers the model, system prompt and tools of an agent's latest call.
+    """Wraps a context so that reads and appends reuse the settings of the agent's latest model
+    call.
 
-    The server rebuilds the window whenever these settings change. To avoid needless rebuilds, all
-    reads and appends between two model calls reuse the earlier call's settings, even if another
-    process made that call.
+    Those settings are the model, the system prompt and the tools. Sending different ones would make
+    the server rebuild the window needlessly. If another process made the latest call, they are
+    fetched from the server.
 
     Args:
         store: The client.
@@ -87,9 +87,8 @@ class AsyncCalledContext(_Calls[AsyncContext]):
 
 
 class CalledContext(_Calls[Context]):
-    """Wraps a context, and remembers the model, system prompt and tools of an agent's latest call.
-    Reusing them keeps the window stable between calls. This is the synchronous
-    `AsyncCalledContext`."""
+    """A synchronous wrapper for a context that remembers which model, system prompt and tools an
+    agent last used. The window depends on all three, so later requests send the same ones."""
 
     def __init__(self, store: Store, id: str, **settings: Any) -> None:
         super().__init__(partial(store.context, id), settings)
@@ -122,6 +121,9 @@ def stale_seqs(window: Window) -> set[int]:
 
 
 def needs_claude_breakpoints(window: Window) -> bool:
-    """Whether the model needs Anthropic's breakpoints for prompt caching. The window must be read
-    with `explain=True`."""
+    """Return whether the window's model needs Anthropic's `cache_control` markers to use the prompt
+    cache.
+
+    The node reports this only if `window` was fetched with `explain=True`.
+    """
     return window.body.get("cache_breakpoints") == "anthropic"

@@ -59,16 +59,20 @@ PLAIN_MEMBERS = ("type", "role", "content", "phase")
 """The fields to keep when handing a plain chat message back to the Agents SDK. The SDK's converter
 for Chat Completions rejects any others."""
 BREAKPOINT = "prompt_cache_breakpoint"
-"""The key that marks a content block as a prompt cache breakpoint. It is the only such key that the
-Agents SDK forwards, and LiteLLM translates it for Claude."""
+"""The field of a content block that asks the provider to cache the prompt up to that block. The
+Agents SDK drops other caching fields. For Claude, LiteLLM converts this one to Anthropic's form."""
 DENIED, FROM_USER = {"denied": True}, {"written_by": "user"}
-"""Message metadata that helps the policy decide what to keep. `DENIED` marks the result of a tool
-call that the user refused. `FROM_USER` marks the user's words inside an assistant message."""
+"""Metadata that helps the store choose which messages to keep in a window. `DENIED` marks the
+result of a tool call that the user refused. `FROM_USER` marks an assistant message that quotes the
+user."""
 
 Run: TypeAlias = RunContextWrapper[Any] | None
-"""The state of the current agent run, which the Agents SDK passes to a session's methods as
-`wrapper`. The SDK does so only if all four methods of its session interface accept that
-argument."""
+"""The type of the `wrapper` argument, in which the Agents SDK passes the current run's state to a
+session.
+
+Keep that argument on `get_items`, `add_items`, `pop_item` and `clear_session`. If one lacks it, the
+SDK passes it to none.
+"""
 
 
 class ContextStoreSession:
@@ -123,8 +127,8 @@ class ContextStoreSession:
         """The window that was most recently sent to the model, or None before the first model
         call."""
         self._requests_seen: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
-        """How many model requests each agent run had made when it last used this session. This
-        identifies the new request whose token usage must be stored with an answer."""
+        """How many model requests this session has already seen from each agent run, so that it
+        stores only the token usage of new ones."""
 
     async def get_items(self, limit: int | None = None, *, wrapper: Run = None) -> list[Any]:
         """Return the window's messages in the Agents SDK's format.
@@ -155,8 +159,11 @@ class ContextStoreSession:
         return items[-limit:]
 
     async def add_items(self, items: list[Any], *, wrapper: Run = None) -> None:
-        """Append messages, tool calls and results to the chat in one atomic write. They are
-        appended even if their ids are already stored."""
+        """Append messages, tool calls and results to the chat in one atomic write. An item with an
+        id that is already stored is appended again, not skipped as a retry.
+
+        `wrapper` is the state of the current agent run, which the Agents SDK passes in.
+        """
         if not items:
             return
         chat, window = await self._context.latest(), None
@@ -243,11 +250,11 @@ class ContextStoreSession:
         return fitted
 
     async def _marked(self, items: list[Any], run: Run) -> list[Any]:
-        """Return the messages, tagging those that contain the user's words but lack the user role.
-        The tags help the policy decide what to keep.
+        """Return `items`, with a metadata tag on those that carry user input under another role.
+        The tags help the policy decide what to keep in the window.
 
-        There are two kinds: a tool result that says the user refused the call, and the transcript
-        that one agent passes to another in a handoff.
+        Two kinds of item are tagged: a tool result saying that the user refused the call, and a
+        chat transcript handed from one agent to another.
         """
         calls = _calls_in(items)
         outputs = (item for item in items if "output" in item and "call_id" in item)
@@ -275,8 +282,11 @@ class ContextStoreSession:
         return new[0] if new else None
 
     async def _in_window(self, chat: AsyncContext, window: Window, given: list[Any]) -> list[Any]:
-        """Trim the messages that the SDK is about to send to the model (`given`) to match `window`,
-        by dropping, shortening or summarizing the same ones."""
+        """Shorten the input that the Agents SDK is about to send to the model (`given`).
+
+        Whatever the server has dropped, cut or summarized in `window` is changed in the same way in
+        the returned list.
+        """
         if not any(_is_rewritten(each) or is_compressed(each) for each in window.explanation):
             return given
         items = await self._shown(chat, window)
@@ -444,11 +454,10 @@ def _is_erasure(explained: Mapping[str, Any]) -> bool:
 
 
 def _are_originals(window: Window) -> bool:
-    """Whether the messages that remain in a window can be sent exactly as the Agents SDK stored
-    them.
+    """Return whether a window's messages can go to the model just as the Agents SDK wrote them.
 
-    That is preferable to having the server convert the window to OpenAI's format, which loses data
-    such as other providers' reasoning signatures.
+    If not, the server must convert the window to OpenAI's format. That is a last resort, because it
+    loses provider-specific data.
     """
     if any(each["state"] in _CHANGED or _is_erasure(each) for each in window.explanation):
         return False
@@ -485,9 +494,11 @@ def _is_text(message: Mapping[str, Any]) -> bool:
 
 
 def _summaries(window: Window) -> list[tuple[int, dict[str, str]]]:
-    """Return the messages that the store generated for a window, such as summaries and quotes of
-    old messages. Each comes as `(seq, message)`, and belongs after the stored message with that
-    seq."""
+    """Return the messages that the store itself added to a window, such as summaries and quotes.
+
+    Each is a `(seq, message)` pair, where `seq` identifies the chat message after which to insert
+    it.
+    """
     found, seq = [], 0
     for message in window.messages:
         seq = max(seq, message["seq"] or 0)
@@ -510,9 +521,12 @@ def _changed_seqs(window: Window) -> set[int]:
 
 
 def _suits_a_chat_model(window: Window) -> bool:
-    """Whether this adapter should convert a window to the Agents SDK's format itself, instead of
-    asking the server to. That is needed for models that do not use OpenAI's Responses API, because
-    the server's conversion drops their reasoning."""
+    """Return whether the window should be converted to the Agents SDK's format here, rather than on
+    the server.
+
+    The server converts for OpenAI's Responses API, which would lose the reasoning of models that
+    use other APIs.
+    """
     changed = _changed_seqs(window)
     newest_id = ""
     for message in window.messages:
@@ -527,11 +541,10 @@ def _suits_a_chat_model(window: Window) -> bool:
 
 
 def _restored(window: Window, originals: dict[int, list[Any]]) -> Iterator[Any]:
-    """Yield a window's messages in the Agents SDK's format, preserving provider-specific data such
-    as reasoning.
+    """Yield a window's messages in the Agents SDK's format.
 
-    `originals` has the messages as the SDK wrote them, by seq. They are changed only where the
-    window has changed them.
+    `originals` holds the SDK's own version of each message, by seq. That version is used wherever
+    possible, to preserve provider-specific data such as reasoning.
     """
     changed = _changed_seqs(window)
     # The SDK drops reasoning that follows another answer, so erased questions need placeholders.
@@ -591,9 +604,10 @@ def _key(item: Mapping[str, Any]) -> tuple[Any, ...]:
 
 
 def _kept(given: list[Any], items: list[Any]) -> Iterator[Any]:
-    """Filter a model call's input (`given`) down to the messages that are still in the window
-    (`items`). Messages that the app supplied are kept regardless, because they may never have been
-    stored."""
+    """Yield the messages of a model call's input (`given`) that are still in the window (`items`).
+
+    A plain message without an id is kept too, because the app may have added it without storing it.
+    """
     shown = {_key(item): item for item in items}
     ids = {item.get("id") for item in items}
     for item in given:
@@ -609,11 +623,11 @@ def _kept(given: list[Any], items: list[Any]) -> Iterator[Any]:
 
 
 def _nested_in_window(nested: dict[str, Any], shown: Mapping[Any, Any]) -> dict[str, Any]:
-    """Trim a handoff transcript to match the window.
+    """Trim the transcript that one agent hands to the next, so that it has only the tool calls and
+    results that are still in the window.
 
-    When one agent hands off to another, the SDK can pack the conversation into one message,
-    `nested`. This drops or shortens its lines for tool calls and results. `shown` has the window's
-    messages, indexed by `_key`.
+    `nested` is the message that holds the transcript. `shown` maps `_key(message)` to each message
+    of the window.
     """
 
     def in_window(line: re.Match[str]) -> str:
@@ -633,8 +647,8 @@ def _nested_in_window(nested: dict[str, Any], shown: Mapping[Any, Any]) -> dict[
 
 
 def _merged(own: dict[str, Any], shown: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy of the SDK's tool call or result `own`, with its arguments or output taken from
-    `shown`. That is the window's version of it, which may be shortened."""
+    """Apply the window's shortening to a tool call or result. `own` is the SDK's original, and
+    `shown` is the same item as it appears in the window. Returns a new dict."""
     if own.get("id", NO_ID) != NO_ID and "id" not in shown:
         return dict(shown)  # Its reasoning has left the window, so OpenAI would reject the id.
     return {**own, **{name: shown[name] for name in ("output", "arguments") if name in shown}}

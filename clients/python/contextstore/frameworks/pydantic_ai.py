@@ -50,14 +50,20 @@ from contextstore.frameworks.model_calls import (
 from contextstore.policies import Policy
 
 OUTLINE = "data-pydantic-ai"
-"""The type of the extra content block from which a stored message is rebuilt for Pydantic AI. The
-block holds the original JSON with placeholders instead of the content, and costs no tokens."""
+"""The `type` of a content block that we add to stored messages in order to convert them back for
+Pydantic AI.
+
+The block holds the original message's JSON structure, without the content. It costs no tokens.
+"""
 OWN = "pydantic_ai"
-"""The name under which a stored message keeps data that only Pydantic AI understands. It serves as
-the type of a content block, and as the key for a file's extra attributes."""
+"""The label for data in a stored message that only Pydantic AI understands.
+
+Such content is stored as `{"type": "pydantic_ai", ...}`. A file's extra attributes are stored as
+`{"type": "file", "pydantic_ai": {...}, ...}`.
+"""
 HOLE = "$part"
-"""The key of a placeholder, such as `{"$part": "text"}`. A Pydantic AI message is stored with its
-content moved out of its JSON, and placeholders mark where the content goes back in."""
+"""The key that marks a placeholder, as in `{"$part": "text"}`. A Pydantic AI message's texts and
+files are stored apart from the rest of its JSON. Placeholders show where to put them back."""
 _CUT = re.compile(r" of message seq \d+ omitted \.\.\.]| omitted; read_message\(seq=\d+\)]")
 """Matches the end of the "… omitted" notice that the store inserts when it shortens a long text for
 the window."""
@@ -139,13 +145,13 @@ class _Run(AbstractCapability[Any]):
     def __init__(self, context: AsyncCalledContext) -> None:
         self._context = context
         self._chat: AsyncContext | None = None
-        """A handle for the context that uses the model, system prompt and tools of this agent run's
-        latest model call. None before the first call."""
+        """The context, configured with the model, system prompt and tools that the agent last used.
+        None until this run first calls a model."""
         self._window: Window | None = None
         """The window that was most recently sent to the model during this agent run."""
         self._known: set[object] = set()
-        """Identifies the prompts, answers and tool results that need no storing, because this agent
-        run has already stored them or received them as history."""
+        """The keys of the prompts, answers and tool results that this agent run has already seen,
+        so that none is stored twice."""
         self._first_version: int | None = None
         """The window's version number at this agent run's first model call. It is used to tell
         whether the window has been compacted during the run."""
@@ -189,8 +195,8 @@ class _Run(AbstractCapability[Any]):
     async def _in_window(
         self, chat: AsyncContext, window: Window, given: list[ModelMessage]
     ) -> list[ModelMessage]:
-        """Trim the messages that Pydantic AI is about to send to the model (`given`) to match
-        `window`, by dropping, shortening or summarizing the same ones."""
+        """Return the messages to send to the model in place of Pydantic AI's own history (`given`).
+        Whatever `window` has dropped, shortened or summarized is changed likewise."""
         self._first_version = self._first_version or window.version
         differs = any(map(is_recalled, window.messages))
         differs |= any(map(is_compressed, window.explanation))
@@ -227,9 +233,12 @@ class _Run(AbstractCapability[Any]):
     def _fitted(
         self, given: Sequence[ModelMessage], shown: Sequence[ModelMessage]
     ) -> list[ModelMessage]:
-        """Trim a model request's messages (`given`) to match the window's messages (`shown`), and
-        insert the window's summaries. Content that was never stored is kept, since the window
-        cannot know about it."""
+        """Trim the messages that Pydantic AI is about to send (`given`) to match the window
+        (`shown`).
+
+        Content that has left the window is dropped, and summaries are inserted. Content that was
+        never saved to Context Store is kept.
+        """
         cut = {
             _beginning(message, part): part
             for message in shown
@@ -283,8 +292,8 @@ def _tools(parameters: ModelRequestParameters) -> list[JsonObject]:
 
 
 def _stale_signatures(window: Window) -> set[str]:
-    """Return the signatures that identify the thinking blocks to remove from a request. Claude
-    rejects a thinking block if the messages before it have changed."""
+    """Return the signatures of the window's thinking blocks that must not be sent again. Claude
+    signs each block of its reasoning, and rejects the block if earlier messages have changed."""
     seqs = stale_seqs(window)
     return {
         part["signature"]
@@ -319,8 +328,8 @@ def _has_note(part: Any) -> bool:
 
 
 def _beginning(message: ModelMessage, part: Any) -> object:
-    """Return a key that identifies a piece of a Pydantic AI message by its kind, timestamp and
-    first characters. The key still matches after the window has shortened the text."""
+    """Return a lookup key for matching a Pydantic AI message part to its truncated copy in the
+    window. The key consists of the part's kind, timestamp and first characters."""
     beginning = str(getattr(part, "content", ""))[:32]
     return part.part_kind, getattr(part, "timestamp", message.timestamp), beginning
 
@@ -359,10 +368,12 @@ def _sent_by_tools(messages: Sequence[ModelMessage]) -> set[datetime]:
 
 
 def _metadata(part: JsonObject, from_tools: Container[datetime]) -> JsonObject:
-    """Return hints for the policy about one piece of a Pydantic AI message: who really wrote it
-    (`written_by`), or that it is an instruction that still applies (`in_force`).
+    """Return metadata for one part of a Pydantic AI message, to help the store decide what to keep
+    in the window.
 
-    `from_tools` has the timestamps of the user prompts that came from tools.
+    - `written_by` names the real author, for example when a "user prompt" came from a tool. Such
+      prompts are recognized by their timestamps, given in `from_tools`.
+    - `in_force` marks an instruction that still applies, and so should stay in the window.
     """
     kind = part["part_kind"]
     if kind == "user-prompt":
@@ -387,16 +398,18 @@ def _metadata(part: JsonObject, from_tools: Container[datetime]) -> JsonObject:
 
 
 def _is_framed_data(part: JsonObject) -> bool:
-    """Whether a piece of a message is plain data added by a Pydantic AI capability (plugin). The
-    window may shorten such data, but never a plugin's instructions or state."""
+    """Whether a message part holds plain data from a Pydantic AI plugin. Such data may be shortened
+    to fit the window, unlike a plugin's instructions or state."""
     is_data = part["part_kind"] == "capability" and part["rendering"]["voice"] == "data"
     return is_data and "base_hash" not in part
 
 
 def _stored(message: JsonObject, from_tools: Container[datetime]) -> Iterator[JsonObject]:
-    """Convert a Pydantic AI request or response to messages in the store's format, splitting it
-    where the role changes. `from_tools` has the timestamps of the user prompts that came from
-    tools."""
+    """Convert a Pydantic AI request or response to one or more messages in the store's format.
+
+    Pydantic AI presents some tool output as user prompts. `from_tools` identifies those prompts by
+    timestamp, so that they can be marked as written by a tool.
+    """
     groups: list[tuple[str, JsonObject, list[JsonObject]]] = []
     for part in message["parts"]:
         role = "tool" if part["part_kind"] in _RESULTS else _ROLES.get(part["part_kind"])
@@ -425,11 +438,10 @@ def _stored(message: JsonObject, from_tools: Container[datetime]) -> Iterator[Js
 
 
 def _outlined(part: JsonObject, parts: list[JsonObject]) -> JsonObject:
-    """Separate one piece of a Pydantic AI message into content and structure, so that the server
-    can count and shorten the content.
+    """Move the content of a Pydantic AI message part into the list `parts`, in a format that the
+    server can count and shorten.
 
-    The content is appended to `parts` in the store's format. The return value is `part` with
-    placeholders where the content was.
+    Returns a copy of `part` with placeholders where its content was.
     """
 
     def hole(type: str, **members: Any) -> JsonObject:
@@ -465,10 +477,10 @@ def _outlined(part: JsonObject, parts: list[JsonObject]) -> JsonObject:
 
 
 def _name_in_outline(part: JsonObject) -> str:
-    """Return a label for a content block, such as `text` or `tool_call call_1`.
+    """Return the placeholder for one part of a message, such as `text` or `tool_call call_1`.
 
-    A Pydantic AI message is stored with its content moved out of its JSON, and these labels mark
-    where each block goes back in. Blocks with the same label go back in order.
+    A Pydantic AI message's structure and content are stored separately. Placeholders in the
+    structure show where each part belongs when the message is reassembled.
     """
     return f"{part['type']} {part.get('tool_call_id', '')}".strip()
 
@@ -604,8 +616,8 @@ def _restored(message: JsonObject) -> JsonObject:
 
 
 def _part_content(part: JsonObject, hole: JsonObject) -> Any:
-    """Convert the stored content block `part` back to Pydantic AI's form. `hole` has the details
-    that were set aside when it was stored, such as the exact text of a tool call's arguments."""
+    """Convert a stored content block back to Pydantic AI's format. `hole` supplies details that the
+    store's format cannot express, such as the original JSON text of a tool call's arguments."""
     if part["type"] == "tool_call":
         return hole["written"] if _parsed(hole["written"]) == part["input"] else part["input"]
     if part["type"] == "tool_result":

@@ -285,11 +285,14 @@ def value_text(row: Spec, value: object) -> str:
 def setting_options(
     defaults: Mapping[str, object] | None = None, *, listed: Collection[str] | None = None
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Return a decorator that gives a click command `--config` and an option for each setting that
-    is not a secret.
+    """Return a decorator that adds `--config` and an option for each non-secret setting to a click
+    command.
 
-    The command receives the unparsed values as `flags` and `config`, to pass on to `load_settings`.
-    `--help` shows only the settings named in `listed`, or by default those not marked `advanced`.
+    The command gets two arguments, `flags` and `config`, to pass to `load_settings`.
+
+    Args:
+        defaults: Overrides for the default values that `--help` shows.
+        listed: The settings that `--help` shows. By default, all but the advanced ones.
     """
     shown = [row for row in SPECS if not row.secret]
 

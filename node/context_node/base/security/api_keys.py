@@ -108,9 +108,8 @@ def create_key(
 
 
 def stored_key(key_id: str, name: str, scopes: Iterable[Scope], secret: str) -> StoredKey:
-    """Build a `StoredKey` from a plain-text secret by hashing it. This is for API keys that are not
-    in the key file, such as those from an environment variable, so the creation time is left
-    empty."""
+    """Build the record of an API key, with its secret hashed and no creation time. This is for keys
+    given in plain text, for example in an environment variable."""
     return StoredKey(key_id, name, tuple(scopes), hashed(secret), "")
 
 

@@ -68,8 +68,8 @@ class ClusterSecrets(Reloadable):
         ]
 
     def plain_api_keys(self) -> list[str]:
-        """Return the API keys derived from the cluster secrets in plain text, as clients send
-        them."""
+        """Derive an API key from each cluster secret. The keys are returned unhashed, as a client
+        would send them."""
         return [plain_key(key_id, secret) for key_id, secret in self._derived()]
 
     def _derived(self) -> list[tuple[str, str]]:

@@ -1,4 +1,5 @@
-"""Reloads and atomically replaces files with keys or secrets."""
+"""Helpers for files that hold keys or secrets: detecting changes, reloading them, and writing them
+atomically."""
 
 import asyncio
 import os

@@ -13,8 +13,8 @@ import msgspec
 PREFIX = re.compile(r"[A-Za-z0-9._:~@-]{0,127}[._:~@-]")
 REQUESTS_PER_SECOND_MIN, REQUESTS_PER_SECOND_MAX = 0.01, 1_000_000
 UNKNOWN_TIME = "1970-01-01T00:00:00Z"
-"""The dummy creation time that the Kubernetes operator gives its API keys. Nodes recognize the
-operator's keys by this value."""
+"""A placeholder for an API key's creation time. It marks the key as coming from the Kubernetes
+operator."""
 
 
 class Scope(StrEnum):

@@ -99,11 +99,9 @@ class Restorable:
     window: WindowRecord
     last_seq: int
     unsealed: Mapping[int, CopiedMessage]
-    """The context's newest messages that are not in the archive's messages table, by seq.
-
-    While an answer is still streaming, it and any later messages are archived in the context's own
-    row instead.
-    """
+    """Any answer that was still streaming when the context was archived, and all later messages, by
+    seq. These come from the context's row in Postgres, because the messages table holds only final
+    messages."""
     preamble: bytes = b""
     """The context's system prompt and tool definitions, serialized as the nodes store them."""
 

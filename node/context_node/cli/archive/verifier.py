@@ -46,9 +46,9 @@ AGAIN_S = 3.0
 may just have been deleted, which takes a moment to reach the archive."""
 
 SUSPECTS_MAX = 10_000
-"""A context that is in the archive but not in the cluster may just have been deleted, so it is
-checked again later. This limits how many are queued for that. Any more are reported as differences
-at once."""
+"""The maximum number of contexts to recheck after finding them in the archive but not in the
+cluster. The recheck avoids false alarms about chats that were just deleted. Beyond this limit, they
+are reported without one."""
 
 LATE = "not archived yet"
 
@@ -101,8 +101,8 @@ class Verifier:
         self._suspects: list[ArchivedContextRow] = []
 
     async def run(self, prefix: str) -> VerifyReport:
-        """Compare all contexts whose id starts with `prefix`. Raises `ContextStoreError` or
-        `ArchiveError`."""
+        """Compare the cluster with its Postgres archive, for all contexts whose id starts with
+        `prefix`. Raises `ContextStoreError` or `ArchiveError`."""
         async with (
             aclosing(self._archive.contexts(prefix)) as rows,
             aclosing(list_contexts(self._client, prefix, status="any")) as views,
@@ -248,11 +248,10 @@ class Verifier:
         return found is not None and found["revision"] == read_meta(record).revision
 
     async def _count_unsealed(self, row: ArchivedContextRow, after: int, last: int) -> int:
-        """Count the messages with `after < seq <= last` that are archived, but not yet in the
-        messages table.
+        """Count the messages with `after < seq <= last` that Postgres holds in its contexts table.
 
-        While an answer is still streaming, it and any later messages are archived in the context's
-        own row instead.
+        The messages table accepts only final messages. So an answer that is still streaming, and
+        everything after it, is kept in the contexts table for the time being.
         """
         with suppress(ArchiveError, *MALFORMED):
             if (record := await self._archive.record(row)) and read_unsealed(record):
@@ -263,8 +262,11 @@ class Verifier:
     async def _unreadable(
         self, context_id: str, incarnation: int, upto: int, failure: Exception
     ) -> None:
-        """Report that a context's messages could not be downloaded from the cluster for
-        comparison."""
+        """Report that a context could not be verified because downloading it from the cluster
+        failed.
+
+        Gaps in the archive are a possible cause, so any up to seq `upto` are reported too.
+        """
         # The context may have been purged since it was listed, which is not an error.
         present = await find_context(self._client, context_id)
         if present is None or int(present["incarnation"]) != incarnation:
@@ -279,8 +281,8 @@ class Verifier:
         self._found("unreadable", context_id, f"the cluster does not return it: {failure}")
 
     async def _stray(self, stray: Stray) -> None:
-        """Check a group of archived messages that seem to have no counterpart in the cluster, and
-        report them if that is confirmed."""
+        """Report the archived messages described by `stray` as left over, unless the cluster turns
+        out to have them or they have just been erased."""
         found = await find_context(self._client, stray.id)
         if found is not None and int(found["incarnation"]) != stray.incarnation:
             found = None
@@ -309,7 +311,7 @@ class Ranges:
     ranges: list[tuple[int, int]] = field(default_factory=list)
 
     def add(self, seq: int) -> None:
-        """Add a seq, which must be greater than all seqs added before."""
+        """Add a message's seq to this set of ranges. Seqs must be added in increasing order."""
         self.count += 1
         if self.ranges and self.ranges[-1][1] == seq - 1:
             self.ranges[-1] = (self.ranges[-1][0], seq)
@@ -344,8 +346,8 @@ class Comparison:
     """The number of messages that were not compared, because they are newer than the last archived
     one."""
     digest: bytes = b""
-    """A hash of the compared messages as the cluster exports them, one per line. It goes into the
-    checksum that is printed after a restore."""
+    """A hash of the messages that were checked against the archive, in the cluster's JSON Lines
+    export format. Used for the checksum that is printed after a restore."""
 
 
 async def compare_messages(
@@ -359,9 +361,10 @@ async def compare_messages(
     """Compare a context's messages in the cluster with their copies in the archive, up to seq
     `upto`.
 
-    `incarnation` tells this context apart from earlier ones with the same id. `unsealed` supplies,
-    by seq, any archived messages that are not in the archive's messages table yet. Raises
-    `ContextStoreError` or `ArchiveError` if either side cannot be read.
+    `incarnation` tells this context apart from deleted ones with the same id. The archive stores a
+    streaming answer and the messages after it separately; pass those in `unsealed`, by seq.
+
+    Raises `ContextStoreError` or `ArchiveError` if either side cannot be read.
     """
 
     async def read(chunks: AsyncIterator[bytes]) -> Comparison:

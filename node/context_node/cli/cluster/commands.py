@@ -1,10 +1,9 @@
-"""The `contextstore cluster` commands. Those that change the cluster are safe to rerun after an
-interruption.
+"""The `contextstore cluster` commands, which inspect and change a cluster. They are safe to rerun
+after an interruption.
 
-Some of them manage the file with the secret by which nodes authenticate each other. During a
-rotation that file has two lines, the new secret and then the old one, and nodes accept both. Nodes
-reload the file when it changes, so it is replaced atomically. It keeps its owner and permissions,
-and is never world-readable. Error messages must never contain a secret.
+The `secret` subcommands edit the file with the nodes' shared secret. Running nodes reload this
+file, so it must be replaced atomically. It must never be world-readable, and secrets must never
+appear in error messages.
 """
 
 import asyncio
@@ -401,8 +400,8 @@ async def until_empty(admin: AdminClient, node: str) -> None:
 
 
 def replicas_on(number: int | None, view: ClusterView) -> int:
-    """Count the shard replicas on the node with this number, including the shard with the cluster's
-    metadata."""
+    """Count the replicas on node `number`. The internal shard that stores the cluster's metadata
+    counts too."""
     return sum(one.node == number for shard in view.shards for one in shard.replicas)
 
 

@@ -178,7 +178,8 @@ def age_text(seconds: float) -> str:
 
 
 def needs_attention(shard: ShardView) -> bool:
-    """Whether a shard has no leader, a voter that is behind, or an unfinished change of members."""
+    """Whether a shard has no leader, has a lagging voting replica, or is in the middle of adding or
+    removing a replica."""
     voters = [one for one in shard.replicas if one.is_voter]
     return (
         shard.leader is None

@@ -118,7 +118,8 @@ class Importer:
         )
 
     async def _conversation(self, conversation: Conversation) -> None:
-        """Create the context if needed, and append the messages that it lacks."""
+        """Import one conversation, creating its context if needed. Messages that are already stored
+        are skipped."""
         path = context_path(conversation.id)
         messages = conversation.messages
         done, head_seq = await self._prepare(path, conversation)
@@ -141,10 +142,10 @@ class Importer:
             await self._client.request("DELETE", path)
 
     async def _switch(self, path: str, head: int | None, count: int) -> None:
-        """Select which version of an edited chat is current: the branch that ends at seq `head`.
+        """Make the branch that ends at seq `head` the current one in an imported chat.
 
-        `count` is the number of messages imported. If the chat has more, someone else is using it,
-        and nothing is changed.
+        Does nothing unless the chat still has exactly the `count` imported messages, so as not to
+        disturb someone who is already using it.
         """
         try:
             await self._client.request("PUT", f"{path}/branch", {"head": head, "if_seq": count})
@@ -153,11 +154,10 @@ class Importer:
                 raise
 
     async def _prepare(self, path: str, conversation: Conversation) -> tuple[int, int]:
-        """Create the context for an imported conversation, or update its settings if it was
-        imported before.
+        """Create or update the context into which a conversation will be imported.
 
-        Returns the number of stored messages, and the seq at which the chat currently ends. The two
-        differ if a user has switched back to the version before an edit.
+        Returns (number of messages already stored, last seq of the active branch). The second value
+        is -1 for a deleted context.
         """
         config = dict(conversation.config)
         if self._options.model is not None:
@@ -188,11 +188,12 @@ class Importer:
         return int(found["last_seq"]), int(found["head_seq"])
 
     async def _check_same(self, path: str, messages: list[dict[str, Any]]) -> None:
-        """Check that an existing context holds the same conversation as the file's `messages`,
-        before the import adds to it.
+        """Check that the existing context at the API path `path` holds the conversation that is
+        being imported.
 
-        Raises `ImportFailed` if they disagree at the end of their overlap. Earlier differences may
-        be edits, so they are only reported. Erased messages are ignored.
+        Stored messages are compared with `messages` by position, skipping erased ones. Raises
+        `ImportFailed` if the last pair differs. Other differences may be edits, so they are only
+        counted in the import's report.
         """
         different: list[int] = []
         last = 0
@@ -243,8 +244,11 @@ class Importer:
 async def dry_run(
     file: ConversationFile, progress: ProgressBar, keeps_order: bool = False
 ) -> ImportReport:
-    """Report what an import into an empty store would do. No node is contacted, so sizes and
-    settings are not checked."""
+    """Report what importing `file` into an empty store would do. No node is contacted, so sizes and
+    settings are not checked.
+
+    With `keeps_order`, messages whose timestamps are out of order are accepted.
+    """
     report = ImportReport()
     async for entry in _entries(file, keeps_order):
         if (conversation := entry.conversation) is None:

@@ -1,8 +1,7 @@
 """Exports and imports the named policies that contexts refer to.
 
-An export has one line per context. Each line repeats its policy's settings in the field
-`named_policy`, so that it can be imported alone. An import creates a missing policy, and never
-changes an existing one.
+Each exported context carries a copy of its policy in the field `named_policy`, so any context can
+be imported on its own. An import creates missing policies, and never changes existing ones.
 """
 
 import asyncio
@@ -26,7 +25,8 @@ default is left out, because importing it would affect unrelated contexts."""
 
 
 class PolicyMissing(Exception):
-    """An import cannot create a policy. The message says what to do."""
+    """Raised when an import needs a policy but fails to create it. The error message tells the user
+    what to do."""
 
 
 class ExportedPolicies:
@@ -40,7 +40,8 @@ class ExportedPolicies:
         self._fields: dict[str, dict[str, Any]] = {}
 
     async def fields(self, name: str) -> dict[str, Any]:
-        """Return the fields to add to an exported context that uses the policy `name`."""
+        """Return the JSON fields that describe the policy `name` in an exported context. They hold
+        its name and, if readable, its settings, so that an import can recreate it."""
         async with self._lock:
             if name not in self._fields:
                 self._fields[name] = await self._read(name)
@@ -71,7 +72,12 @@ class ImportedPolicies:
         self._present: set[str] = set()
 
     async def ensure(self, name: str, settings: dict[str, Any] | None) -> None:
-        """Create the policy unless the cluster has it. Raises `PolicyMissing` or a client error."""
+        """Create the policy `name` from the imported file's `settings`, unless the cluster already
+        has it.
+
+        Raises `PolicyMissing` if it cannot be created, for example because `settings` is None.
+        Errors of the API client propagate.
+        """
         async with self._lock:
             if name not in self._present and await _find(self._client, name) is None:
                 await self._create(name, settings)

@@ -116,7 +116,11 @@ class ClusterAdmin:
 
     async def add_learner(self, shard: int, node: int, epoch: int = 0) -> None:
         """Create a replica of `shard` on `node`. It starts as a Raft learner, which copies the data
-        but does not vote."""
+        but does not vote.
+
+        `epoch` is an optional fencing token: the call is refused if the cluster has seen a higher
+        one.
+        """
         self._check_node(node)
         await self._advance(epoch)
         await self.endpoint.call_leader(self._checked(shard), rpc.add_learner, shard, node)
@@ -132,7 +136,11 @@ class ClusterAdmin:
         )
 
     async def transfer_leader(self, shard: int, node: int, epoch: int = 0) -> None:
-        """Make `node` the leader of a shard. The node must have a voting replica of it."""
+        """Make `node` the leader of a shard. The node must have a voting replica of that shard.
+
+        `epoch` is an optional fencing token: the call is refused if another caller has used a
+        higher one.
+        """
         self._check_node(node)
         await self._advance(epoch)
         await self.endpoint.call_leader(self._checked(shard), rpc.transfer_leader, shard, node)
@@ -146,11 +154,14 @@ class ClusterAdmin:
         removed: bool | None = None,
         epoch: int = 0,
     ) -> None:
-        """Set or clear a node's administrative flags. A flag that is None stays as it is.
+        """Set or clear a node's administrative flags. None leaves a flag unchanged.
 
         A `cordoned` node gets no new replicas. A `draining` node has its replicas moved away. A
-        `removed` node is no longer a member of the cluster. Removing a node that still has replicas
-        raises `Unprocessable`.
+        `removed` node is no longer a member. Removing a node that still has replicas raises
+        `Unprocessable`.
+
+        `epoch` is the calling operator's fencing token, used to refuse an operator that has been
+        replaced.
         """
         self._check_node(number)
         if removed:
@@ -170,13 +181,22 @@ class ClusterAdmin:
         await self._change(MarkNode(0, epoch, number, cordoned, draining, removed))
 
     async def set_replication(self, factor: int, epoch: int = 0) -> None:
-        """Set the number of voting replicas that each shard should have."""
+        """Set the number of voting replicas that each shard should have.
+
+        `epoch` is a fencing token: the change is refused if the cluster has seen a higher one. Pass
+        0 to skip that check.
+        """
         await self._change(SetReplication(0, epoch, factor))
 
     async def raise_level(self, level: int, epoch: int = 0) -> None:
-        """Allow the cluster to use the Raft log commands of a newer release, after an upgrade.
-        `level` is the version of the command set to enable. The change cannot be undone, and is
-        refused while any node runs a release that is too old."""
+        """Enable a newer release's Raft commands after an upgrade. This cannot be undone, and is
+        refused while any node runs a release that is too old.
+
+        Args:
+            level: The version of the command set to enable.
+            epoch: An optional fencing token. The call is refused if the cluster has seen a higher
+                one.
+        """
         await self._change(RaiseLevel(0, epoch, level))
 
     async def policies(self) -> list[NodePolicies]:

@@ -19,8 +19,8 @@ ignored once it is this many seconds old."""
 
 @dataclass(eq=False)
 class ClusterClock:
-    """A wall clock that is checked against the other nodes' clocks. Times are Unix milliseconds. A
-    node without a cluster uses its own clock."""
+    """A wall clock that protects against a wrongly set machine. If this machine's time is far from
+    the median of all nodes' clocks, the median is used. Times are Unix milliseconds."""
 
     own_ms: Callable[[], int]
     """Returns the time of this machine."""
@@ -35,9 +35,9 @@ class ClusterClock:
         """The time that each other node last reported, by node number. A value is (that node's Unix
         milliseconds, this node's monotonic seconds when the report arrived)."""
         self._alone: tuple[int, float] | None = None
-        """Lets this node notice a jump of its own clock while it is cut off from all other nodes.
-        It holds the last trusted time, as (Unix milliseconds, monotonic seconds at that moment).
-        None while other nodes' clocks are available for comparison."""
+        """The last trusted time since this node lost contact with all other nodes, as (Unix
+        milliseconds, monotonic seconds). It is used to detect jumps of the system clock. None while
+        the node is in contact."""
 
     def hear(self, node: int, clock_ms: int) -> None:
         """Record the current time that another node has reported, in Unix milliseconds."""

@@ -1,8 +1,7 @@
 """This node's connections to the other members of its cluster.
 
 They carry requests, which get a response, and one-way messages, which do not. One-way messages from
-nodes outside the cluster are dropped (rule P11 in `docs/internals/rules.md`). The handlers are in
-`heartbeat`, `reports` and `endpoint`.
+nodes outside the cluster are dropped.
 """
 
 import asyncio
@@ -26,8 +25,11 @@ MessageHandler = Callable[[PeerIdentity, bytes], None]
 
 
 class MemberConnections:
-    """Keeps a connection to every other node of the cluster. Register the handlers and call `start`
-    before Raft runs, and call `stop` after Raft has stopped."""
+    """Keeps a connection to every other node of the cluster.
+
+    Set up `on_message` and `on_request`, then call `start` before starting Raft. Call `stop` after
+    Raft has stopped.
+    """
 
     def __init__(
         self,
@@ -128,9 +130,8 @@ class MemberConnections:
 
     @property
     def transport(self) -> Transport:
-        """The object that sends messages and requests to other nodes. Accessing it before `start`
-        or after `stop` raises `NotShardLeader`, because callers treat that error as safe to
-        retry."""
+        """The transport for talking to other nodes. Before `start` or after `stop`, this raises
+        `NotShardLeader` so that the caller retries."""
         if self._transport is None:
             raise NotShardLeader("The node is not connected to the others now; try again shortly.")
         return self._transport

@@ -36,8 +36,8 @@ Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
 
 LEADER_WAIT_S_MIN = 3.0
-"""The minimum number of seconds that a request waits for its shard to elect a leader. A request
-with a short timeout gives up sooner, after half of that timeout."""
+"""How many seconds a request waits for its shard to elect a leader. The wait is extended if the
+election timeout is long, but never exceeds half of the request's own timeout."""
 
 
 def leader_wait_s(options: ClusterOptions, timeout_s: float) -> float:
@@ -182,7 +182,8 @@ class Endpoint:
         call: RemoteCall[*Arguments, Result],
         handler: Callable[[*Arguments], Awaitable[Result]],
     ) -> None:
-        """Register the handler of a call, replacing any earlier handler."""
+        """Register the function that handles a remote procedure call from other nodes, replacing
+        any earlier one."""
         self._calls[call.name] = call
         self._handlers[call] = handler
 

@@ -30,8 +30,8 @@ from context_node.raft import MessageKind, peek_message
 logger = logging.getLogger("contextstore.cluster")
 
 REPEAT_ROUNDS = 4
-"""A node sends its status to the other nodes whenever that status changes. Even without a change,
-it resends the status once in this many reporting intervals."""
+"""How often a node resends an unchanged status report to the other nodes, counted in reporting
+intervals."""
 
 BULK_BYTES = 16 * 1024
 """A Raft append message of at least this many bytes is sent with low priority, so that it does not
@@ -204,8 +204,8 @@ class Pauses:
         self.count = 0
 
     def note(self, late_s: float) -> None:
-        """Count and log a stall of this process if a Raft tick was late by more than half the
-        election timeout."""
+        """Record that the Raft timer fired `late_s` seconds late. A delay of more than half the
+        election timeout is counted and logged as a stall."""
         if 2 * late_s <= self._election_s:
             return
         self.count += 1

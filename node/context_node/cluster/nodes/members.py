@@ -1,12 +1,11 @@
 """What this node knows about the members of its cluster.
 
-The member list is stored in a dedicated Raft group, the *system group*. That group also stores the
-*feature level*: the newest version of Raft log commands that nodes may use. A node without a
-replica of the system group relies on what other nodes last told it, which may be out of date. Nodes
-also announce address changes directly, so a known address can be newer than the stored one.
+A dedicated Raft group, the *system group*, stores the member list and which features the cluster
+has enabled. Nodes outside that group get this information from their peers, so it may be stale.
+Address changes are also announced directly, and may be known before they are stored.
 
-This module also builds the *shard map*, which lets clients send a request straight to the leader of
-its shard. The map is only a hint, because any node can handle any request. See `docs/api/node.md`.
+This module also builds the *shard map*, which tells clients which node leads each shard. It is only
+a hint, because any node can handle any request. See `docs/api/node.md`.
 """
 
 import logging
@@ -41,8 +40,11 @@ def recorded_nodes(nodes: bytes) -> tuple[NodeRecord, ...]:
 
 
 class Members:
-    """What this node knows about the cluster's members, and about the version of log commands that
-    they have agreed to use (the feature level). Call `begin` first."""
+    """This node's view of the cluster's members, and of the protocol version that they have agreed
+    on.
+
+    Before using it, call `begin` to load what the node saved in its last run.
+    """
 
     def __init__(self, store: ReplicaStore, name: str, revision: int) -> None:
         """Start with an empty member list. `name` is this node's name, and `revision` is the newest
@@ -60,8 +62,8 @@ class Members:
         self._reported: tuple[NodeRecord, ...] = ()
         """The cluster's member list as last received from another node."""
         self._reported_level = 1
-        """The newest version of Raft log commands that the cluster has enabled, according to the
-        other nodes."""
+        """The highest feature level that other nodes have reported for the cluster. The level rises
+        when an upgrade enables new features."""
         self._moved: dict[int, tuple[str, str]] = {}
         """Address changes that other nodes have announced but that the replicated member list does
         not show yet. Maps a node's number to (new address, old address in the member list)."""
@@ -181,7 +183,7 @@ class Members:
         )
 
     def knows(self, number: int) -> bool:
-        """Whether this number belongs to a known member, current or removed."""
+        """Return whether the node with this number is a current or former member of the cluster."""
         return self._record(number) is not None
 
     def _is_from_here(self, peer: PeerIdentity) -> bool:
@@ -197,9 +199,11 @@ class Members:
     # --- feature level, and a copy on disk ----------------------------------------------------
 
     def level(self) -> int:
-        """Return the newest version of Raft log commands that the cluster has enabled (its *feature
-        level*). The value may lag behind after an upgrade, which only delays this node's use of new
-        commands."""
+        """Return the cluster's feature level, a number that determines which Raft commands the
+        nodes may use.
+
+        Just after an upgrade it may be too low, which only delays this node's use of new commands.
+        """
         system = self.system_state()
         return max(self._reported_level, system.level if system is not None else 1)
 
@@ -213,9 +217,9 @@ class Members:
             )
 
     def keep(self) -> bool:
-        """Save the cluster's member list and its enabled version of log commands to this node's
-        disk, so that both are known right after a restart. Returns whether the member list has
-        changed since the last save."""
+        """Save the cluster's member list to disk, so that it is known right after a restart. Also
+        saves which features the cluster has enabled. Returns whether the member list has
+        changed."""
         if (system := self.system_state()) is not None and system.members:
             newer = (node for node in self._reported if node.number not in system.nodes)
             self._reported = (*system.nodes.values(), *newer)

@@ -1,11 +1,11 @@
-"""Joins this node to a cluster, or founds a new cluster, and serves requests to change the member
-list.
+"""Joins this node to a cluster, or founds a new one. Also handles requests to change the cluster's
+members.
 
-A node is identified by its data directory, called a *store* in this module. Once a directory has
-joined, its cluster and its node number never change.
+A node's identity is tied to its data directory. Once the node has joined, its cluster and its node
+number never change.
 
-A node exits instead of joining if its release is too old for the cluster, if its data belongs to
-another cluster, or if the cluster has removed it.
+A node exits instead of joining if its release is too old, if its data belongs to another cluster,
+or if the cluster has removed it.
 """
 
 import asyncio
@@ -307,9 +307,12 @@ class ClusterBootstrap:
 
     def __post_init__(self) -> None:
         self._begins: asyncio.Future[str] | None = None
-        """Lets an administrator interrupt this node's attempts to join a cluster. Resolving the
-        future with a cluster id makes the node found a new cluster with that id. None unless the
-        node is trying to join."""
+        """A future that tells this node to stop trying to join a cluster and create a new one
+        instead.
+
+        It is resolved with the new cluster's id at an administrator's request. None unless the node
+        is trying to join.
+        """
 
     @property
     def is_waiting(self) -> bool:

@@ -1,11 +1,11 @@
-"""Moves a shard's replicas, and the role of its leader, between nodes.
+"""Moves a shard's replicas and leadership between nodes.
 
-To add a replica, the shard's leader first asks the target node to create an empty one on disk,
-under a new id. Only then does it add that id to the Raft configuration. A node therefore never
-creates a replica because of a Raft message, which might be stale.
+A replica is added in two steps. The leader first asks the target node to create an empty replica on
+disk, under a new id. It then adds that id to the Raft configuration. This way, a stale Raft message
+can never make a node create a replica.
 
-A node hands its leader roles to other nodes when an administrator asks, before it shuts down, and
-while its disk or clock has a problem.
+A node gives up leadership when an administrator asks, before it shuts down, and while its disk or
+clock has a problem.
 """
 
 import asyncio
@@ -66,8 +66,8 @@ full or slow or its clock is wrong."""
 
 @dataclass(eq=False)
 class ConfChanges:
-    """Serves the requests that add, promote and remove a shard's replicas. `spawn` starts a
-    background task that may fail without stopping the node."""
+    """Handles requests to change a shard's Raft membership: add a replica, make it a voter, or
+    remove it."""
 
     store: ReplicaStore
     members: Members
@@ -228,9 +228,8 @@ class ConfChanges:
             )
 
     def _end_quarantine(self, _node: int, led: ReportedShard) -> None:
-        """Delete the files of a corrupt replica on this node once that replica has been removed
-        from its Raft group. `led` is a status report from the shard's leader, which lists the
-        group's current members."""
+        """Delete this node's corrupt copy of a shard, once the leader's report (`led`) shows that
+        this node has left the shard's Raft group."""
         if led.shard in self.store.quarantined and all(
             host_node(member) != self.members.number for member in led.members
         ):
@@ -339,11 +338,10 @@ class LeaderTransfers:
                 )
 
     def _unfitness(self) -> tuple[str, list[int]]:
-        """Check whether this node has a problem that makes it a poor leader, and return `(reason,
-        nodes_to_avoid)`.
+        """Return why this node should stop leading shards, and which nodes should not take over.
 
-        The reason is a phrase such as "the disk is full", or empty if all is well. The nodes to
-        avoid have the same or a worse problem, so they should not take over.
+        The reason is a phrase such as "the disk is full", or empty if all is well. The listed nodes
+        have the same problem or a worse one.
         """
         spared = self.reports.nodes_with(NodeCondition.DISK_FULL)
         if self.store.space.is_full:

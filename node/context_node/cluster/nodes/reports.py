@@ -224,9 +224,11 @@ class Reports:
 def share_rates(
     rates: KeyRates, members: Members, connections: MemberConnections, clock: Callable[[], float]
 ) -> None:
-    """Start exchanging the usage of API keys with the other nodes, so that rate limits hold across
-    the cluster. `rates` is this node's rate limiter, and `clock` must be the same time source that
-    its other callers use."""
+    """Start exchanging API key usage with the other nodes, so that rate limits hold across the
+    cluster.
+
+    `rates` is this node's rate limiter. All times passed to it must come from the same `clock`.
+    """
     loop = asyncio.get_running_loop()
 
     def send() -> None:

@@ -101,9 +101,9 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """Why the node is not ready."""
     replicas: tuple[ReplicaStatus, ...]
     epoch: int = 0
-    """The highest fencing token that the cluster has seen in an admin request. Requests with a
-    lower token are refused, which locks out a replaced operator process. This is 0 if the node has
-    no copy of the cluster's settings yet."""
+    """The highest fencing token that an operator process has sent to the cluster, or 0 if this node
+    does not know it yet. Admin requests with a lower token are refused, so that an operator that
+    has been replaced cannot make changes."""
     factor: int = 0
     """The number of replicas that each shard should have, or 0 if the node has no copy of the
     cluster's settings yet."""
@@ -161,8 +161,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
 
     led: tuple[ReportedShard, ...]
     level: int = 1
-    """The newest version of Raft log commands that the cluster has enabled, as far as the sending
-    node knows."""
+    """The protocol version that the cluster is using, as far as the sending node knows."""
     has_slow_disk: bool = False
     peer: str = ""
     """The `host:port` at which other nodes can reach the sending node."""
@@ -193,8 +192,8 @@ class RemoteCall(Generic[*Arguments, Result]):
     """A call between nodes, with the types of its arguments and result."""
 
     def __init__(self, name: str, types: Mapping[str, Any], *, is_write: bool) -> None:
-        """Declare a call named `name`. `types` has the form of a function's annotations, such as
-        `{"shard": int, "return": str}`. `is_write` says whether the call changes state."""
+        """Define a remote procedure call between nodes. `types` gives its parameter and return
+        types, such as `{"shard": int, "return": str}`. `is_write` says whether it changes state."""
         self.name = name
         self.is_write = is_write
         """Whether the call changes state, so that a lost response leaves its outcome unknown."""
@@ -205,7 +204,7 @@ class RemoteCall(Generic[*Arguments, Result]):
         )
 
     def encode(self, *arguments: *Arguments) -> bytes:
-        """Encode a request for this call with these arguments."""
+        """Serialize this remote procedure's name and `arguments`, to be sent to another node."""
         return _encode((self.name, arguments))
 
     def decode_arguments(self, data: msgspec.Raw) -> tuple[*Arguments]:

@@ -134,17 +134,17 @@ WithText = (
     | RebuildWindow
     | PinMessage
 )
-"""Log commands that change a context and may contain the text of messages."""
+"""The Raft log commands that can carry message text. They need extra care in a context with erased
+messages, since they may hold a copy of the erased text."""
 
 
 def load_context(
     context_id: str, state: ShardState, store: StateStore, rows: Callable[[int], Rows]
 ) -> Context | None:
-    """Read a context from the shard's database, cache it in the in-memory `state`, and return it.
-    Returns None if the context does not exist.
+    """Load a context from the shard's database, and cache it in `state`. Returns None if it does
+    not exist.
 
-    `rows` takes the context's numeric id in the database, and returns a function that reads its
-    stored messages.
+    `rows(key)` must return a message reader for the context with that database key.
     """
     row = store.context_by_id(context_id)
     if row is None or row.ordinal in state.changes.purged:
@@ -194,11 +194,10 @@ def found_for(
     context_of: Callable[[str], Context | None],
     store: StateStore,
 ) -> Found:
-    """Read from the database what the state machine will need in order to apply `command`.
+    """Fetch the stored data that is needed to apply `command`, such as an earlier result for its
+    idempotency key.
 
-    The result holds, for example, any earlier use of the command's idempotency key or message ids,
-    so that a retry can be recognized. This also calls `context_of` for each affected context, to
-    load it into memory.
+    The affected contexts are also loaded into memory, by calling `context_of` with their ids.
     """
     key: KeyUse | None = None
     ids: list[str] = []
@@ -266,12 +265,11 @@ def added_bytes(
     context_of: Callable[[str], Context | None],
     store: StateStore,
 ) -> int:
-    """Estimate how many bytes of storage a command would add, for checking storage limits.
-    `command_bytes` is the command's encoded size.
+    """Estimate how many bytes a write would add to storage, so that storage limits can be enforced.
+    `command_bytes` is the size of the encoded command.
 
-    A retry of a completed write counts as 0, so that it gets its original result even when the
-    limit has been reached (promise H4 in `docs/promises.md`). Raises `IdempotencyConflict` if the
-    idempotency key was used for a different request.
+    A retry of a completed write counts as 0, because it must succeed even when storage is full.
+    Raises `IdempotencyConflict` if the idempotency key was used for a different request.
     """
     if isinstance(command, MakesRoom | LoadRows | FinishLoad):  # A fork counts its own rows.
         return 0
@@ -308,8 +306,7 @@ def id_rows(context: Context, ids: Sequence[str], store: StateStore) -> dict[str
 
 
 class AppliedRows:
-    """Lets a command that is being applied read the shard's database, with the command's own
-    unsaved `changes` laid over the stored rows.
+    """A view of a shard's database in which a running command sees its own unsaved `changes`.
 
     The changes of all earlier commands must already be in the database. Methods raise
     `StorageError` if a read fails.

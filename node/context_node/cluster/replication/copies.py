@@ -1,8 +1,7 @@
 """Runs slow work on a large window in a thread, so that it does not block the event loop.
 
-The thread works on a private copy of the shard's state machine, read from the database. The copy
-gives the same results as the original, so replicas stay identical even if only some of them use a
-thread. See promises S1 and W5 in `docs/promises.md`.
+The thread loads its own copy of the shard's state from the database. It must get the same result as
+the event loop would, because other replicas may do the same work without a thread.
 """
 
 from collections.abc import Callable, Sequence
@@ -26,8 +25,8 @@ Result = TypeVar("Result")
 
 
 class MachineCopy(NamedTuple):
-    """A private copy of a shard's state machine, together with its own connection for reading the
-    database. It lets a thread do slow work on one context without touching the original."""
+    """A copy of a shard's in-memory state, with its own database connection. A worker thread can
+    run a slow command on the copy without touching the live state."""
 
     machine: Machine
     store: StateStore
@@ -59,12 +58,12 @@ def work_on_copy(
     items: Sequence[Item] | None,
     job: Callable[[MachineCopy], Result],
 ) -> Result:
-    """Build a private copy of a shard's state machine with one context loaded, and return
-    `job(copy)`. This is safe to call from any thread.
+    """Run `job` on a scratch copy of a shard's state, and return its result. Safe to call from any
+    thread.
 
-    The copy is read from the database `store`, which must be up to date and must not change during
-    the call. If the contents of the context's window are already in memory, pass them as `items` to
-    avoid reading them again. Raises `StorageError`.
+    Only the context `context_id` is loaded into the copy. It is read from `store`, which must be up
+    to date and must not change during the call. Pass the window's entries as `items` if they are
+    already in memory. Raises `StorageError`.
     """
     with store.reader() as reader:
         machine = read_machine(reader.applied(), reader.policies())
@@ -75,8 +74,8 @@ def work_on_copy(
 
 
 def adopt(machine: Machine, copy: Machine) -> None:
-    """Bring `machine` up to date after a thread has applied a command to a private `copy` of it.
-    `machine` must not have changed since the copy was made."""
+    """Update a shard's in-memory state (`machine`) from a `copy` to which a worker thread has
+    applied a command. `machine` must not have changed since it was copied."""
     contexts = machine.contexts
     # Update the contexts in place, because requests may hold references to them.
     for context_id, new in copy.contexts.items():

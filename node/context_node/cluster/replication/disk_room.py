@@ -86,9 +86,8 @@ class DiskRoom:
         self._claims = {name: size for name, size in self._claims.items() if name in kept}
 
     def owed_bytes(self, unstored_bytes: int) -> int:
-        """Return how much disk space is promised to writes that were accepted but are not stored
-        yet. This covers the rest of any unfinished file uploads, plus pending commands whose total
-        size is `unstored_bytes`."""
+        """Estimate the disk space that accepted writes will still need. This counts unfinished file
+        uploads, and `unstored_bytes` of commands that are waiting to be stored."""
         return COPIES * (unstored_bytes + sum(self._claims.values()))
 
     def _unclaimed_bytes(self, chunk: StoreChunk) -> int:

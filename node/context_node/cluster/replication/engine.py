@@ -42,17 +42,17 @@ a batch waits for more writes, in seconds."""
 
 # PostgreSQL's `commit_delay` is similar, but sleeps.
 QUIET_TURNS = 3
-"""Writes to the Raft log are collected into batches that share one fsync. A batch is written once
-this many event loop iterations have passed without a new write.
+"""How many event loop iterations to wait for another write to the Raft log, so that several writes
+can share one fsync.
 
-The value is about how long a new request takes to get from its socket into the batch. It costs a
-lone writer only microseconds.
+A new request needs about this many to get from its socket to the log. On an idle node, the wait
+takes only microseconds.
 """
 
 JOINING_TURNS = 5
-"""A request can save an fsync by sleeping until someone else starts a batch of Raft log writes (see
-`LogWriter.next_batch`). That batch then stays open for this many extra event loop iterations, so
-that the request has time to wake up and add its write."""
+"""How many extra event loop iterations a batch of Raft log writes stays open for a request that is
+waiting to join it. This gives the request time to wake up and share the batch's fsync. See
+`LogWriter.next_batch`."""
 
 
 class Engine:
@@ -155,9 +155,8 @@ class Engine:
     def tick(self) -> dict[int, list[QuiesceNotice]]:
         """Advance the timers of this node's Raft groups by one tick.
 
-        To save traffic, a leader whose shard has become idle pauses its heartbeats, and its
-        followers must be told. Returns those notices for the caller to send, keyed by the receiving
-        node's number.
+        Returns messages for the caller to send, keyed by destination node. Each tells a follower
+        that its shard is idle, and that the leader is pausing heartbeats to save traffic.
         """
         notices: dict[int, list[QuiesceNotice]] = {}
         for replica in list(self.replicas.values()):
@@ -231,8 +230,8 @@ class Engine:
     def receive(self, node: int, messages: Iterable[ShardMessage]) -> None:
         """Deliver Raft messages from another node to this node's replicas.
 
-        A message is dropped if its recipient is not on this node, or if it claims to come from a
-        replica that is not on the sending `node` (rule P11 in `docs/internals/rules.md`).
+        Messages for unknown replicas are dropped. So are messages whose sender is not one of
+        `node`'s replicas, so that no node can speak for another.
         """
         for shard, message in messages:
             replica = self.replicas.get(shard)
@@ -296,8 +295,8 @@ class Engine:
         """Do all of a replica's pending Raft work: send messages, queue log writes, apply committed
         entries and serve reads.
 
-        raft-rs numbers the log writes that it asks for. After an fsync, pass the number of the
-        newest completed write as `persisted`.
+        After an fsync, `persisted` tells raft-rs what is now on disk. It is the sequence number
+        that raft-rs gave to the last synced write.
         """
         if replica.failure is not None or self.writer.failure is not None or replica.is_installing:
             return
@@ -357,9 +356,12 @@ class Engine:
         return True
 
     def _records_durable(self, promises: list[tuple[Replica, int]]) -> None:
-        """After an fsync of the Raft log, tell each replica that its write is on disk, so that it
-        can go on to commit and apply entries. `promises` lists the writes as (replica, write number
-        from raft-rs)."""
+        """Tell replicas that their writes to the Raft log have been fsynced, so that they can
+        commit and apply entries.
+
+        `promises` has a pair for each write: the replica, and the number that raft-rs gave the
+        write.
+        """
         for replica, number in promises:
             self._drain(replica, number)
         self._send_outbox()
@@ -411,11 +413,11 @@ class Engine:
 
 
 class LogWriter:
-    """Writes the new Raft entries and state of all of a node's replicas to their shared log. Writes
-    are batched, so that many share one fsync.
+    """Writes to the Raft log that all of a node's replicas share. Writes are batched, so that many
+    need only one fsync.
 
-    After each fsync, `on_durable` is called with a (replica, write number) pair for each write in
-    the batch. `on_failure` is called if the log cannot be written.
+    After each fsync, `on_durable` is told which writes are now on disk, as (replica, sequence
+    number of its write) pairs. `on_failure` is called if the log cannot be written.
     """
 
     def __init__(
@@ -429,7 +431,7 @@ class LogWriter:
         on_failure: Callable[[BaseException], None],
     ) -> None:
         self.failure: BaseException | None = None
-        """The error that has stopped the writer for good; None while it works."""
+        """The error that has permanently stopped writes to the Raft log, or None."""
         self.disk = DiskWatch(slow_disk_s)
         self.commits = 0
         self.records = 0
@@ -459,17 +461,16 @@ class LogWriter:
         self._quiet_turns = 0
         self._opened_at = 0.0
         self._joining: deque[asyncio.Future[None]] = deque()
-        """A future for each request that is waiting for the next batch of log writes, in order to
-        share its fsync."""
+        """Futures that wake waiting requests when the next batch of log writes opens, so that their
+        writes share one fsync."""
         self._idle: asyncio.Event = asyncio.Event()
         self._idle.set()
 
     # --- batches ------------------------------------------------------------------------------
 
     def gather(self, replica: Replica, number: int, record: bytes) -> None:
-        """Add a replica's write to the next batch for the Raft log. `record` holds its encoded new
-        entries and Raft state. `number` is the id that raft-rs gave the write, and is passed to
-        `on_durable` after the fsync."""
+        """Queue a replica's encoded write (`record`) for the next commit to the Raft log. Once the
+        write is on disk, the replica's `on_durable` is called with `number`, the write's id."""
         self._gathered.append((replica.shard, record))
         self._promises.append((replica, number))
 
@@ -542,8 +543,8 @@ class LogWriter:
             self._synced(promises, error)
 
     def _synced(self, promises: list[tuple[Replica, int]], error: BaseException | None) -> None:
-        """Handle the completion of an fsync of the Raft log. On success, notify the replicas whose
-        writes it covered (`promises`). Otherwise report the failure."""
+        """Called when an fsync of the Raft log finishes. Tells the replicas listed in `promises`
+        that their writes are on disk, or reports `error` if the fsync failed."""
         if not self._is_syncing:
             return  # `close` has already reported an unknown outcome to the log.
         self.disk.end(self._loop.time())
@@ -566,9 +567,11 @@ class LogWriter:
         self.checkpoints += error is None
 
     async def next_batch(self, timeout_s: float) -> None:
-        """Wait until another request starts a batch of Raft log writes, or until `timeout_s` has
-        passed. Call this before a write that is not urgent, so that it shares an fsync instead of
-        needing its own. Each batch wakes only one waiting caller."""
+        """Delay a non-urgent write to the Raft log, so that it can share another write's fsync.
+
+        Returns when the next batch of writes begins, or after `timeout_s`. Each batch wakes only
+        one waiting caller.
+        """
         opened: asyncio.Future[None] = self._loop.create_future()
         self._joining.append(opened)
         with suppress(TimeoutError):
@@ -632,7 +635,7 @@ class LogWriter:
 
     @property
     def is_idle(self) -> bool:
-        """Whether the log writer has nothing to write, and no fsync or job is running."""
+        """Whether the Raft log has no pending writes, and no fsync or maintenance in progress."""
         return not (self._gathered or self._is_busy or self._is_closing_batch or self._has_changes)
 
     async def next_idle(self) -> None:

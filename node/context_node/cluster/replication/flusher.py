@@ -22,9 +22,8 @@ from context_node.storage.databases.state_store import StateStore
 from context_node.storage.errors import StorageCorrupt, StorageError
 
 FLUSH_PREPARATIONS = 3
-"""How many times to compress a replica's new messages in the background before writing them to its
-database. Several passes are needed because more messages may arrive during each. Any left after the
-last pass are compressed during the write itself."""
+"""The maximum number of background passes that compress new messages before a database write. Each
+further pass handles the messages that arrived during the one before."""
 
 SLICE_BYTES, THREAD_ABOVE_BYTES = 8 << 10, 64 << 10
 """Limits that keep the compression of new messages from blocking the event loop. It yields to other
@@ -33,7 +32,8 @@ thread. For smaller messages, a thread costs more than it saves."""
 
 
 class Source(Protocol):
-    """The attributes of a `Replica` that its `Flusher` reads."""
+    """The attributes of a replica that `Flusher` needs in order to save the replica's state to its
+    database."""
 
     applied_index: int
     applied_term: int
@@ -65,9 +65,8 @@ class Flusher:
         `docs/internals/rules.md`)."""
         self.durable_term = source.applied_term
         self.members_index = source.applied_index
-        """The index of the newest applied Raft log entry that changed the shard's set of replicas.
-        It is tracked so that the database can be fsynced soon after such a change. Otherwise a
-        crash could leave the replica using the old set."""
+        """The Raft log index of the latest applied membership change. The database is fsynced soon
+        after such a change, so that a crash does not bring back the old membership."""
         self.lock = asyncio.Lock()
         """Gives exclusive use of the replica's database. A background job, such as a checkpoint or
         a vacuum, holds it so that nothing else writes to the database meanwhile."""
@@ -92,7 +91,8 @@ class Flusher:
             self.dirty_since = now
 
     def note_members(self, index: int) -> None:
-        """Record that the replica has applied a membership change at entry `index`."""
+        """Record that Raft log entry `index` has changed the shard's set of replicas, so that the
+        database is fsynced soon."""
         self.members_index = index
 
     def note_durable(self, index: int, term: int) -> None:
@@ -148,9 +148,12 @@ class Flusher:
                     await asyncio.sleep(0)
 
     def steps(self) -> list[Step]:
-        """Return the work of compressing and indexing the replica's unsaved messages, split into
-        (size in bytes, function) steps. Running them in advance shortens the next database write.
-        The list is empty if there is too little work to bother."""
+        """Return tasks that compress and index new messages ahead of time, so that writing them to
+        the database is quicker.
+
+        Each task is a pair of (bytes to process, function to call). The list is empty if there is
+        little to do.
+        """
         return self._store.prepared.steps_for(self._machine.changes)
 
     def flush(self) -> None:

@@ -45,8 +45,8 @@ _MESSAGES = {
 
 @dataclass(slots=True)
 class _Tenure:
-    """One period during which this node leads a shard. It is kept in order to tell later whether
-    the leadership ended on purpose."""
+    """One period during which this node leads a shard. It records requested handovers, to tell a
+    planned transfer from an unexpected loss of leadership."""
 
     term: int
     # The replicas that were asked to take over, each with the Raft tick at which it was asked.

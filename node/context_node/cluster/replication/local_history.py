@@ -14,9 +14,8 @@ large as a MiB, and decompressing it blocks the event loop."""
 
 
 SMALL_QUERY_BYTES = 64 << 10
-"""A chat's history is read from the database in pages, starting with a single message. As long as a
-page is smaller than this many bytes, the next one asks for more messages, up to
-`ROWS_PER_QUERY`."""
+"""If a query for a chat's messages returns fewer bytes than this, the next query asks for more
+rows. Reading starts with a single row, because messages can be very large."""
 
 
 def hot_rows(replica: Replica, context: Context, first: int, last: int) -> Iterator[StoredMessage]:

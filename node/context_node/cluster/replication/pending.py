@@ -1,15 +1,12 @@
 """Tracks the requests and Raft messages that are waiting on a replica.
 
-- `Proposals` holds writes until their log entries are applied. If the leader steps down, they
-  keep waiting for a while, because the next leader usually commits them.
-- `PendingReads` holds reads until the replica has applied every write that was acknowledged
-  before the read began. It asks the leader how far that is, with Raft's ReadIndex request.
+- `Proposals` holds writes until their log entries are applied.
+- `PendingReads` holds reads until the replica has applied all previously acknowledged writes.
 - `HeldMessages` holds Raft messages that may be sent only after an fsync.
 - `SnapshotAnnouncements` repeats a leader's offer of a snapshot until the follower fetches it.
 
 Every waiting request eventually gets a result or an error. A write that may or may not have taken
-effect gets the error `outcome_unknown`. See rules P4 and P13 in `docs/internals/rules.md`, and
-promise H5 in `docs/promises.md`.
+effect gets the error `outcome_unknown`.
 """
 
 import asyncio
@@ -80,10 +77,10 @@ class Proposals:
         return self._waiting.get(index)
 
     def done(self, index: int, proposal: Proposal) -> None:
-        """Stop tracking a write, now that the Raft log entry at its `index` has been applied.
+        """Stop tracking a write once the Raft log has been applied up to its `index`.
 
-        If the write has no result by now, another leader's entry took its place. It then fails with
-        `outcome_unknown` (rule P13 in `docs/internals/rules.md`).
+        A write that still has no result was overwritten in the log by another leader. Its caller
+        gets the error `outcome_unknown` (rule P13 in `docs/internals/rules.md`).
         """
         _give_up(proposal)
         del self._waiting[index]
@@ -101,8 +98,11 @@ class Proposals:
         self.queued_bytes = 0
 
     def tick(self, tick: int, election_ticks: int) -> None:
-        """Fail writes that have waited too long since their leader stepped down. Without a new
-        leader nothing is committed, and they would wait forever."""
+        """Time out the writes that were pending when this replica lost leadership. Otherwise they
+        would wait forever if no new leader is elected.
+
+        `tick` is the current time and `election_ticks` is the election timeout, both in Raft ticks.
+        """
         if not self._has_stepped_down:
             return
         limit = STEP_DOWN_WAIT_ELECTIONS * election_ticks
@@ -159,8 +159,8 @@ class PendingReads:
 
     @property
     def has_unasked(self) -> bool:
-        """Whether there are waiting reads for which the replica has not yet asked the leader for
-        its commit index."""
+        """Whether any waiting read still needs a Raft ReadIndex request. That request asks the
+        leader how far this replica must catch up before it serves the read."""
         return bool(self._unasked)
 
     def add(self, future: "asyncio.Future[None]", tick: int) -> None:
@@ -169,10 +169,10 @@ class PendingReads:
         self._unasked.append(Reader(future, tick))
 
     def ask(self, boot: bytes, tick: int) -> None:
-        """Ask the leader for its commit index, which tells newly arrived reads how far this replica
-        must catch up. One request serves all of them.
+        """Send one Raft ReadIndex request for all newly queued reads. The leader's reply says how
+        far this replica must catch up before serving them.
 
-        `boot` is unique to this start of the node, and becomes part of the request's id.
+        `boot` identifies this run of the node, which keeps request ids unique across restarts.
         """
         if not self._unasked:
             return
@@ -248,22 +248,20 @@ class HeldMessages:
         return bool(self._held)
 
     def note_record(self, number: int) -> None:
-        """Record that the replica has queued a write to its Raft log, so that later outgoing
-        messages can wait for its fsync. `number` is the sequence number that raft-rs gave the
-        write."""
+        """Note that write number `number` to the Raft log has been queued. Later messages to other
+        replicas may have to wait until that write is on disk."""
         self._newest_record = number
 
     def hold(
         self, messages: list[OutgoingMessage], record: int, persisted: int
     ) -> list[OutgoingMessage]:
-        """Hold back outgoing Raft messages until the log write that they depend on has been
-        fsynced. If it already has been, return the messages for sending. Otherwise return an empty
-        list.
+        """Delay outgoing Raft messages until the log write that they depend on is fsynced. Returns
+        the messages that can be sent right away: either all or none.
 
         Args:
             messages: The messages to send.
-            record: The sequence number of the log write to wait for, or 0 for the latest one.
-            persisted: The sequence number of the newest log write that has been fsynced.
+            record: The number of the log write to wait for, or 0 for the latest one.
+            persisted: The number of the newest log write that has been fsynced.
         """
         number = record or self._newest_record
         if number <= persisted:
@@ -291,8 +289,8 @@ class SnapshotAnnouncements:
         return bool(self._ticks)
 
     def note(self, members: Iterable[int], tick: int) -> None:
-        """Record that these followers were offered a snapshot at `tick`, which starts the timeout
-        for fetching it."""
+        """Start the download timeout for followers (`members`) that were just offered a Raft
+        snapshot. `tick` is the current time in Raft timer ticks."""
         for member in members:
             self._ticks[member] = tick
 
@@ -303,8 +301,8 @@ class SnapshotAnnouncements:
         self.note(tuple(self._ticks), tick)
 
     def retry(self, tick: int) -> bool:
-        """Make Raft offer the snapshot again to followers that have not fetched it in time. Returns
-        whether there were any."""
+        """Make Raft offer a snapshot again to each follower that was offered one but has not
+        fetched it in time. Returns whether there were any such followers."""
         if not self._group.is_leader:
             self._ticks.clear()
             return False
@@ -340,8 +338,9 @@ class ApplyPace:
     """
 
     PAUSE_S, LONG_PAUSE_S = 0.001, 0.02
-    """Seconds for which a node stops applying log entries after an expensive one, so that waiting
-    requests can run. The long pause follows work on a large window or on many messages."""
+    """How many seconds a node pauses after applying an expensive Raft log entry, so that waiting
+    requests can run. `LONG_PAUSE_S` applies if the entry involved a large window or many
+    messages."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.pauses_after: int | None = None
@@ -349,8 +348,8 @@ class ApplyPace:
         requests can run. This is the shard that caused the current pause, or None if there is no
         pause."""
         self.on_pause: Callable[[], None] = lambda: None
-        """A callback that frees memory. After applying an expensive Raft log entry, a node pauses
-        briefly, and calls this when the pause ends."""
+        """Called at the end of the short pause that follows an expensive Raft log entry. The node
+        uses it to shrink its cache of contexts."""
         self.copying = asyncio.Lock()
         """Held while a thread works on a copy of a large context. Each copy takes much memory, so a
         node makes only one at a time."""
@@ -360,8 +359,11 @@ class ApplyPace:
         self._loop = loop
 
     def pause(self, shard: int, *, is_long: bool) -> None:
-        """Pause applying log entries for a moment, so that requests can run after `shard` has
-        applied an expensive entry."""
+        """Briefly stop applying Raft log entries, so that waiting requests can run.
+
+        Call this after `shard` has applied an expensive entry. The pause lasts `PAUSE_S`, or
+        `LONG_PAUSE_S` with `is_long`.
+        """
         if self.pauses_after is None:
             self._loop.call_later(self.LONG_PAUSE_S if is_long else self.PAUSE_S, self._end)
         self.pauses_after = shard

@@ -62,9 +62,9 @@ def _is_settled(status: Status) -> bool:
 
 
 def agrees(replica: Replica, notice: QuiesceNotice) -> bool:
-    """Whether a follower may stop its election timer, as its idle leader's `notice` asks. The
-    follower must be idle too, and have applied exactly the entries that the leader has
-    committed."""
+    """Return whether a follower can accept its leader's proposal (`notice`) to pause heartbeats in
+    an idle shard. The follower must be idle too, and have applied exactly the entries that the
+    leader has committed."""
     group = replica.group
     return replica.is_idle and group.applied_index == group.last_index == notice.commit
 
@@ -82,8 +82,8 @@ class Watch:
         self._heard[node] = self._ticks
 
     def forget(self, node: int) -> int:
-        """Stop watching a node until it is heard from again. Returns for how many ticks it has been
-        silent."""
+        """Stop reporting a node as unresponsive, until it has sent another message. Returns the
+        number of Raft ticks since its last one."""
         return self._ticks - self._heard.pop(node, self._ticks)
 
     def tick(self) -> list[int]:
@@ -94,8 +94,11 @@ class Watch:
 
 
 def watchers(replicas: Iterable[Replica]) -> list[int]:
-    """Return the nodes to which this node must send "I am alive" messages. These are the nodes with
-    replicas of the idle shards that it leads, since idle shards send no Raft heartbeats."""
+    """Return the nodes that hold replicas of the idle shards that this node leads.
+
+    Idle shards send no Raft heartbeats, so this node must tell those nodes separately that it is
+    alive.
+    """
     led = (replica for replica in replicas if replica.is_quiesced and replica.leads)
     return sorted({host_node(member) for replica in led for member in replica.members.members})
 

@@ -137,7 +137,7 @@ class ReplicaOptions:
     """The maximum total size, in bytes, of one shard's writes that are waiting for Raft. Further
     writes are refused."""
     revision: int = NEWEST
-    """The newest version of log commands that this node's release supports."""
+    """The newest version of the Raft log's command format that this node understands."""
     election_ticks: int = 10
     """The Raft election timeout: how many ticks a follower waits without hearing from a leader
     before it starts an election."""
@@ -149,14 +149,14 @@ class ReplicaOptions:
 class Replica:
     """This node's copy of one shard: its Raft group, state machine, database and pending requests.
 
-    - `on_work`: called when the Raft group has work for the main loop.
-    - `on_event`: called when a context has changed.
-    - `on_storage_error`: called when the database cannot be written for a request.
-    - `on_compared`: called right after a log entry that asks all replicas to hash their state, with
-      the id of that comparison.
-    - `level`: returns the newest version of commands that may be proposed in this cluster.
-    - `pace`: if given, inserts pauses after expensive entries. A node's replicas share it.
-    - `space`: if given, tracks the free disk space, so that writes that do not fit are refused.
+    Args:
+        on_work: Called when the Raft group has work for the main loop.
+        on_event: Called when a context has changed.
+        on_storage_error: Called when a database write for a request fails.
+        on_compared: Called with a consistency check's id when the replica must hash its data.
+        level: Returns the newest version of the command format that the cluster allows.
+        pace: Pauses the node's replicas after a slow log entry, so that requests can run.
+        space: Tracks free disk space, so that writes that do not fit are refused.
     """
 
     def __init__(
@@ -213,8 +213,8 @@ class Replica:
         self._loop = loop
         self._pace = pace
         self._loaded_bytes = 0
-        """Bytes of messages read from the database while applying the current batch of log entries.
-        Above a limit, the replica pauses for other work."""
+        """Bytes of messages read from the database for the current batch of Raft log entries. Above
+        `LOADED_BYTES_MAX`, the replica yields to the event loop."""
         self._appended = 0
         """The number of messages appended while applying the current batch of Raft log entries.
         Above a limit, the replica pauses so that other tasks can run."""
@@ -224,15 +224,14 @@ class Replica:
         self._proposals = Proposals()
         self.reads = PendingReads(group)
         self._compared: str | None = None
-        """The id of a consistency check that this replica is about to take part in, or None. It is
-        set while applying the log entry that asks all replicas to hash their data, and cleared when
-        the hashing is started."""
+        """The id of the consistency check for which this replica must now hash its data, or None if
+        none is pending."""
         self.deferred: Sequence[CommittedEntry] = ()
         """Committed log entries that the replica has put off applying, for example because its
         database is busy or an earlier command is still running in a thread."""
         self.is_batch_due = False
-        """A follower collects small committed appends in order to apply many at once. This flag
-        tells it to stop collecting and apply them now."""
+        """Whether it is time to apply the committed log entries that this replica has held back. A
+        Raft follower holds back small appends in order to apply them in batches."""
         self._waiting: Command | None = None
         """The decoded command of the next Raft log entry, if applying that entry had to be
         postponed. Keeping it saves decoding it again on each retry."""
@@ -250,8 +249,8 @@ class Replica:
         """Whether the shard is idle and has stopped its Raft timers and heartbeats, to save CPU
         time."""
         self.awake_until = 0
-        """The Raft tick before which this leader must not pause its heartbeats, even if the shard
-        is idle. It is set when a follower reports that it still needs heartbeats."""
+        """An idle leader normally pauses its heartbeats. If a follower reports that it still needs
+        them, they continue at least until this Raft tick."""
 
     # --- requests -----------------------------------------------------------------------------
 
@@ -334,11 +333,10 @@ class Replica:
             raise Overloaded(TOO_MANY_WRITES, retry_after_s=1)
 
     def rules_in_force(self, rules: Rules) -> Rules:
-        """Adapt the `rules` for building windows so that every node in the cluster can follow them.
+        """Return `rules`, limited to the version of the window-shortening algorithm that the whole
+        cluster has enabled. During a rolling upgrade, that may be older than this node's version.
 
-        During a rolling upgrade, this node may have a newer version of the algorithm that shortens
-        windows than other nodes do. The returned rules then name the older version. Use this for
-        reads and new writes, but not for entries that are already in the Raft log.
+        Use this for reads and new writes, but not for entries already in the Raft log.
         """
         # A cluster of 0.2 that was never finalized has level 1, but already follows revision 2.
         revision = max(OLDEST_REVISION, self.level())
@@ -352,8 +350,8 @@ class Replica:
         return self.machine.live_plan(context, self.rules_in_force(rules))
 
     def _not_leader(self) -> Unavailable:
-        """Build the error for a write that reached a replica that is not the leader. If the shard
-        has other replicas, the error lets the caller try another node at once."""
+        """Build the error with which a replica rejects a write because it is not the leader. The
+        error names the leader, if known, so that the caller can retry there."""
         if not self.has_peers:
             return Unavailable(NOT_LED, retry_after_s=1)
         leader = self.group.leader_id
@@ -365,12 +363,12 @@ class Replica:
         self.members = members
         self.is_only_voter = not members.joint and members.voters == (self.group.replica_id,)
         self.has_peers = members.members != {self.group.replica_id}
-        """Whether the shard has replicas on other nodes. This is also true for a new, empty replica
-        that has not received the Raft configuration yet."""
+        """Whether the shard has replicas on other nodes. A new replica assumes so until it receives
+        the list of members."""
 
     async def read_barrier(self) -> None:
-        """Wait until this replica has applied every write that was acknowledged before the call, so
-        that a following read is linearizable (promise H5 in `docs/promises.md`)."""
+        """Wait until this replica has applied every write that was acknowledged before the call.
+        Call this before a read to make the read linearizable."""
         if self.failure is not None:
             raise Unavailable(self.failure)
         # A leader that is the only voter has applied every write that it has acknowledged. Any
@@ -510,11 +508,11 @@ class Replica:
         return True
 
     def _report_erasures_and_usage(self, first_event: int, first_charge: int) -> None:
-        """Write the erasures of the command that was just applied to the audit log, and add its
-        token usage to the metrics.
+        """Log the erasures of the Raft command that was just applied, and add its token usage to
+        the metrics.
 
-        The state machine collects both in lists that span many commands. `first_event` and
-        `first_charge` are the positions in those lists at which this command's additions begin.
+        `first_event` and `first_charge` are the lengths that the state machine's audit and usage
+        lists had before the command.
         """
         changes = self.machine.changes
         if self.shard != SYSTEM_SHARD:
@@ -535,11 +533,10 @@ class Replica:
             self._compared = command.mark
 
     def _pause_if_costly(self, command: Command, *, is_long: bool, reads_rows: bool) -> None:
-        """Briefly stop applying Raft log entries if the command just applied was expensive, so that
-        other requests get to run.
+        """Pause applying the Raft log after an expensive command, so that other requests can run.
 
-        A command is expensive if it processed a lot of data (`is_long`), worked directly on the
-        database (`reads_rows`), or was the last of many appends in a row.
+        A command is expensive if it processed a lot of data (`is_long`) or read the database
+        (`reads_rows`). A long series of appends also causes a pause.
         """
         self._appended += len(command.messages) if type(command) is AppendMessages else 0
         needs_rest = is_long or self._appended > APPENDED_MAX
@@ -550,11 +547,11 @@ class Replica:
         return not (self.flusher.lock.locked() or self.flusher.steps())
 
     def _must_wait(self, index: int, command: Command, *, reads_rows: bool) -> bool:
-        """Return whether a committed command cannot be applied yet. `reads_rows` says that the
-        command needs the database, which may be in use.
+        """Return whether applying a committed Raft command has to be postponed.
 
-        If the command is too slow for the event loop, this also starts its work in the background,
-        and keeps returning True until that work is done.
+        For example, a command that reads the database (`reads_rows`) waits while the database is
+        locked. A slow command waits for a background task to do its work, and this method starts
+        that task.
         """
         if self._pace is not None:
             after = self._pace.pauses_after
@@ -636,11 +633,10 @@ class Replica:
         return self.room.owed_bytes(unstored) + max(0, only_in_wal)
 
     def refuse_writes(self, reason: str) -> None:
-        """Refuse all new writes with the message `reason`, for example because the disk is full.
-        Data that is already applied stays readable.
+        """Refuse all new writes with the error message `reason`, for example because the disk is
+        full. Existing data stays readable.
 
-        Pending writes fail with `outcome_unknown`, since they may still be committed (rule P10 in
-        `docs/internals/rules.md`).
+        Writes in progress fail with `outcome_unknown`, because they may still be committed.
         """
         self.write_error = reason
         self.is_partitioned = True
@@ -720,15 +716,16 @@ class Replica:
 
     @property
     def awaits_commits(self) -> bool:
-        """Whether this replica, as a follower, needs to apply each committed entry right away
-        instead of in batches. For example, clients may be streaming live updates from it."""
+        """Whether this follower must apply committed log entries immediately, rather than later in
+        a batch. That is the case, for example, while it streams live updates to clients."""
         # Writes from its time as the leader may still be waiting. The system group holds the
         # cluster-wide state, which should always be current.
         return bool(self.followed or self._proposals) or self.shard == SYSTEM_SHARD
 
     @property
     def in_flight(self) -> int:
-        """Number of pending writes."""
+        """The number of writes that this replica has proposed to Raft and that still await a
+        result."""
         return len(self._proposals)
 
     @property
@@ -758,8 +755,10 @@ class Replica:
     async def on_copy(
         self, context_id: str, job: Callable[[MachineCopy], Result], *, is_long: bool = False
     ) -> Result:
-        """Call `job` with a private copy of the shard's state machine, in which the given context
-        is loaded, and return its result. The job can change the copy without affecting the replica.
+        """Run `job` on a scratch copy of the shard's state, and return its result.
+
+        Only the context `context_id` is loaded into the copy. Changes to the copy do not affect the
+        replica.
 
         The job runs in a thread if `is_long` is true or the context has a long history. Raises
         `Unavailable` if the replica has stopped or cannot write to its database.

@@ -1,13 +1,13 @@
-"""Manages the life cycle of a node's replicas: opens them at startup, creates empty ones, replaces
-them with snapshots, and removes them.
+"""Opens, creates and removes a node's replicas, and replaces them with snapshots.
 
-Each replica has its own database file. The node's Raft log, itself a SQLite database, records which
-file that is, so switching to a snapshot takes one atomic update.
+Each replica has its own database file. The file's name is stored with the node's Raft log, so one
+atomic update switches a replica to a snapshot.
 
-Raft requires that a replica never forgets its vote, so the vote is kept when a replica is reopened
-or replaced by a snapshot. A replica that is too corrupt to open is *quarantined*: it never runs or
-votes again, and its files are kept until the shard has replaced it. See rules I2 and P14 in
-`docs/internals/rules.md`.
+Two safety rules apply (I2 and P14 in `docs/internals/rules.md`):
+
+- A replica keeps its Raft vote when it is reopened or replaced by a snapshot.
+- A replica that is too corrupt to open is *quarantined*: it never runs or votes again. Its files
+  are kept until the shard has a replacement.
 """
 
 import asyncio
@@ -99,8 +99,8 @@ class ReplicaStore:
         return max((replica.machine.clock_ms for replica in self.shards.all()), default=0)
 
     def open_log(self, now_ms: int) -> LogStore:
-        """Open the node's Raft log. If there is none, create it with random ids for the data
-        directory and the cluster."""
+        """Open the node's Raft log, creating it if necessary. A new log gets a random cluster id
+        and a random id that identifies this data directory."""
         identity = LogIdentity(self._random_bytes(16).hex(), self._random_bytes(16).hex(), now_ms)
         self.log = self.directory.open_log(identity)
         return self.log
@@ -145,11 +145,11 @@ class ReplicaStore:
             raise StorageFailed(self.directory.path, "start", what)
 
     def remove_leftovers(self, recovered: dict[int, RecoveredShard]) -> None:
-        """At startup, delete database files that belong to none of the replicas found in the Raft
-        log (`recovered`). A crash can leave such files behind.
+        """At startup, delete the unused database files that a crash may have left behind.
+        `recovered` lists the replicas that are still in use, according to the Raft log.
 
-        If the Raft log was lost to corruption, the shards' files are kept instead, because they may
-        be the last copy of the data.
+        If the log was corrupt, the files of unlisted shards are kept, because they may be the last
+        copy of the data.
         """
         directory = self.directory
         kept = [directory.state_path(shard, found.generation) for shard, found in recovered.items()]
@@ -165,11 +165,11 @@ class ReplicaStore:
     def open(
         self, engine: Engine, recovered: dict[int, RecoveredShard], *, is_replicated: bool
     ) -> None:
-        """Open the replicas found in the Raft log (`recovered`), and start running them in
-        `engine`.
+        """Open the replicas found in the Raft log (`recovered`), and run them in `engine`. Raises
+        `StorageError` if one cannot be opened.
 
-        Raises `StorageError` if one cannot be opened. If `is_replicated` says that other nodes have
-        the data too, a replica with a corrupt database is skipped instead.
+        Pass `is_replicated=True` if other nodes have the data too. Replicas with corrupt databases
+        are then skipped without an error.
         """
         self.engine = engine
         for shard, found in recovered.items():
@@ -219,8 +219,8 @@ class ReplicaStore:
             await self.engine.writer.next_batch(timeout_s)
 
     def fail(self, error: StorageError) -> None:
-        """Stop accepting writes because a replica's database cannot be written. No data is lost,
-        since the Raft log has it, but unwritten changes would otherwise pile up in memory."""
+        """Stop this node from accepting writes after a database error, so that unsaved changes do
+        not pile up in memory. Acknowledged writes remain safe in the Raft log."""
         if self.engine is not None:
             self.engine.fail(error)
 
@@ -255,11 +255,10 @@ class ReplicaStore:
     # --- creating and removing replicas -------------------------------------------------------
 
     def _open_replica(self, shard: int, found: RecoveredShard, engine: Engine) -> Replica:
-        """Open a replica's database and start running the replica. `found` is its state from the
-        Raft log.
+        """Open a shard's database and start its replica from the Raft state in `found`.
 
-        Raises `StorageError` on failure. If the database is corrupt, its path is also recorded in
-        `self.quarantined`, so that it is kept until the replica has been replaced.
+        Raises `StorageError` on failure. A corrupt database is not deleted, but listed in
+        `self.quarantined`.
         """
         store = None
         try:

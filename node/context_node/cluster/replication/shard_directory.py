@@ -23,7 +23,7 @@ class ShardDirectory:
         self.closed_reason = None
 
     def close(self, reason: str) -> None:
-        """Refuse every request from now on; `reason` is the message."""
+        """Refuse all further requests to this node's shards, with `reason` as the error message."""
         self.closed_reason = reason
 
     def replica_for(self, context_id: str) -> Replica:

@@ -114,8 +114,8 @@ class PeerConnection(asyncio.Protocol):
 
     @property
     def roots(self) -> tuple[bytes, ...]:
-        """The authentication keys that this connection accepts, one for each valid cluster secret.
-        After the handshake, this holds only the key that the other node actually used."""
+        """The keys with which the other node may authenticate, one for each valid cluster secret.
+        After the handshake, only the key that it used remains."""
         return self._handshake.roots
 
     # --- sending ------------------------------------------------------------------------------
@@ -128,11 +128,13 @@ class PeerConnection(asyncio.Protocol):
         number: int = 0,
         pending: PendingRequest | None = None,
     ) -> bool:
-        """Queue a message, request or response for sending. Returns False if it was dropped, for
-        example because the connection is closed or the queue is full.
+        """Queue `payload` for sending to the peer. Returns False if it was dropped, for example
+        because the connection is closed or the queue is full.
 
-        `bulk` lowers its priority. `number` is the id that matches a response to its request. For a
-        request, `pending` is the object that waits for the response.
+        Args:
+            bulk: Send it with low priority.
+            number: The id that matches a response to its request.
+            pending: For a request, the object that waits for the response.
         """
         if (
             self.is_closed

@@ -238,12 +238,8 @@ class FrameReader:
         self._buffer += view[at:]
 
     def _joined(self, items: list[Item]) -> list[Item]:
-        """Reassemble a large message that was sent in several parts. `items` is the decoded packet
-        that carries the next part.
-
-        Returns an empty list while parts are missing, and a list with the complete message after
-        the last one.
-        """
+        """Collect the next part of a large message from the decoded packet `items`. Returns
+        `[message]` once all parts have arrived, and `[]` until then."""
         self._parts.append(items[0][2])
         if (size := sum(map(len, self._parts))) > self._payload_bytes_max or not items[0][2]:
             raise BadFrame(f"invalid length of {size} bytes")

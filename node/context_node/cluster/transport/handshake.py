@@ -135,8 +135,8 @@ class Handshake:
     ) -> None:
         self._me = me
         self.roots = roots
-        """The keys with which the other node may authenticate, one for each valid cluster secret.
-        Once it has authenticated, this holds only the key that it used."""
+        """The authentication keys that this handshake accepts, one per cluster secret. Once the
+        peer has authenticated, only the key that it used remains."""
         self._nonce = nonce
         self._expects = expects
         self._peer: PeerIdentity | None = None

@@ -212,8 +212,14 @@ class Transport:
     async def request(
         self, node: int, payload: bytes, timeout_s: float, *, bulk: bool = False
     ) -> bytes:
-        """Send a request to a connected node and return the response. Raises `PeerUnavailable`,
-        `PeerLost` or `PeerRefused`."""
+        """Send a request to another node and return the response. Set `bulk` to let more urgent
+        traffic go first.
+
+        Raises:
+            PeerUnavailable: The request was not sent.
+            PeerLost: It was sent, but no response arrived.
+            PeerRefused: The other node failed to handle it.
+        """
         connection = self._connection(node)
         if connection is None:
             raise PeerUnavailable(f"node {node} is not connected")
@@ -280,11 +286,10 @@ class Transport:
             retry += 1
 
     async def _hold(self, link: _Link, connection: PeerConnection) -> PeerConnection:
-        """Wait until this node loses its connection to a peer, and return the connection that was
-        lost.
+        """Wait until the connection to a peer is lost.
 
-        If the cluster's secret is rotated in the meantime, this replaces `connection` with one that
-        uses the new secret, without losing messages, and goes on waiting.
+        If the cluster's secret changes during the wait, this reconnects with the new secret without
+        losing messages. Returns whichever connection was in use last.
         """
         while True:
             # `lost` belongs to the socket. `wait` does not cancel it if this task is cancelled.
@@ -307,9 +312,11 @@ class Transport:
             connection = newer
 
     async def _dial(self, host: str, port: int, store: str) -> PeerConnection:
-        """Open an authenticated connection to another node, trying the cluster's secrets from
-        newest to oldest. `store` is the UUID that the node's data directory must have, or empty for
-        any. Raises `PeerUnavailable` on failure."""
+        """Open an authenticated connection to another node, or raise `PeerUnavailable`.
+
+        `store` identifies the expected node by the UUID of its data directory. Pass an empty string
+        to accept any node.
+        """
         *newer, oldest = self._secrets.keys(ROOT)
         for root in newer:
             try:
@@ -319,9 +326,12 @@ class Transport:
         return await self._dial_by(oldest, host, port, store)
 
     async def _dial_by(self, root: bytes, host: str, port: int, store: str) -> PeerConnection:
-        """Open a connection to another node, and authenticate with the key `root`, which is derived
-        from one of the cluster's secrets. `store` is the UUID that the node's data directory must
-        have, or empty for any. Raises `PeerUnavailable` on failure."""
+        """Open an authenticated connection to another node. Raises `PeerUnavailable` on failure.
+
+        Args:
+            root: The key to authenticate with, derived from the cluster's secret.
+            store: The UUID of the expected node's data directory. If empty, any node is accepted.
+        """
         if self._is_closing:
             raise PeerUnavailable("this node is closing its connections")
         connection = self._new_connection((root,), store)
@@ -397,11 +407,10 @@ class Transport:
         return connection
 
     def _compare_secrets(self, connection: PeerConnection) -> None:
-        """Detect that a peer has received a rotated cluster secret, and reconnect to it with the
-        new secret.
+        """Reconnect to another node once it has switched to a new cluster secret.
 
-        The sign is that the peer's incoming `connection` uses a different secret than this node's
-        outgoing connection to it.
+        Two nodes have a connection in each direction. If the incoming `connection` uses a different
+        secret than the outgoing one, the outgoing one is reopened.
         """
         link = self._links.get(connection.peer.node) if connection.peer is not None else None
         if (

@@ -54,8 +54,8 @@ class ShardAdmin(Protocol):
 
 
 class ResidentAdmin(ShardAdmin, Protocol):
-    """The admin calls for a balancer that runs inside a node. Only one node of a cluster should
-    move replicas, and `leads` says whether it is this one."""
+    """The interface through which a node's built-in balancer moves replicas between nodes. Only one
+    node should do so at a time, and `leads` is true on that node."""
 
     @property
     def leads(self) -> bool: ...
@@ -65,11 +65,11 @@ class ResidentAdmin(ShardAdmin, Protocol):
 async def run(
     admin: ResidentAdmin, moves_max: int = MOVES_MAX, repair_after_s: float = 0.0
 ) -> None:
-    """Keep replicas and leaders spread evenly over the nodes, until cancelled. Acts only while this
-    node leads the Raft group that stores the cluster's member list.
+    """Keep replicas and leaders spread evenly over the nodes, until cancelled. Only one node does
+    this at a time: the leader of the cluster's metadata shard.
 
-    If a node is unreachable for `repair_after_s`, its replicas are rebuilt on other nodes. A value
-    of 0 turns that off.
+    The replicas of a node that is unreachable for `repair_after_s` are rebuilt elsewhere (0 means
+    never).
     """
     logged: tuple[str, ...] = ()
     pause_s = POLL_EVERY_S

@@ -151,9 +151,8 @@ class AdminClient:
     async def put_policy(self, name: str, body: dict[str, Any]) -> Any:
         """Create or replace a named policy.
 
-        A policy may refer to the API key of a summary model or webhook. The policy is accepted even
-        if the nodes lack that key so far, because Kubernetes takes a while to deliver a Secret to
-        pods.
+        This skips the check that the nodes have the API key for the policy's summary model or
+        webhook. Kubernetes may still be delivering that key to the pods.
         """
         return await self._request("PUT", f"/policies/{quote(name, safe='')}?check_key=false", body)
 

@@ -1,11 +1,8 @@
-"""The response types of `GET /v1/cluster` and the routes below it, which describe a cluster.
+"""The response types of the `/v1/cluster` routes, and helpers that find long-unreachable nodes in
+such a response.
 
-A node and its client may have different versions. So a new field needs a default, and readers
-ignore unknown fields. The docstrings are the descriptions in the OpenAPI document.
-
-The functions at the end find nodes that have been unreachable for so long that their replicas
-should be rebuilt elsewhere. That decision is not stored, so a node that returns gets replicas
-again.
+Give every new field a default, because a node and its client may run different releases. Readers
+ignore unknown fields. The types' docstrings are published in the OpenAPI document.
 """
 
 import hashlib
@@ -88,17 +85,17 @@ class NodeView(msgspec.Struct, frozen=True):
     """The state of one node.
 
     - `is_alive`: whether the node responded to this request.
-    - `revision`: the newest version of the Raft log's commands that the node understands.
+    - `revision`: the newest version of the replication protocol that the node supports.
     - `has_slow_disk`: whether the disk is so slow that the node avoids leading shards.
-    - `archive`: the backlog for Postgres, or null if the node reports none.
-    - `secrets`: fingerprints of the cluster secrets that the node accepts, the newest first.
-      There are two while the secret is being changed.
+    - `archive`: how much data is waiting to be copied to Postgres, or null if not reported.
+    - `secrets`: fingerprints of the shared secrets that the node accepts from other nodes, newest
+      first. There are two during a rotation.
     - `conditions`: the names of the node's problems (docs/operating/troubleshooting.md).
     - `reason`: why the node is not ready or cannot be reached.
     - `certificate_expires_at`: the earliest expiry of the node's certificates.
     - `machine`: the machine that the node runs on, according to its settings.
-    - `unreachable_s`: for how long no other node has reached this one. Time in which the Raft
-      group with the member list had no leader does not count.
+    - `unreachable_s`: for how many seconds no other node has reached this one. The count runs only
+      while the cluster has a leader to manage its membership.
     - `services`: the health of `files`, `archive`, `embeddings` and `summaries`, if configured.
     """
 
@@ -132,12 +129,12 @@ class ClusterView(msgspec.Struct, frozen=True):
     """The state of the whole cluster.
 
     - `node`: the number of the node that responded.
-    - `feature_level`: the newest version of the Raft log's commands that the cluster uses.
-    - `archive`: the backlog for Postgres, of all nodes together.
+    - `feature_level`: the version of the replication protocol that the cluster uses.
+    - `archive`: how much data is waiting to be copied to Postgres, over all nodes.
     - `headline`: one line that says whether the cluster serves requests, and what is wrong.
-    - `runbook`: the sections of the page `/runbook` on the current problems, the worst first.
+    - `runbook`: which sections of the troubleshooting page `/runbook` to read, worst problem first.
     - `last_backup`: the newest complete backup, or null.
-    - `is_restoring`: whether a backup is only partly restored, so requests for contexts get 503.
+    - `is_restoring`: whether a restore is unfinished. If so, requests for contexts get 503.
     - `services`: the worst health that any node reports for each external service.
     """
 
@@ -188,11 +185,11 @@ class SelfView(msgspec.Struct, frozen=True):
 
 
 class NodePolicies(msgspec.Struct, frozen=True):
-    """How far the named policies have been rolled out on one node.
+    """Reports which version of each policy has reached one node.
 
-    Each replica on the node has its own copy of each policy. `policies` maps a policy's name to the
-    oldest generation (version number) among those copies, or to 0 if a replica has no copy.
-    `is_alive` says whether the node responded.
+    `policies` maps policy names to version numbers. If the node's replicas have different versions,
+    the lowest is reported, and a missing policy counts as 0. `is_alive` says whether the node
+    responded.
     """
 
     node: int
@@ -201,8 +198,8 @@ class NodePolicies(msgspec.Struct, frozen=True):
     replicas: int
     policies: dict[str, int]
     errors: dict[str, str] = {}
-    """A policy may call a model or a webhook, for example to summarize a chat. For each policy
-    whose last such call from this node failed, this maps its name to the error."""
+    """Errors by policy name, for the policies whose latest call from this node to a summarizing
+    model or webhook failed."""
 
 
 class ReplicaDigest(msgspec.Struct, frozen=True):
@@ -294,9 +291,12 @@ def repaired_nodes(view: ClusterView, after_s: float) -> set[int]:
 
 
 def with_repairs(view: ClusterView, after_s: float) -> ClusterView:
-    """Return a copy of the cluster's state in which nodes that have been unreachable for `after_s`
-    are marked as draining, so that their replicas get rebuilt elsewhere. Marks none if the live
-    nodes cannot take those replicas."""
+    """Return a copy of `view` with lost nodes marked as draining, so that their replicas get
+    rebuilt elsewhere.
+
+    A node is lost once it has been unreachable for `after_s` seconds. Nothing is marked if the
+    other nodes cannot take the replicas.
+    """
     lost = repaired_nodes(view, after_s)
     nodes = [replace(node, draining=True) if node.number in lost else node for node in view.nodes]
     return replace(view, nodes=nodes)

@@ -58,8 +58,7 @@ class ServiceHealth:
     def __init__(self, view: ServiceView = CONNECTING) -> None:
         self.view = view
         self.failures: Counter[str] = Counter()
-        """The number of failed calls by cause, including failures that did not make the service
-        unhealthy."""
+        """How many calls to the external service have failed, by cause."""
 
     def count(self, cause: str) -> None:
         """Count a failed call."""

@@ -33,13 +33,11 @@ class Demand:
 
     size: int
     costs: Mapping[int, int]
-    """The cost of placing this shard on each candidate node, by node number. The cost is the number
-    of changes that the move would take, so it is 0 where the shard already is. Nodes listed in
-    `fixed` must be left out."""
+    """Maps each candidate node's number to how many changes it would take to place the shard there:
+    0 if it is there already. Must not include the nodes that are always chosen (`fixed`)."""
     fixed: tuple[int, ...] = ()
-    """The nodes that must keep their replica of the shard, such as dead nodes that may come back.
-    The solver includes them in its result, but ignores these replicas when it evens out the load
-    between nodes."""
+    """The nodes whose replica of this shard must not be moved, such as nodes that are down but may
+    come back. These replicas do not count when the load is balanced between nodes."""
 
 
 def spread(
@@ -161,8 +159,8 @@ class _Flow:
         return arcs
 
     def cancel(self, cycle: Sequence[int]) -> None:
-        """Improve the assignment of shards to nodes by sending one unit of flow around a cycle of
-        negative cost."""
+        """Reassign shards along `cycle`, a chain of moves that lowers the total cost of the
+        placement. This is one step of the cycle-cancelling algorithm for minimum-cost flow."""
         for start, end in zip(cycle, (*cycle[1:], cycle[0]), strict=True):
             # An arc from a demand to a node chooses that node, and the reverse arc gives it up. The
             # flow on all other arcs follows from these choices.
@@ -178,8 +176,11 @@ class _Flow:
 
 
 def _negative_cycles(vertices: int, arcs: Sequence[tuple[int, int, int]]) -> list[list[int]]:
-    """Find vertex-disjoint cycles of negative cost with the Bellman-Ford algorithm. The result is
-    empty only if there is no negative cycle."""
+    """Find cycles of negative total cost in a graph, using Bellman-Ford. Each arc is (start, end,
+    cost), and each cycle is a list of vertices.
+
+    Returns at least one cycle if any exists. No two returned cycles share a vertex.
+    """
     distance = [0] * vertices
     parent = [-1] * vertices
     for _ in range(vertices + 1):

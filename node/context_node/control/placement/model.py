@@ -72,20 +72,21 @@ class AddLearner:
 
 @dataclass(frozen=True, slots=True)
 class Promote:
-    """A planned Raft membership change that promotes some of a shard's learners to voters, removes
-    some of its voters, or does both at once."""
+    """A planned change to which replicas of a shard vote in Raft. It can turn non-voting replicas
+    into voters, remove voters, or both."""
 
     shard: int
     replica_ids: tuple[int, ...]
     """The ids of the non-voting replicas that become voters in this change."""
     removes: tuple[int, ...]
-    """The ids of the voting replicas that leave the shard in this change."""
+    """The ids of the voting replicas to remove from the shard, in the same Raft membership change
+    that promotes any new voters."""
 
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """A planned change that removes a non-voting replica from a shard. Removing a voter is planned
-    as a `Promote` step instead, through its `removes` field."""
+    """A planned step that removes a non-voting replica from a shard. For voting replicas, see
+    `Promote`, which both adds and removes voters."""
 
     shard: int
     replica_id: int

@@ -209,7 +209,7 @@ class _View:
         return [node for node in self._takers if node not in held]
 
     def moves_left(self, shard: ShardInfo) -> int:
-        """Count the replicas of a shard that still have to be added or promoted."""
+        """Count a shard's planned replicas that have yet to be created or to become Raft voters."""
         voting = _node_numbers([voter for voter in _voters(shard) if not voter.is_broken])
         return sum(node not in voting for node in self._targets[shard.shard]) + len(
             self._missing_learners(shard)
@@ -298,9 +298,9 @@ class _View:
     # --- the next step ------------------------------------------------------------------------
 
     def next_step(self, shard: ShardInfo) -> Step | str | None:
-        """Return the next change that brings a shard's replicas closer to the nodes where they
-        belong. Returns an explanation instead if the shard is blocked, and None if there is nothing
-        to do now."""
+        """Return the next step in moving a shard's replicas to their planned nodes, or None if
+        there is nothing to do now. If the shard is stuck, return the reason as a string, such as
+        "Shard 3 has no leader." """
         voters, learners = _voters(shard), _learners(shard)
         if not self._is_led(shard):
             return f"Shard {shard.shard} has no leader."
@@ -351,11 +351,14 @@ class _View:
     def _change_voters(
         self, shard: ShardInfo, ready: Sequence[ReplicaInfo], is_last: bool
     ) -> Step | str | None:
-        """Plan the next step in replacing a shard's old voting replicas with new ones.
+        """Plan the next step in replacing a shard's voting replicas.
 
-        `ready` holds the new replicas that have caught up and can be promoted. `is_last` is true if
-        no more new replicas have to be created. Returns a step, a message if the shard is blocked,
-        or None if there is nothing to do yet.
+        Args:
+            ready: The new replicas that have caught up and may become voters.
+            is_last: Whether all the new replicas have been created.
+
+        Returns:
+            The step, a string that says why the shard is stuck, or None to wait.
         """
         leavers = self._leavers(shard)
         if not leavers and not (ready and is_last):
@@ -387,11 +390,11 @@ class _View:
     def _swap(
         self, shard: ShardInfo, ready: Sequence[ReplicaInfo], leavers: Sequence[ReplicaInfo]
     ) -> Promote | str | None:
-        """Plan a one-for-one exchange of a shard's voters: promote new replicas from `ready`, and
-        remove the same number of old ones from `leavers`.
+        """Plan to replace some of a shard's voting replicas (`leavers`) with the same number of new
+        ones (`ready`).
 
-        Returns the change, or None if no exchange is possible yet. If too few live voters would
-        remain, returns a message that says so.
+        Returns the membership change, or None if none is possible yet. If the change would leave
+        too few live voters, returns an explanation as a string.
         """
         if count := min(len(ready), len(leavers)):
             # Look for a combination that does not put a majority on one machine.
@@ -485,8 +488,8 @@ class _View:
         return must + [step for step in steps if step not in must] if is_settled else must
 
     def _leader_costs(self, shard: ShardInfo) -> Mapping[int, int]:
-        """Return the candidates for leading a shard, as `{node number: cost}`. The current leader
-        costs 0 and every other node costs 1, so that the solver avoids needless transfers."""
+        """Return the nodes that could lead a shard, as `{node number: cost}`. The current leader
+        costs 0 and the others 1, so that the cheapest plan changes the fewest leaders."""
         able = [
             v.node
             for v in self._live(_voters(shard))
@@ -510,11 +513,10 @@ class _View:
 
 
 def system_factor(nodes: Collection[NodeInfo]) -> int:
-    """Return how many voting replicas the special shard that stores the cluster's member list
-    should have.
+    """Return the number of voters for the Raft group that stores the cluster's member list.
 
-    This is normally five. It is three if, on these nodes, three voters could survive the loss of a
-    machine or zone and five could not.
+    This is normally five. It is three if that is safer: with some layouts of nodes, losing one
+    machine or zone would break a quorum of five voters, but not one of three.
     """
     staying, zones = [node for node in nodes if not node.draining], zones_of(nodes)
     return max(

@@ -32,12 +32,12 @@ routes = Routes("Answers", errors=WRITE_ERRORS)
 LEASE = CONTEXT + "/leases/{lease}"
 
 LINE_BYTES_MAX = 12 * PIECE_CHARS_MAX + 256
-"""An app streams an LLM's partial answer to the node as JSON Lines. This is the maximum size of one
-line. It allows 12 bytes for each character of text, the worst case of JSON escaping."""
+"""The maximum size of one line when an app streams an answer to the node as JSON Lines. JSON
+escaping can take up to 12 bytes per character."""
 
 PIECE_INTERVAL_S = 0.02
-"""An app streams an LLM's partial answer to the node in one long request. The node reads from that
-request at most once in this many seconds, to limit the CPU time that it uses."""
+"""The minimum seconds between two reads from a request in which an app streams an answer. Reading
+less often saves CPU time."""
 
 Result = TypeVar("Result")
 _SMALL_BODY: dict[str, Any] = {"is_body_optional": True, "body_bytes_max": lambda _: 1024}

@@ -1,13 +1,7 @@
-"""HTTP handlers that append messages to a context, or text to a message that is still being
-generated.
+"""HTTP handlers that append messages to a context, or add text to a streaming answer.
 
-Messages may contain base64-encoded files, which are stored separately. Before the JSON is parsed,
-each file is cut out and replaced with a short placeholder, called a stub:
-
-    upload = await read_upload(call, context_id)
-    body = decode(upload.json)                       # JSON with stubs instead of files
-    messages = await upload.read_messages(body.messages, ...)
-    async with service.files.upload(context_id, upload.contents): ...
+Files attached as base64 are stored separately from their messages. `read_upload` cuts them out of
+the request before its JSON is parsed, and leaves short placeholders ("stubs") in their place.
 """
 
 import secrets
@@ -75,9 +69,8 @@ from context_windows.window.items import SYSTEM_ROLES
 routes = Routes("Messages", is_frequent=True, statuses=(201,), errors=WRITE_ERRORS)
 
 REFERENCED_FILES_MAX = 4
-"""New messages can refer to files that are already stored, instead of uploading them again. This
-limits the total size of the files referred to in one request, as a multiple of the maximum file
-size."""
+"""Limits how much stored file data one append may attach by reference, without uploading it again.
+The limit is this many times the maximum size of one file."""
 
 PAGE_MAX = 200
 """Maximum number of stored messages that an append sends back if the client asks for them with
@@ -304,12 +297,13 @@ def _response(call: Call, result: Appended, is_batch: bool, is_repaired: bool) -
 
 
 async def read_upload(call: Call, context_id: str | None, is_replacement: bool = False) -> "Upload":
-    """Read a request body that contains messages, and separate their base64-encoded files from the
-    JSON. Raises an `ApiError` if the body is invalid.
+    """Read a request body that contains messages, and extract their base64-encoded files. Raises an
+    `ApiError` if the body is invalid.
 
-    If `context_id` is given, the messages may also refer to files already stored in that context.
-    Pass `is_replacement=True` if the messages will replace others in the window, as a summary does.
-    Their files are then kept inside the messages where possible.
+    Args:
+        context_id: The context whose stored files the messages may refer to, if any.
+        is_replacement: Whether the messages will replace part of the window, as a summary
+            does. If so, their files stay inline where possible.
     """
     limits = call.limits
     check_content_type(call.request, (JSON,))
@@ -332,8 +326,8 @@ async def read_upload(call: Call, context_id: str | None, is_replacement: bool =
 
 
 class Upload:
-    """A request body with messages, split into its attached files and the remaining JSON. In the
-    JSON, a short placeholder (a stub) stands for each file.
+    """Separates the attached files from the messages in a request body, leaving a placeholder for
+    each file in the JSON.
 
     Files are decoded in small steps and hashed in a thread, so that a large upload does not block
     other requests.
@@ -385,9 +379,11 @@ class Upload:
         return msgspec.structs.replace(message, file_key=self._key) if files else message
 
     async def take_files(self) -> None:
-        """Cut the base64-encoded files out of the request body (`self.json`), leaving a short
-        placeholder for each. Raises `TooLarge` if a file or the remaining JSON exceeds its size
-        limit."""
+        """Replace each base64-encoded file in the request body (`self.json`) with a short
+        placeholder, so that large files need not be parsed as JSON.
+
+        Raises `TooLarge` if a file or the remaining JSON exceeds its size limit.
+        """
         data, end, limits = memoryview(self.json), 0, self._limits
         pieces: list[bytes | memoryview] = []
         for file in find_files(self.json, limits.batch_bytes_max):
@@ -434,11 +430,9 @@ class Upload:
         self.json = msgspec.json.encode(body)
 
     def with_contents(self, json: bytes) -> bytes:
-        """Put this request's attached files back into `json` as base64, in place of the
-        placeholders that were substituted while parsing.
+        """Replace the file placeholders in `json` with the base64 content that the client sent.
 
-        This is for responses that return the client's messages without storing them, such as a
-        policy preview.
+        Use this when a response returns the request's own messages without storing them.
         """
         return self._with_contents(without_keys(json, {self._key}), set(self._found))
 
@@ -494,8 +488,11 @@ def _references(json: bytes, depth_max: int) -> tuple[Any, list[tuple[FileField,
 
 
 def _size_with(json: bytes, stubs: Iterable[Stub], digests: set[bytes]) -> int:
-    """Return how large a message's JSON would be if the files in `digests` were embedded as base64.
-    `stubs` are the short placeholders that currently stand for the message's files."""
+    """Return the size that a message's JSON would have with some of its attachments embedded as
+    base64.
+
+    `stubs` describes all its attachments, and `digests` has the hashes of those to embed.
+    """
     more = (stub.base64_chars - STUB_CHARS for stub in stubs if stub.digest in digests)
     return len(json) + sum(more)
 

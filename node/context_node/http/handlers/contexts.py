@@ -191,8 +191,10 @@ async def switch_branch(
 
 
 async def _withheld(call: Call, view: ContextView, body: ContextBody) -> ContextView:
-    """Keep a context's messages up to `body.withheld_seq` from being quoted in the same user's
-    other chats, if the request sets that field. Returns the context's up-to-date description."""
+    """Apply the request's `withheld_seq`, if it has one, and return the updated `view`.
+
+    Messages up to that seq will not be quoted in the user's other chats.
+    """
     if not body.withheld_seq:
         return view
     await call.service.withholdings.withhold_turns({view.id: body.withheld_seq})
@@ -313,8 +315,8 @@ def check_min_version(min_version: int | None, version: int) -> None:
 
 
 def checked_patch(call: Call, body: PatchBody, key: str | None) -> PatchMetadata:
-    """Convert a request to patch metadata into a `PatchMetadata` operation. Raises `TooLarge` if
-    the patch is too big."""
+    """Build a `PatchMetadata` operation from an HTTP request's body and idempotency `key`. Raises
+    `TooLarge` if the patch is too big."""
     # The state machine checks the size of the result. No useful patch exceeds twice the limit.
     check_metadata(body.metadata, "metadata", 2 * call.limits.metadata_bytes_max)
     return PatchMetadata(body.metadata, key)

@@ -1,11 +1,8 @@
-"""Sends the files attached to messages to clients: as downloads, as base64 inside JSON, or as
-download paths.
+"""Delivers attached files to clients: as downloads, as base64 inside JSON, or as download paths.
 
-Files are stored apart from their messages, which hold a placeholder (a *stub*) for each. So that
-users cannot forge placeholders, each one contains a random string that is also saved in the
-message. These strings are called *file keys*, and are the `keys` parameter throughout this module.
-Every response with stored messages passes through here, because clients must see neither
-placeholders nor file keys.
+A stored message holds only a placeholder, or *stub*, for each file. Stubs contain a random string,
+the *file key*, so that users cannot forge them. Clients must see neither, so every response with
+stored messages passes through this module.
 
 Uploaded files are untrusted. Any type that a browser could run as a page or script is served as
 `application/octet-stream`.
@@ -161,11 +158,8 @@ async def _send_file(
 
 
 def window_keys(preview: TrialResult) -> set[str]:
-    """Return the markers needed to find the attached files in the window of a policy preview.
-
-    A stored message holds a placeholder for each attached file. The placeholders are recognized by
-    a random marker string that is saved with the message.
-    """
+    """Return the random strings that mark file placeholders in a previewed window. The caller needs
+    them to replace the placeholders with the attached files."""
     if preview.window is UNSET or not may_have_files(preview.window):
         return set()
     return file_keys(map(bytes, _window(preview.window).messages))
@@ -179,11 +173,10 @@ def with_window(preview: TrialResult) -> TrialResult:
 
 
 async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[str]:
-    """Return the markers needed to find any files embedded in a message's metadata. `json` is an
-    object with the message's `seq` and `metadata`.
+    """Return the random strings that mark file placeholders in a message's metadata. The caller
+    needs them to replace the placeholders with the files.
 
-    Embedded files are stored separately and replaced with placeholders. These are recognized by a
-    random marker string, which this function reads from the stored message.
+    `json` is an object with the message's `seq` and `metadata`.
     """
     if SIGN.encode() not in json:
         return set()
@@ -192,11 +185,11 @@ async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[s
 
 
 def with_fitting_files(page: Page, keys: Collection[str], is_from_end: bool) -> Page:
-    """Shorten a page of messages so that their attached files total at most `PAGE_FILE_BYTES_MAX`
-    as base64.
+    """Shorten a page of messages so that their attachments, as base64, fit in
+    `PAGE_FILE_BYTES_MAX`. Keeps the first messages, or the last if `is_from_end` is true.
 
-    The first messages are kept, or the last ones if `is_from_end` is true. `keys` are the marker
-    strings that identify file placeholders in the messages.
+    Stored messages hold placeholders instead of their files. `keys` are the strings that mark those
+    placeholders.
     """
     messages = page.messages
     ordered = messages[::-1] if is_from_end else messages
@@ -218,10 +211,12 @@ def with_fitting_files(page: Page, keys: Collection[str], is_from_end: bool) -> 
 async def media_response(
     call: Call, context_id: str, json: bytes, keys: Collection[str], media: str = "inline"
 ) -> web.Response:
-    """Build a response from JSON that contains stored messages, filling in their attached files.
+    """Build an HTTP response from stored messages, replacing their file placeholders.
 
-    Stored messages hold only placeholders for files, identified by the marker strings in `keys`.
-    Each placeholder becomes base64 if `media` is "inline", or a download path if it is "reference".
+    Args:
+        json: The encoded response, still with placeholders.
+        keys: The strings by which the placeholders are recognised.
+        media: "inline" inserts each file as base64. "reference" inserts its download path.
     """
     if keys:
         json = await json_for_clients(json, keys, context_id, media)
@@ -246,13 +241,13 @@ async def window_with_files(
 async def inline_response(
     call: Call, pieces: Sequence[tuple[str, bytes]], keys: Collection[str]
 ) -> web.Response:
-    """Stream JSON that contains stored messages, embedding their attached files as base64. Raises
-    an `ApiError` if a file cannot be read.
+    """Stream a JSON response of stored messages, replacing each file placeholder with the file's
+    base64 content. Raises `ApiError` if a file cannot be read.
 
     Args:
-        pieces: The JSON as (context id, chunk) pairs, with a placeholder for each file. Internal
-            fields must already have been removed, as `json_for_clients` does.
-        keys: The marker strings that identify the placeholders.
+        pieces: The response's chunks, each as (id of the context with its files, JSON). Remove
+            internal fields first, with `json_for_clients`.
+        keys: The strings by which placeholders are told apart from ordinary text.
     """
     call.request[STREAMED_BYTES] = sum([len(json) for _, json in pieces])
     return call.respond(_sent(call, await call.service.files.inline_files(pieces, keys)))
@@ -298,9 +293,8 @@ async def exported(
 def message_as(message: bytes, format: str) -> bytes:
     """Convert one stored message to an SDK's format, such as "openai".
 
-    Returns a JSON object with the message's `seq` and a list `messages`, since the conversion may
-    split it into several. A message that was saved repeatedly while being generated also has a
-    `revision` number.
+    Returns JSON like `{"seq": 7, "messages": [...]}`, since one message may become several. A
+    streamed message may also have `revision`, the number of times it was updated.
     """
     return msgspec.json.encode(shown(msgspec.json.decode(message), format))
 
@@ -314,12 +308,11 @@ def _history_as(messages: Sequence[bytes], format: str) -> list[bytes]:
 async def json_for_clients(
     json: bytes, keys: Collection[str], context_id: str, media: str
 ) -> bytes:
-    """Remove the internal fields about attached files from stored messages, before they are sent to
-    a client.
+    """Remove the secret `file_key` fields from stored messages' JSON before a client sees it.
+    `keys` holds the values of those fields.
 
-    The messages hold a placeholder for each file, identified by the marker strings in `keys`. If
-    `media` is "reference", the placeholders become download paths. Otherwise they are left for the
-    caller to replace with base64.
+    Attached files are stored as placeholders. If `media` is "reference", these become download
+    paths. Otherwise the caller must replace them with base64.
     """
     references_to = context_id if media == "reference" else None
     if len(json) > THREAD_ABOVE_BYTES:

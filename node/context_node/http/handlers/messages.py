@@ -274,11 +274,10 @@ def _page_start(query: PageQuery) -> tuple[int | None, bool]:
 
 
 def _as_shared(bodies: Sequence[bytes], before: str) -> list[bytes]:
-    """Redact messages from one of a user's chats, so that they can be shown to the model in another
-    of that user's chats.
+    """Redact messages before the model sees them in another of the user's chats.
 
-    Secrets such as API keys are masked, and tool results that quote earlier chat history are left
-    out. `before` is the text preceding the messages, needed to detect a secret that starts there.
+    This masks secrets such as API keys, and removes tool results that quote chat history. A secret
+    can span messages, so pass the preceding text as `before`.
     """
     messages, shown = [msgspec.json.decode(body) for body in bodies], []
     texts = [*map(plain_text, messages)]
@@ -381,7 +380,7 @@ async def _patch(call: Call, context_id: str, seq: int, patch: PatchMetadata) ->
     metadata = await call.service.writes.patch_message_metadata(context_id, seq, patch)
     if not call.may_read:
         # Otherwise a write-only key could read the metadata.
-        metadata = b"{}"  # It is content, and an empty patch would return it.
+        metadata = b"{}"
     json = msgspec.json.encode(MessageMetadataResponse(seq, pre_encoded(metadata)))
     keys = await metadata_keys(call.service, context_id, json)
     return await media_response(call, context_id, json, keys)

@@ -58,12 +58,12 @@ async def forget(call: Call, seq: int, query: ProfileQuery, filters: dict[str, s
 
     The fact is erased from the user's profile and from all windows.
 
-    A window can quote the same user's other chats, which could bring the fact back. To prevent
-    that, the chats that the fact came from are no longer quoted, up to and including the exchange
-    in which it was saved.
+    Windows can quote the user's other chats, so the model could learn the fact again. To prevent
+    that, the exchange that saved the fact is no longer quoted. Neither is anything earlier in that
+    chat.
 
-    The user's request to forget may itself repeat the fact. Pass the id of the chat with that
-    request as `context`, to stop its messages so far from being quoted too.
+    A message such as "Forget that I live in Paris" repeats the fact. Pass the id of its chat as
+    `context`, and that chat's existing messages are no longer quoted either.
     """
     scope, asking = await _scope(call, query, filters)
     await call.service.profiles.forget(scope.profile_id, scope, seq, asking, call.actor())

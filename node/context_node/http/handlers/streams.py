@@ -1,10 +1,8 @@
 """Streams a context's events, such as new messages, over WebSocket or Server-Sent Events.
 
-To limit memory use, a stream fetches events (`Frame`s) only when the node has room for them, and
-writes large ones in chunks. If the client stops reading, the stream pauses, and is closed after
-`stream_write_timeout_s`.
-
-When a stream ends, it releases its resources and, if possible, tells the client why.
+A stream fetches events only when the node has memory to spare, and writes large ones in chunks. A
+client that stops reading is disconnected after `stream_write_timeout_s`. Where possible, the client
+is told why its stream ended.
 """
 
 import asyncio
@@ -76,9 +74,9 @@ async def stream_context(call: Call, context_id: str, query: StreamQuery) -> web
     The stream first sends the stored messages after the seq `cursor`, and then each change as it
     happens. Open it as a WebSocket, or send `Accept: text/event-stream` for Server-Sent Events.
 
-    The event types are message, metadata, context, compaction, erased, tombstoned, purged, gap,
-    heartbeat and closing. If you choose a `format`, each message event has the data `{seq,
-    messages}`.
+    The event types are message, delta, metadata, branch, context, compaction, erased, tombstoned,
+    purged, gap, heartbeat and closing. If you choose a `format`, each message event has the data
+    `{seq, messages}`.
 
     A browser can authenticate with the WebSocket subprotocols `contextstore.v1` and
     `contextstore.bearer.KEY`, or with a token from `POST /v1/contexts/{id}/stream-ticket`.

@@ -65,11 +65,12 @@ class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class SettingsBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Settings, such as the model and the token budget, that override a context's own for one
-    request.
+    """Settings for one request, such as the model and the token budget.
 
-    If the request creates the context, they are saved as its settings. Two fields are saved even
-    for an existing context: `retention`, and `default_metadata` (values for missing metadata keys).
+    They override the context's own settings without being saved, except in these cases:
+
+    - If the request creates the context, they are all saved.
+    - `retention` and `default_metadata` (values for missing metadata keys) are always saved.
 
     `instructions` (the system prompt) and `tools` are included in the window and count towards its
     token budget. Set them to `null` to use the ones from the context's policy.
@@ -112,9 +113,11 @@ class ContextBody(SettingsBody, frozen=True):
     """Remove the context's own `token_budget`, `trigger_ratio` and `target_ratio`, so that its
     policy's values apply."""
     withheld_seq: Count | None = None
-    """Keep this chat's messages up to this seq from being quoted in the same user's other chats. If
-    the seq is in the middle of a question and its answer, both are covered in full. This cannot be
-    undone. Exports include this field so that importing them preserves the restriction."""
+    """Stop the user's other chats from quoting this chat's messages up to this seq. The limit is
+    extended as needed to cover a whole question and its answer. This cannot be undone.
+
+    Exports include this field, so the restriction survives an import.
+    """
 
 
 class CallBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -291,9 +294,9 @@ class CompactBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The messages to replace, as [from_seq, to_seq], inclusive."""
     through_seq: Seq | None = None
     replace_system: bool | None = None
-    """Whether system messages in `replacement` should replace the system messages at the start of
-    the window. By default, the existing ones stay and the new ones are converted to user messages.
-    Cannot be combined with `covers`."""
+    """Whether to replace the system prompt too. If true, the system messages that you send in
+    `replacement` replace those at the start of the window. By default, the old ones stay and yours
+    become user messages. Not allowed when you replace only a range of messages (`covers`)."""
     if_version: Version | None = None
     if_incarnation: Annotated[str, Meta(pattern="^[0-9]{1,19}$")] | None = None
     """Apply the request only if the context's `incarnation` field still has this value. This guards

@@ -59,9 +59,11 @@ class ReadQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def local(self) -> int | None:
-        """None if the client wants a linearizable read. Otherwise this node may answer from its own
-        replica, and the value is the oldest version of the context that the client accepts (0 for
-        any)."""
+        """The oldest version of the context that a read with `consistency=local` accepts, or 0 for
+        any version. Such a read uses this node's replica, which may be out of date.
+
+        None if the client has not asked for a local read.
+        """
         return (self.min_version or 0) if self.consistency == "local" else None
 
 
@@ -168,10 +170,12 @@ class WindowQuery(MessageQuery, frozen=True):
     """Add the field `explanation`, which says for each message whether the window kept, changed or
     dropped it, and why."""
     segments: bool = True
-    """Whether the response's `segments` field should list the ranges of seqs that the window
-    covers. Use `false` to keep responses small in chats with many edits or hidden messages. The
-    response's list of left-out content (`omitted`) then also skips messages that were never in the
-    window."""
+    """Whether to list the seq ranges that the window covers, in the response's `segments` field.
+
+    Use `false` to keep responses small in chats with many edits or hidden messages. This also
+    shortens `omitted`, the list of left-out content, by skipping messages that were never in the
+    window.
+    """
     cache_marks: bool = True
     """Whether the node adds prompt cache breakpoints to the window. Breakpoints that you set
     yourself are kept either way."""
@@ -212,8 +216,11 @@ class SearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     through: Through | None = None
     scope: bool = False
     """Also search the same user's other chats. The policy's `recall.scope` names the metadata field
-    that identifies the user. This option is meant for a search tool that a model calls, so it skips
-    messages hidden from the model and ranks the user's current question last."""
+    that identifies the user.
+
+    Use this when a model searches through a tool. Messages hidden from the model are skipped. The
+    user's current question, which the model already has, is ranked last.
+    """
 
 
 class ContextsSearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

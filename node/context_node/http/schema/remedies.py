@@ -75,8 +75,8 @@ def _values(shape: inspect.Type | None) -> list[str]:
 
 
 def _options(shape: inspect.Type | None) -> list[inspect.Type | None]:
-    """Return the basic types inside a msgspec type description. For example, `list[A] | B` gives
-    the descriptions of `A` and `B`."""
+    """Unwrap the unions and collections in a msgspec type. For example, `list[A] | B` gives `[A,
+    B]`."""
     if isinstance(shape, inspect.Metadata):
         return _options(shape.type)
     if isinstance(shape, inspect.CollectionType):

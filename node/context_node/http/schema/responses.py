@@ -325,11 +325,10 @@ class ErasureResponse(msgspec.Struct, frozen=True):
     """The result of a request to erase a user's contexts.
 
     Large erasures take several requests. While `next_cursor` is not null, repeat the request with
-    that cursor.
+    that cursor. `complete` is true once everything has been erased.
 
-    `complete` is true once everything has been erased. It stays false if a user profile (the facts
-    remembered about a user) was kept because other contexts still use it. Each response lists the
-    profiles that it kept in `kept_profiles`.
+    A user's profile (the facts remembered about them) is kept if other contexts still use it. The
+    response then lists it in `kept_profiles`, and `complete` stays false.
     """
 
     request_id: str

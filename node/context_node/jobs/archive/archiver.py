@@ -39,8 +39,8 @@ SPREAD, SPREAD_MAX_S = 0.8, 5.0
 are spread over `SPREAD * min(flush interval, SPREAD_MAX_S)` seconds."""
 
 BATCHES_AT_ONCE = 4
-"""Maximum number of batches of messages that a shard writes to Postgres in a row. Any remaining
-messages wait for the next pass over all shards."""
+"""How many batches of one shard's messages the archiver may copy to Postgres in each pass over the
+shards."""
 
 CAUSES_OF_ONE_SHARD = frozenset({"differs", "fenced"})
 """The values of `ArchiveError.cause` that concern only one shard. After such an error, the archiver
@@ -271,9 +271,8 @@ class Archiver:
         return any(turn.has_more for turn in ended.values())
 
     async def _collect_turns(self) -> dict[int, TurnResult]:
-        """Wait for the tasks that are copying shards to Postgres, and return their results by shard
-        number. A task that takes longer than the setting `flush_s` is left out and keeps
-        running."""
+        """Wait up to `flush_s` seconds for the tasks that copy shards to Postgres. Return `{shard:
+        result}` for those that have finished, and leave the others running."""
         if self._turns:
             await asyncio.wait(self._turns.values(), timeout=self._options.flush_s)
         done = {

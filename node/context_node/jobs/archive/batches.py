@@ -1,11 +1,10 @@
 """Tracks which messages of a shard are not in Postgres yet, and groups them into batches.
 
-A batch is written in one transaction, and can cover several contexts. Each context's messages are
-copied in seq order, without gaps. A message is never deleted from the nodes before Postgres has
-committed it (promise H6 in docs/promises.md).
+A batch is one transaction, and can cover several contexts. Each context's messages are copied in
+order, without gaps. The nodes keep a message at least until Postgres has committed it.
 
-The queue of waiting contexts is kept in memory, and a new leader rebuilds it by scanning the shard.
-Its byte counts are then estimates, because reading every message would cost as much as copying it.
+The backlog is tracked in memory, so a new leader rebuilds it by scanning the shard. The leader only
+estimates the backlog's size, to avoid reading every message.
 """
 
 import asyncio
@@ -49,10 +48,9 @@ NOTHING = (0, 0, 0)
 
 
 class Backlog:
-    """The queue of a shard's contexts that are waiting to be copied to Postgres.
+    """A queue of the ids of a shard's contexts that are waiting to be archived to Postgres.
 
-    Iterating yields the context ids. `messages` and `bytes` are the number and size of all waiting
-    messages. The callback `is_behind` returns whether a context still belongs in the queue.
+    The attributes `messages` and `bytes` give the number and total size of the waiting messages.
     """
 
     def __init__(
@@ -65,9 +63,8 @@ class Backlog:
         """For each context id: the arrival time of its oldest unarchived message (Unix ms), the
         number of such messages, and their size in bytes."""
         self._sealing: dict[str, int] = {}
-        """When each context's streaming answer times out (Unix ms), by context id. An answer is not
-        archived as a message while it can still grow, so the context is queued again at that
-        time."""
+        """When to try again to archive each context whose answer is still streaming. Maps the
+        context's id to the time at which the answer times out, in Unix milliseconds."""
 
     def __iter__(self) -> Iterator[str]:
         for context_id in [
@@ -78,10 +75,10 @@ class Backlog:
         return iter(self._waiting)
 
     def add(self, context_id: str, bodies: Sequence[bytes], grown: bool = False) -> None:
-        """Queue a changed context for archiving.
+        """Queue a changed context for archiving. `bodies` are its new messages as JSON, if any.
 
-        `bodies` are its new messages as JSON, if any. Pass `grown=True` if the first of them is an
-        existing streaming answer that received more text, so that it is not counted twice.
+        Pass `grown=True` if `bodies[0]` is an update to a streaming answer rather than a new
+        message. This avoids counting that answer twice in the queue's size.
         """
         since, messages, size = self._waiting.get(context_id, NOTHING)
         if grown and messages:
@@ -94,7 +91,8 @@ class Backlog:
         self.bytes += more
 
     def drop(self, context_id: str) -> None:
-        """Remove a context from the queue, and subtract its messages from the totals."""
+        """Remove a context from the queue for archiving. Its messages no longer count towards the
+        backlog."""
         _, messages, size = self._waiting.pop(context_id, (0, 0, 0))
         self.messages -= messages
         self.bytes -= size
@@ -108,9 +106,9 @@ class Backlog:
         )
 
     def copied(self, replica: Replica, context: Context | None, context_id: str, size: int) -> None:
-        """Update the queue after `size` bytes of a context's messages were written to Postgres. If
-        the context has more to copy, it moves to the back, so that a long chat does not delay
-        others."""
+        """Record that `size` bytes of a context's messages have been archived in Postgres. If more
+        remain, the context goes to the back of the archiving queue, so that a long chat does not
+        delay others."""
         _, _, before = self._waiting.get(context_id, (0, 0, 0))
         self.drop(context_id)
         if context is not None and (at_ms := context.meta.seals_at_ms) is not None:

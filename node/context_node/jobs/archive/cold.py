@@ -64,10 +64,10 @@ class ColdReads:
     async def read(
         self, context_id: str, incarnation: int, first: int, last: int, *, descending: bool = False
     ) -> list[StoredMessage]:
-        """Read a context's archived messages from seq `first` through `last`.
+        """Read messages `first` through `last` from the Postgres archive, or raise
+        `ArchiveUnavailable`. A large range may be cut short, but at least one message is returned.
 
-        A large range may be returned only in part, but always with at least one message. Raises
-        `ArchiveUnavailable` if the messages cannot be read.
+        `incarnation` tells the context apart from deleted ones that had the same id.
         """
         wanted = range(last, first - 1, -1) if descending else range(first, last + 1)
         by_seq = self._cached(context_id, incarnation).by_seq

@@ -50,8 +50,8 @@ class Connector:
     async def __call__(self, dsn: str, *, command_timeout: float, **how: Any) -> Any:
         """Open a connection, with the same arguments and errors as `asyncpg.connect`.
 
-        `command_timeout` (seconds) also becomes the session's `statement_timeout`. That is not
-        possible behind a pooler such as PgBouncer, where the caller must set it in each
+        On a direct connection, this also sets Postgres's `statement_timeout` to `command_timeout`
+        seconds. Behind a pooler such as PgBouncer, the caller must set that timeout in each
         transaction.
         """
         how["command_timeout"] = command_timeout

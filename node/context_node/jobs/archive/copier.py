@@ -48,8 +48,8 @@ TURN_BYTES = 32 << 20
 archived only after all their files, which may take several steps."""
 
 REMEMBERED_MAX = 10_000
-"""The archiver remembers which contexts' attachments are already in Postgres. This is the maximum
-number of such contexts per shard, at which the cache is cleared."""
+"""The size limit, in contexts per shard, of the cache that says which attachments are already in
+Postgres. A full cache is cleared."""
 
 
 @dataclass(slots=True)
@@ -69,7 +69,7 @@ class TurnResult:
     """The outcome of copying one or more batches of a shard to the archive."""
 
     has_written: bool = False
-    """Whether Postgres has confirmed a write."""
+    """Whether this round of archiving has written anything to Postgres."""
     has_more: bool = False
     """Whether the shard has more to copy."""
     error: Exception | None = None
@@ -88,8 +88,8 @@ class LedShard:
     """Whether the shard must be scanned for unarchived messages again, for example after a
     restore."""
     former_backlog: Backlog | None = None
-    """The previous queue of unarchived contexts, kept while a new queue is being built so that the
-    lag metrics stay accurate. None at other times."""
+    """While a rescan of the shard rebuilds the queue of contexts to archive, this holds the old
+    queue, and otherwise None. Metrics report the old queue until the new one is complete."""
     again: dict[str, int] = field(default_factory=dict)
     """The contexts to copy again, because the archive lost messages that the nodes still have. Maps
     each id to the last seq in the archive."""
@@ -97,30 +97,30 @@ class LedShard:
     """The ids of contexts that have messages missing from both Postgres and the nodes. The dict
     serves as an ordered set, so that the contexts can be rechecked in rotation."""
     files: dict[tuple[str, int], int] = field(default_factory=dict)
-    """The version of each context's list of attachments that was last copied to Postgres. It lets
-    the archiver skip attachments that have not changed."""
+    """For each context, how many changes its attachments had seen when they were last copied to
+    Postgres. While that count stays the same, they need not be copied again."""
     missed_ms: int = 0
     """When the archiver last found messages to be missing from both Postgres and the nodes (Unix
     ms). It looks for them again `LOST_AGAIN_MS` later."""
     last_erasure: int | None = None
-    """Each shard keeps a numbered audit log of the data that users have erased. This is the number
-    of the last entry copied to Postgres, or None if it is not known yet."""
+    """The number of the last entry copied to Postgres from the shard's audit log of erased data.
+    None if it is not known yet."""
     ledger_days: set[int] | None = None
     """The days whose token usage totals still have to be copied to Postgres. None until this leader
     has listed them."""
     may_lack_lineage: bool = True
-    """Whether Postgres may still have context rows written by release 0.2. Their newer columns,
-    which describe edited and forked chats, have to be filled in."""
+    """Whether this shard's rows in Postgres may still need a backfill. Release 0.2 did not write
+    the columns that describe edited and forked chats."""
 
     @property
     def reported_backlog(self) -> Backlog:
-        """The queue of unarchived contexts to report in the metrics. While the queue is being
-        rebuilt, this is the previous one."""
+        """The contexts that are waiting to be archived, for the metrics. While the shard is being
+        rescanned for such contexts, the list from before the scan is returned."""
         return self.backlog if self.former_backlog is None else self.former_backlog
 
     def add(self, context_id: str, bodies: Sequence[bytes], grown: bool = False) -> None:
-        """Queue a changed context for archiving, and count its new messages (`bodies`) as
-        pending."""
+        """Queue a changed context for archiving. `bodies` are its new messages as JSON. Set `grown`
+        if the first one only updates a streaming answer, so that it is not counted twice."""
         self.backlog.add(context_id, bodies, grown)
         # The metrics show the former backlog until a running scan is complete.
         if self.former_backlog is not None:
@@ -137,8 +137,11 @@ class LedShard:
 
 
 class Copier:
-    """Copies a shard's messages, files and erasures to Postgres. `archive_id` identifies the
-    connected archive."""
+    """Copies a shard's messages and files to the Postgres archive, and erases there what users have
+    erased.
+
+    After connecting, set `archive_id` to the id that `Postgres.open` returns.
+    """
 
     def __init__(
         self,

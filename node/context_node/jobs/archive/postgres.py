@@ -89,9 +89,12 @@ class Postgres:
         self._connector = Connector()
         self._pool: asyncpg.Pool[Any] | None = None
         self._likely_new: dict[int, tuple[int, str]] = {}
-        """The shards that may use a faster INSERT with no duplicate handling, because their
-        previous write met no duplicates. Maps each shard to the Raft term and Postgres transaction
-        id of that write."""
+        """The shards whose last write to Postgres found no duplicate rows. Their next write tries a
+        faster INSERT that assumes all rows are new.
+
+        Each value is the last write's (Raft term, Postgres transaction id), used to detect whether
+        anyone else has written since.
+        """
 
     async def open(self, cluster_id: str, *, only_reads: bool = False) -> str:
         """Connect to Postgres, check that the archive belongs to this cluster, and create or
@@ -220,11 +223,11 @@ class Postgres:
         messages: Sequence[ArchivedMessage],
         contexts: Sequence[ArchivedContext],
     ) -> bool:
-        """Try the fast way to archive new messages: a single SQL statement. Returns False, with
-        nothing written, if the caller must fall back to `_put`.
+        """Try to archive new messages with a single SQL statement. Returns False if nothing was
+        written and the slower `_put` is needed.
 
-        `raised_by` is the Postgres transaction id of this leader's previous write. It is used to
-        detect any other write to the shard since then.
+        This shortcut requires that nobody else has archived the shard since our last write.
+        `raised_by` is that write's Postgres transaction id.
         """
         joined = joined_columns(messages, contexts)
         # The single statement can only append messages in order. It cannot change older ones.
@@ -253,8 +256,8 @@ class Postgres:
         messages: Sequence[ArchivedMessage],
         contexts: Sequence[ArchivedContext],
     ) -> None:
-        """Write messages and their contexts to Postgres, tolerating messages that are already
-        there. This is the slower fallback for `_add`."""
+        """Write messages and their contexts to Postgres, even if some of the messages are already
+        there. Used when the faster, single-statement insert (`_add`) is not possible."""
         found_existing = False
         async with self._fenced(shard, term) as (connection, raised_by):
             if behind := await connection.fetch(self._sql(sql.BEHIND), *held_columns(contexts)):
@@ -312,8 +315,11 @@ class Postgres:
     async def write_policies(
         self, shard: int, term: int, policies: Sequence[tuple[str, int, bytes]]
     ) -> None:
-        """Write named policies to the archive, each as (name, version number, encoded policy).
-        Raises `Fenced`, `ArchiveError`."""
+        """Write policies to the archive, each given as (name, version, encoded policy).
+
+        Raises `Fenced` if a leader with a later Raft `term` has taken over, and `ArchiveError` on
+        other failures.
+        """
         async with self._fenced(shard, term) as (connection, _):
             rows = [(name, number, with_digest(data, name)) for name, number, data in policies]
             await connection.executemany(self._sql(sql.PUT_POLICY), rows)
@@ -363,8 +369,12 @@ class Postgres:
             await connection.execute(self._sql(sql.PUT_ERASURES), shard, *zip(*rows, strict=True))
 
     async def erase(self, shard: int, term: int, contexts: Sequence[tuple[str, int]]) -> None:
-        """Delete contexts from the archive, with their messages and files. Each is given by its
-        primary key, (id, incarnation). Raises `Fenced`, `ArchiveError`."""
+        """Delete contexts from the archive, with their messages and files.
+
+        Each context is given as (id, incarnation), where the incarnation tells apart contexts that
+        have reused an id. Raises `Fenced` if a leader with a later Raft `term` has taken over, and
+        `ArchiveError` on other failures.
+        """
         names, incarnations = [one[0] for one in contexts], [one[1] for one in contexts]
         async with self._fenced(shard, term) as (connection, _):
             for statement in (sql.ERASE_MESSAGES, sql.ERASE_PATCHED, sql.ERASE_CONTEXTS):
@@ -378,7 +388,8 @@ class Postgres:
         SHA-256 digest to its size in bytes.
 
         Returns the digests of the files whose content still has to be uploaded with `put_chunks`.
-        Raises `Fenced`, `ArchiveError`.
+        Raises `Fenced` if a leader with a newer Raft term has taken over the shard, and
+        `ArchiveError` for other failures.
         """
         async with self._fenced(shard, term) as (connection, _):
             statement = self._sql(sql.ADD_FILES)
@@ -388,8 +399,11 @@ class Postgres:
     async def put_chunks(
         self, shard: int, term: int, chunks: Sequence[tuple[bytes, int, bytes]]
     ) -> None:
-        """Upload the content of attachments to Postgres. Each chunk is (file digest, chunk number,
-        data). Raises `Fenced` if the shard has a newer leader, or another `ArchiveError`."""
+        """Upload chunks of attachments to Postgres, each as (file digest, chunk number, data).
+
+        Raises `Fenced` if the shard has a leader with a newer Raft `term`, and `ArchiveError` for
+        other failures.
+        """
         async with self._fenced(shard, term) as (connection, _):
             rows = [(shard, *chunk) for chunk in chunks]
             await connection.executemany(self._sql(sql.PUT_CHUNK), rows)
@@ -398,7 +412,10 @@ class Postgres:
         self, shard: int, term: int, context: tuple[str, int], digests: Sequence[bytes]
     ) -> None:
         """Delete a context's attachments from Postgres, except those whose hashes are in `digests`.
-        Raises `Fenced` if the shard has a newer leader, or another `ArchiveError`."""
+
+        Raises `ArchiveError` on failure. In particular, raises `Fenced` if the shard has a leader
+        with a newer Raft term than `term`.
+        """
         async with self._fenced(shard, term) as (connection, _):
             await self._drop_files(connection, shard, [context], digests)
 

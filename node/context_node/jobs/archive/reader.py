@@ -30,8 +30,8 @@ COMMAND_TIMEOUT_S: Final = 600.0
 """The statement timeout. It is long, because Postgres may have to sort millions of context ids."""
 
 AHEAD_MAX: Final = 100_000
-"""Each context's row in Postgres records its last archived seq, but an interrupted write can leave
-later messages behind. A restore recovers at most this many of them per context."""
+"""After an interrupted write, Postgres can hold more of a context's messages than it has recorded
+as archived. A restore recovers at most this many of those extra messages per context."""
 
 _event = msgspec.msgpack.Decoder(AuditEvent).decode
 _policy = msgspec.msgpack.Decoder(PolicyRecord).decode
@@ -51,8 +51,8 @@ class ArchivedContextRow(NamedTuple):
 
 
 class Stray(NamedTuple):
-    """A summary of one context's orphaned messages in Postgres. A message is orphaned if the
-    contexts table has no row for its context, or if its seq is above that row's `archived_seq`."""
+    """A count of one context's orphaned messages in the Postgres archive. Either the context itself
+    is missing from the archive, or the messages lie beyond the last seq recorded for it."""
 
     id: str
     incarnation: int
@@ -130,8 +130,11 @@ class ArchiveReader:
             raise ArchiveError("damaged", "a row of the table erasures is damaged") from error
 
     async def contexts(self, prefix: str = "") -> AsyncGenerator[ArchivedContextRow, None]:
-        """Yield the archived contexts whose id starts with `prefix`, sorted by id. Contexts that
-        have used the same id come newest first. Use `contextlib.aclosing` if you may stop early."""
+        """Yield the archived contexts whose id starts with `prefix`, sorted by id. If an id was
+        reused, its newest context comes first.
+
+        Wrap the generator in `contextlib.aclosing` if you might not exhaust it.
+        """
         async with self._listed(sql.CONTEXTS, prefix) as rows:
             async for row in rows:
                 yield ArchivedContextRow(*row)
@@ -152,8 +155,11 @@ class ArchiveReader:
         return None if found is None else verified(found, row.id, row.incarnation)
 
     async def patched(self, context_id: str, incarnation: int) -> list[PatchedRow] | None:
-        """Return the metadata changes made to a context's messages after they were appended. None
-        if any of these rows is damaged."""
+        """Read the archived edits to the metadata of a context's messages. Returns None if any edit
+        is corrupt.
+
+        `incarnation` tells apart contexts that have had the same id.
+        """
         found = []
         for seq, data in await self._rows(sql.PATCHED, context_id, incarnation):
             if (members := verified(data, context_id, incarnation, seq)) is None:
@@ -169,25 +175,27 @@ class ArchiveReader:
         return content if sha256(content).digest() == digest else None
 
     async def position(self, context_id: str, incarnation: int) -> int | None:
-        """Return the seq up to which a context's messages are archived, or None if the archive
-        lacks the context."""
+        """Return the seq of a context's newest archived message, or None if the context is not in
+        the archive. `incarnation` tells apart contexts that have used the same id."""
         found = await self._value(sql.POSITION, context_id, incarnation)
         return None if found is None else int(found)
 
     async def stray(self, prefix: str = "") -> AsyncGenerator[Stray, None]:
-        """Find orphaned messages in Postgres, and yield one summary per context.
+        """Yield a report for each context that has orphaned messages in Postgres.
 
-        A message is orphaned if the contexts table has no row for its context, or if its seq is
-        above that row's `archived_seq`. This scans the whole messages table. Use
-        `contextlib.aclosing` if you may stop early.
+        A message is orphaned if its context is missing from the contexts table, or is not recorded
+        there as archived up to that seq.
+
+        This scans the whole messages table. Wrap the generator in `contextlib.aclosing` if you
+        might not exhaust it.
         """
         async with self._listed(sql.STRAY, prefix) as rows:
             async for row in rows:
                 yield Stray(*row)
 
     async def newest_seq(self, context_id: str, incarnation: int) -> int:
-        """Return the highest seq that a context has in the archive's messages table, or 0 if it has
-        none."""
+        """Return the seq of a context's newest message in Postgres, or 0 if there is none.
+        `incarnation` tells apart contexts that have used the same id."""
         return int(await self._value(sql.NEWEST_SEQ, context_id, incarnation))
 
     async def last_contiguous_seq(self, row: ArchivedContextRow, last_seq: int) -> int:
@@ -218,8 +226,11 @@ class ArchiveReader:
     async def history(
         self, context_id: str, incarnation: int, first: int, last: int
     ) -> AsyncIterator[tuple[int, CopiedMessage | None]]:
-        """Yield each seq in [first, last] with its message. A missing message is None, and a
-        damaged message is empty."""
+        """Yield (seq, message) for a context's archived messages from `first` through `last`. A
+        missing message is None, and a damaged one has an empty body.
+
+        `incarnation` distinguishes contexts that have used the same id.
+        """
         while first <= last:
             page = await self.messages(context_id, incarnation, first, last, bytes_max=PAGE_BYTES)
             if page:
@@ -233,8 +244,9 @@ class ArchiveReader:
 
     @asynccontextmanager
     async def _listed(self, statement: str, prefix: str) -> AsyncIterator[Any]:
-        """Run a query against a consistent snapshot of the database, and yield its cursor. The
-        transaction has no idle timeout, so the caller may read slowly."""
+        """Run the SQL `statement` for the context ids that begin with `prefix`, and yield a cursor
+        over its rows. The rows come from one consistent snapshot, and may be read slowly without a
+        timeout."""
         moment = {"isolation": "repeatable_read", "readonly": True}
         with archive_errors():
             async with self._held().acquire() as connection, connection.transaction(**moment):

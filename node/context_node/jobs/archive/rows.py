@@ -48,10 +48,10 @@ class ColumnValues(msgspec.Struct, frozen=True, gc=False):
 
 
 class MessageData(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Internal data that is archived with a message so that the message can be restored exactly.
+    """Bookkeeping that is archived with a message, so that the message can be restored exactly.
 
-    `info` holds its encoded token counts. `id` holds the data for recognizing a retried append, and
-    is set only if the client gave the message an id.
+    `info` holds its encoded token counts. `id` is the database row that keeps a retry from
+    appending the message twice. It is None if the client gave the message no id.
     """
 
     info: bytes
@@ -59,8 +59,8 @@ class MessageData(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class ArchivedMessage(msgspec.Struct, frozen=True, gc=False):
-    """A row of the archive's messages table. `raw` is the message's exact JSON, and `node_data` is
-    an encoded `MessageData` with a checksum."""
+    """A row of the archive's messages table. `raw` is the message's exact JSON. `node_data` holds a
+    checksum and the internal data needed to restore the message, such as its token counts."""
 
     context_id: str
     incarnation: int
@@ -71,10 +71,10 @@ class ArchivedMessage(msgspec.Struct, frozen=True, gc=False):
 
 
 class Lineage(NamedTuple):
-    """The columns of an archived context that describe its edits and forks, for use in SQL views.
+    """Two columns of an archived chat that let SQL views recognize replaced and copied messages.
 
-    `active_bounds` says which messages the user currently sees. If the chat was forked from
-    another, its messages up to `copied_seq` are copies.
+    `active_bounds` says which messages the user still sees after any edits. If the chat began as a
+    copy of another, `copied_seq` is the last copied message.
     """
 
     active_bounds: str | None = None
@@ -89,9 +89,11 @@ class Lineage(NamedTuple):
 class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
     """A context, ready to be written to the archive's contexts table.
 
-    `held` is the seq of its last archived message before this write, and `seq` is the last one
-    afterwards. `record` is the context's encoded state, and `revision` is the version of that
-    state. `metadata` is JSON.
+    - `held`: the seq of the newest archived message before this write.
+    - `seq`: the seq of the newest archived message after it.
+    - `record`: the context's encoded state.
+    - `revision`: the version of `record`.
+    - `metadata`: the context's metadata, as JSON.
     """
 
     context_id: str
@@ -164,9 +166,12 @@ def read_messages(
 def erased_row(
     context: ArchivedContext, seq: int, raw: bytes, node_data: bytes
 ) -> tuple[str, int, int, int, str, bool, bytes]:
-    """Remove the erased content from an archived message, and return the parameters for the UPDATE
-    statement `schema.CHANGE_MESSAGE`. If the row's checksum is wrong, the whole message is
-    blanked."""
+    """Build the SQL parameters that overwrite an archived message after an erasure (for
+    `schema.CHANGE_MESSAGE`).
+
+    Normally only the erased content is removed. If the stored row is corrupt, the whole message is
+    blanked.
+    """
     key = context.context_id, context.incarnation, seq
     if (data := message_data(*key, raw, node_data)) is None:
         return *key, 0, "{}", True, b""
@@ -182,7 +187,8 @@ def with_digest(data: bytes, *columns: str | int | bytes) -> bytes:
 
 
 def verified(node_data: bytes, *columns: str | int | bytes) -> bytes | None:
-    """Check and remove the checksum that `with_digest` added. Returns None on a mismatch."""
+    """Verify the checksum at the start of an archived row's `node_data`, which also covers
+    `columns`. Returns the data without the checksum, or None on a mismatch."""
     data = node_data[_DIGEST_BYTES:]
     return data if with_digest(data, *columns) == node_data else None
 
@@ -234,9 +240,11 @@ def context_row(
 
 
 def archived_lineage(context_id: str, incarnation: int, node_data: bytes) -> Lineage:
-    """Work out from a context's archived state which messages its user currently sees, and which
-    were copied from another chat by a fork. Returns an empty `Lineage` if `node_data` is
-    damaged."""
+    """Read from an archived chat which messages are on its current branch, and which were copied
+    from another chat.
+
+    `node_data` is the chat's serialized state. If it is damaged, the result is empty.
+    """
     record = verified(node_data, context_id, incarnation)
     return Lineage() if record is None else _lineage(read_meta(record))
 
@@ -265,17 +273,14 @@ def message_columns(messages: Sequence[ArchivedMessage]) -> tuple[list[Any], ...
 def joined_columns(
     messages: Sequence[ArchivedMessage], contexts: Sequence[ArchivedContext]
 ) -> tuple[list[Any], ...] | None:
-    """Convert messages to parameters for the fast bulk INSERT `schema.ADD_BATCH`.
+    """Pack new messages into parameters for the bulk INSERT `schema.ADD_BATCH`.
 
-    Returns seven lists, each with one value per context:
+    Returns one list per SQL parameter, with one value per context. For speed, the messages of a
+    context are joined column by column: all their roles form one string, all their token counts
+    another, and so on.
 
-    - List 1: the seq just before the context's first new message.
-    - Lists 2 to 6: the messages' JSON, roles, token counts, times and internal data, each joined
-      into one string.
-    - List 7: one byte per message, set to 1 if jsonb cannot store it. None if jsonb can store all.
-
-    Returns None if the messages cannot be packed this way, for example because their seqs have a
-    gap. The caller must then use the slower INSERT.
+    Returns None if the messages cannot be packed, for example because their seqs have a gap. The
+    caller must then use a slower INSERT.
     """
     columns: tuple[list[Any], ...] = ([], [], [], [], [], [], [])
     befores, raws, roles, tokens, times, data, unfit = columns
@@ -307,8 +312,12 @@ def joined_columns(
 def _next_messages(
     context: ArchivedContext, messages: Sequence[ArchivedMessage], at: int
 ) -> Sequence[ArchivedMessage] | None:
-    """Return the consecutive messages of `context` that start at `messages[at]`, possibly none.
-    Returns None if their seqs have a gap or do not end at `context.seq`."""
+    """Take one context's messages out of a batch that holds those of many contexts, starting at
+    index `at`.
+
+    The result is empty if the context has no messages there. It is None if their seqs have a gap or
+    stop short of `context.seq`.
+    """
     if at == len(messages) or messages[at].context_id != context.context_id:
         return ()
     part = messages[at : at + context.seq + 1 - messages[at].seq]
@@ -352,8 +361,8 @@ def context_columns(contexts: Sequence[ArchivedContext], shard: int) -> tuple[An
 
 
 def listed_column(contexts: Sequence[ArchivedContext]) -> list[str]:
-    """Pack three columns of each context's row into a JSON array, so that they need only one SQL
-    parameter: `last_message_at`, `preview` and `copied_seq`."""
+    """Return one JSON array `[last_message_at, preview, copied_seq]` per context. This lets three
+    Postgres columns be sent in a single SQL parameter."""
     return [
         msgspec.json.encode(
             (

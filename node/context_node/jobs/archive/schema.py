@@ -170,8 +170,9 @@ BEHIND: Final = """
     LEFT JOIN {schema}.contexts AS held USING (context_id, incarnation)
     WHERE coalesce(held.archived_seq, 0) < given.seq OR coalesce(held.revision, 0) < given.revision
 """
-"""SQL that detects data lost from Postgres. It takes the last seq and the version that each context
-should have there. It returns the contexts that have less, each with its actual last seq."""
+"""SQL that finds the contexts for which Postgres has lost data. It compares each context's stored
+seq and revision with the expected ones. For those that fall short, it returns the id and the last
+stored seq."""
 
 PUT_MESSAGES: Final = """
     INSERT INTO {schema}.messages
@@ -215,8 +216,8 @@ _INSERT_CONTEXTS: Final = """
         created_at, updated_at, node_data, node_preamble, listed
     )
 """
-"""The INSERT into the contexts table that `PUT_CONTEXTS` and `ADD_BATCH` share. Each replaces the
-placeholder `$LISTED` with a parameter number."""
+"""A SQL fragment that inserts rows into the archive's contexts table. Before using it, replace
+`$LISTED` with the query parameter that supplies the `listed` values, such as `$13`."""
 _OR_UPDATE_CONTEXTS: Final = """
     ON CONFLICT (context_id, incarnation) DO UPDATE SET
         archived_seq = greatest(held.archived_seq, excluded.archived_seq),
@@ -284,16 +285,21 @@ ADD_BATCH: Final = rf"""
 """.replace("$LISTED", "$24")
 """SQL that archives new messages and updates their contexts in a single round trip.
 
-- $1 to $12 and $24: the contexts' columns.
-- $13 and $14: the leader's Raft term, and the transaction id of its previous write. If anyone has
-  written for the shard since then, nothing is written and no row is returned.
-- $15 and $23: the last seq and the version that Postgres should already have for each context. If
-  any context has less, it is returned in `behind`, and the batch is not written.
-- $16 to $22: the messages, joined into strings by `rows.joined_columns`. Strings take half as long
-  to build as arrays of rows, and are no slower in Postgres.
+Parameters:
 
-After a client-side timeout, this statement might still run later and bring back erased rows. The
-caller must prevent that by running `RAISE_FENCE` before its next write.
+- $1 to $12, $24: the contexts' columns.
+- $13, $14: the leader's Raft term, and the transaction id of its previous write.
+- $15, $23: the last seq and the version that Postgres should already have for each context.
+- $16 to $22: the messages, from `rows.joined_columns`. They are joined into strings, which are
+  twice as fast to build as arrays of rows.
+
+The batch is not written in two cases:
+
+- Someone has written to this shard's archive since transaction $14. No row is returned.
+- Postgres lacks earlier data of some contexts. Their ids are returned in the column `behind`.
+
+After a client-side timeout, this statement might still run later and bring back erased rows. To
+invalidate it, the caller must run `RAISE_FENCE` before its next write.
 """
 
 WITHOUT_LINEAGE: Final = """

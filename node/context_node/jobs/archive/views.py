@@ -1,11 +1,11 @@
-"""The SQL views that analysts query in the Postgres archive, with their supporting tables.
+"""The SQL views that analysts query in the Postgres archive, with their supporting tables. See
+`docs/operating/analytics.md`.
 
-`docs/operating/analytics.md` documents the views. Users' reports depend on them, so a new release
-may append a column to a view, but never removes or renames one.
+Users' reports depend on the views. A release may append a column, but must never remove or rename
+one.
 
-Unlike `schema.MIGRATIONS`, these scripts do not increase the schema's version number, because they
-only add to it. Nodes of the previous release can therefore keep archiving during a rolling upgrade
-or after a rollback.
+Installing the views leaves the archive's schema version unchanged. Nodes of the previous release
+can therefore keep archiving during an upgrade or after a rollback.
 """
 
 from typing import Final
@@ -232,5 +232,5 @@ _USAGE: Final = """
 """
 
 STEPS: Final = (_TABLES, _MESSAGE_BODIES, _CHATS, _CHAT_MESSAGES, _TOOL_PARTS, _TOOL_CALLS, _USAGE)
-"""The SQL scripts that create the views, applied once and in order. The row `view_steps` of the
-table `meta` counts how many are applied."""
+"""The SQL migrations that create the archive's Postgres views. Each runs once, in this order. The
+number already run is stored as `view_steps` in the `meta` table."""

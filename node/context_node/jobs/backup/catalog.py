@@ -150,11 +150,11 @@ def oldest_first(entries: list[Entry]) -> list[Entry]:
 
 
 def newest_of_clusters(entries: list[Entry], restored: Restored | None = None) -> list[Manifest]:
-    """Return the newest finished backup of each cluster, oldest first, skipping replaced clusters.
+    """Return each cluster's newest finished backup, in chronological order.
 
-    Cluster A counts as replaced if cluster B was restored from A's backup, and A has made no backup
-    since. B's own backups record that restore. If B may have no backups yet, pass the details of
-    its restore as `restored`.
+    A cluster is skipped if it has been replaced: its backup was restored into another cluster, and
+    it has made none since. Restores are normally detected from the new cluster's backups. Use
+    `restored` to supply one that no backup records yet.
     """
     manifests = [entry.manifest for entry in entries if entry.is_finished and entry.manifest]
     newest = {one.cluster_id: one for one in manifests}
@@ -181,10 +181,11 @@ def predecessors(entries: list[Entry], cluster_id: str) -> set[str]:
 
 
 def _ended(newest: Mapping[str, Manifest], restore: Restored | None) -> str | None:
-    """Return the id of the cluster that a restore has replaced, or None.
+    """Return the id of the cluster whose backup `restore` loaded, if that cluster seems to have
+    been retired. Otherwise return None.
 
-    The cluster whose backup was restored counts as replaced if it has made no backup since.
-    `newest` maps each cluster id to its newest backup.
+    It counts as retired if it has made no backup since the restore. `newest` maps each cluster id
+    to its newest backup.
     """
     if restore is None or (last := newest.get(restore.cluster_id)) is None:
         return None
@@ -362,8 +363,11 @@ async def absent_objects(destination: Destination, objects: Iterable[StoredObjec
 
 
 async def _check_no_manifest_is_lost(destination: Destination, writers: set[str]) -> None:
-    """Raise `BackupDamaged` if a backup's manifest has vanished although the backup was not pruned.
-    `writers` are the ids of the backups that have data files but no manifest."""
+    """Raise `BackupDamaged` if a backup has lost its manifest, the file that lists its contents.
+
+    `writers` has the ids of the backups that have data files but no manifest. That is acceptable
+    only for those recorded as deliberately abandoned.
+    """
     abandoned = (await destination.get(ABANDONED) or b"").decode(errors="replace").split()
     if lost := writers.difference(abandoned):
         raise BackupDamaged(

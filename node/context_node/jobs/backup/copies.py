@@ -1,12 +1,7 @@
-"""Converts a context's messages to rows that a shard can bulk-load.
+"""Converts a context's messages to database rows that a shard can bulk-load.
 
-    copy = ContextCopy()
-    for page in pages:
-        send(copy.messages(page))
-        for file in copy.take_new_files(): ...    # send its `chunks`
-    end = copy.end(context_id, meta, window, preamble)
-
-Forks, repairs and restores from the archive all create contexts this way.
+This is used to copy a chat, to repair one, or to restore one from the Postgres archive. Create one
+`ContextCopy` per context, pass it the messages page by page, and then call its `end` method.
 """
 
 from collections.abc import Iterable
@@ -47,8 +42,8 @@ class ContextCopy:
         self._new_files: list[FileRef] = []
 
     def messages(self, messages: Iterable[CopiedMessage]) -> RowBatch:
-        """Convert the context's next messages to database rows, numbering them after the earlier
-        ones. Invalid data raises one of the exceptions in `MALFORMED`."""
+        """Convert the next messages of the chat being copied to database rows. Their seqs continue
+        from the previous call. Invalid data raises one of the exceptions in `MALFORMED`."""
         batch = RowBatch(self.last_seq + 1, [], [])
         for message in messages:
             body, info, row = message.body, message.info, message.id_row
@@ -74,19 +69,19 @@ class ContextCopy:
     def end(
         self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
     ) -> ContextEnd:
-        """Build the final piece of a context's copy, to be sent after all its messages. It holds
-        the context's settings, window, list of attachments, and instructions and tools
-        (`preamble`)."""
+        """Build the record that is sent last when a context is copied, after all its messages. It
+        holds the context's settings, window and file list. It also holds `preamble`, the encoded
+        system prompt and tools."""
         return ContextEnd(context_id, encode_record(meta, window), preamble, [*self.files.items()])
 
     def archived_end(
         self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
     ) -> ContextEnd:
-        """Build the final piece of a context that is being restored from Postgres, to be sent after
-        all its messages. It holds the context's settings, window and list of attachments.
+        """Build the record that completes a context's restore from Postgres: its settings, window
+        and list of attachments. Send it after the messages.
 
-        If the newest messages never reached Postgres, the restored context ends with the last one
-        that did.
+        If the newest messages were never archived, the context is cut back to the last one that
+        was.
         """
         if meta.last_seq > (last_seq := self.last_seq):
             meta = meta_upto(meta, last_seq, Branch(meta.branch.between(1, last_seq)).head)
@@ -96,16 +91,19 @@ class ContextCopy:
 
 
 def chunks(digest: bytes, start: int, data: bytes) -> RowBatch:
-    """Split the bytes of a file from offset `start` into the fixed-size chunks in which a shard
-    stores files. `start` must be a multiple of the chunk size."""
+    """Split a piece of an attached file into fixed-size database rows.
+
+    `digest` is the file's hash. `start` is the offset of `data` in the file, and must be a multiple
+    of `CHUNK_BYTES`.
+    """
     return RowBatch(chunks=split_chunks(digest, start, data))
 
 
 def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
-    """Adapt the state of a forked or restored context to the shard that will store it.
+    """Prepare the state of a copied or restored context (`end`) for storing as a new context.
 
-    The result is marked as not yet archived. It also gets a new `incarnation`, the number that
-    distinguishes it from earlier contexts with the same id.
+    The result is marked as not yet archived. It gets the number `incarnation`, which distinguishes
+    it from earlier contexts with the same id.
     """
     meta, window = read_record(end.record)
     meta.incarnation = incarnation
@@ -118,8 +116,8 @@ def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
 
 
 def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
-    """Return a copy of a context's state as if it had no messages after `last_seq`. `head` is the
-    seq of the message that the next appended message should follow."""
+    """Return a copy of a context's state, cut off after message `last_seq`. `head` is the seq at
+    which the copy's active branch ends."""
     new = meta.copy()
     new.last_seq, new.opened = last_seq, []
     new.tree = meta.tree.up_to(last_seq, head, meta.version)
@@ -140,7 +138,10 @@ def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
 
 
 def new_window(extents: list[Extent], version: int) -> WindowRecord:
-    """Create a provisional window for a copied context, which the shard rebuilds once the copy is
-    complete. `extents` lists what is in the window, and `version` is the context's current
-    version."""
+    """Create a temporary window for a context that is being copied. It is rebuilt once the copy is
+    complete.
+
+    `extents` lists the window's message ranges and summaries. `version` is the context's current
+    version.
+    """
     return WindowRecord(extents, 0, 0, 0, False, [], version, Totals(), b"")

@@ -1,10 +1,12 @@
-"""Creates an incremental backup, which reuses the data files of an earlier backup (its *base*).
+"""Creates an incremental backup, which reuses the data files of an earlier one.
 
-1. Write the marker `running/ID`, and list the base's files in `progress/ID.json`.
-2. Check that the base still exists. From now on, `backup prune` spares the listed files.
-3. Upload each shard's changes since the base (`ShardCopy`), and save the progress regularly.
-4. Check that all data files exist, and that `backup prune` has not cancelled this backup.
-5. Write the manifest, which lists all data files and makes the backup complete.
+The command `backup prune` may be deleting old backups at the same time, so the order matters:
+
+1. Announce the new backup in `running/ID`, and list the files to reuse in `progress/ID.json`.
+2. Check that the earlier backup still exists. From now on, pruning spares the listed files.
+3. Upload each shard's changes, and save the progress regularly.
+4. Check that all data files exist, and that pruning has not cancelled this backup.
+5. Write the manifest, which lists all data files and completes the backup.
 """
 
 import asyncio
@@ -65,8 +67,8 @@ PROGRESS_S: Final = 10.0
 prune` that the backup is still alive."""
 
 PROGRESS_SHARE: Final = 50
-"""How often a running backup saves its progress file, relative to that file's size. With 50, a 1 MB
-progress file is saved after every 50 MB of data, which adds 2% to the uploads."""
+"""Limits the cost of saving a backup's progress file. A save is due after uploading this many times
+the file's size in data, so 50 means 2% overhead."""
 
 _TICK_S: Final = 0.1
 _LAST_WRITE_S: Final = 5.0
@@ -101,12 +103,16 @@ class Progress(NamedTuple):
 
 
 class Creation:
-    """Creates one backup of the cluster `origin`, reading its data from `backup_input`.
+    """Creates one backup of a cluster.
 
-    - `name`: the backup's name, by default its id.
-    - `is_full`: upload everything, and reuse nothing from earlier backups.
-    - `warnings`: notes for the manifest on data that may be missing.
-    - `on_progress` is called several times a second, and `on_notice` with messages for the user.
+    Args:
+        backup_input: Where the cluster's data is read from.
+        origin: Identifies the cluster.
+        name: The backup's name. Defaults to its id.
+        is_full: Upload everything, instead of only the changes since an earlier backup.
+        warnings: Notes about possibly missing data, to store with the backup.
+        on_progress: Called several times a second.
+        on_notice: Called with messages for the user.
     """
 
     def __init__(
@@ -198,8 +204,8 @@ class Creation:
             )
 
     def _usable(self, entries: list[Entry]) -> list[Manifest]:
-        """Return the backups to build on, newest first: this cluster's latest complete backup and
-        any unfinished backups since."""
+        """Return the earlier backups whose files an incremental backup may reuse, newest first.
+        These are this cluster's latest complete backup, and any unfinished ones after it."""
         own, found = self._manifest, []
         for entry in reversed(entries):
             one = entry.manifest
@@ -310,7 +316,7 @@ class Creation:
             await destination.delete(path)
             raise
         # The backup is complete even if this clean-up fails. Pruning it removes any leftovers.
-        with suppress(BackupError):  # They go with the backup at the latest.
+        with suppress(BackupError):
             await destination.put(catalog.LATEST, manifest.id.encode())
             await destination.delete(catalog.progress_path(manifest.id))
             await destination.delete(catalog.running_path(manifest.id))
@@ -328,20 +334,19 @@ class ShardCopy:
         self.contexts = self.messages = 0
         """The number of contexts backed up so far, and of their messages."""
         self.share = 0.0
-        """The fraction of the shard that is done, in [0, 1]."""
+        """The fraction of the shard that has been backed up so far, from 0 to 1."""
         self.missing = 0
         """Number of messages left out of the backup because they are stored only in the Postgres
         archive, which was not available."""
         self.policies: list[PolicyRow] = []
-        """The named policies as this shard has stored them. Empty until `run` has copied the
-        shard."""
+        """The policy definitions read from this shard for the backup. Filled in by `run`."""
         self._reader = reader
         self._uploads = uploads
         self._base = base
         self._writer = LayerWriter(uploads)
         self._gone: list[int] = []
-        """The internal numbers of the contexts whose data must not be carried over from the
-        previous backup, because they were deleted or are being copied again in full."""
+        """The database keys of the contexts whose data in the previous backup cannot be reused, for
+        example because they have been deleted."""
         self._replaced: list[int] = []
         """The internal numbers of the contexts that are being copied again in full, because their
         data in the previous backup is no longer valid (for example, a message was erased)."""
@@ -370,8 +375,11 @@ class ShardCopy:
                 return
 
     async def _round(self) -> bool:
-        """Upload what has changed in the shard since it was last copied. Returns False if a message
-        was erased meanwhile, so that another pass must remove it from the backup."""
+        """Upload the shard's changes since it was last backed up.
+
+        Returns False if a message was erased during the upload. Call this again in that case, to
+        remove the message from the backup.
+        """
         uploads = self._uploads
         if self._result is not None:
             self._base, self._result = self._result, None
@@ -408,10 +416,11 @@ class ShardCopy:
         return end.erased_messages == start.erased_messages
 
     async def _copy(self, listing: Listing, cursors: list[BackupCursor | None], below: int) -> None:
-        """Back up the new and changed contexts in one page of a shard's list of contexts.
+        """Back up the contexts in `listing` that are new or have changed since the previous backup.
 
-        `cursors` has one entry per context: how far the previous backup got with it, or None if it
-        is new. `below` is the upper bound of the shard's context numbers, used to report progress.
+        For each context, `cursors` says what that backup already holds, or is None if it holds
+        nothing. `below` is used only to compute progress: it is the upper bound of the primary keys
+        of the shard's contexts.
         """
         digests = dict(listing)
         pending = deque(
@@ -458,11 +467,11 @@ class ShardCopy:
         raise BackupFailed("A context's files kept changing during the backup; try again.")
 
     async def _write(self, response: RowsResponse, known: BackupCursor | None) -> bool:
-        """Write a context's rows and new attachments to the backup.
+        """Add one context and its attachments to the backup. Returns False if the context or an
+        attachment was deleted meanwhile.
 
-        `response` is the first page of rows, and the rest are fetched here. `known` says what the
-        previous backup already has. Returns False if the context or an attachment was deleted
-        midway.
+        `response` is the first page of the context's rows; this fetches the rest. `known` marks
+        where the previous backup ended, so that older attachments are skipped.
         """
         header = None if response.batch is None else response.batch.header
         if header is None:
@@ -501,10 +510,11 @@ class ShardCopy:
         return True
 
     async def _add_archived(self, batch: BackupBatch) -> bool:
-        """Fill the gaps in a batch of a context's rows with old messages from the Postgres archive.
+        """Back up the messages that `batch` lacks because they are stored only in the Postgres
+        archive.
 
-        Everything up to the last gap is written to the backup and removed from `batch`. The caller
-        must write the rest. Returns False if the context no longer exists.
+        To keep the order, messages in `batch` that precede them are written too, and removed from
+        it. The caller writes what remains. Returns False if the context no longer exists.
         """
         hot, gaps, batch.messages, batch.missing = deque(batch.messages), batch.missing, [], []
         for first, last in gaps:
@@ -528,7 +538,8 @@ class ShardCopy:
         return True
 
     async def _discard(self, ordinal: int) -> None:
-        """Remove the rows of a partly copied context, so that it can be copied again."""
+        """Remove a partly copied context from the backup, so that it can be copied again. `ordinal`
+        is the context's database key."""
         await self._writer.flush(is_whole=False)
         layers = await without_contexts(self._uploads, [self._writer.layer], [ordinal])
         self._writer = LayerWriter(self._uploads, layers[0] if layers else [])
@@ -541,9 +552,11 @@ class ShardCopy:
 
 
 class _KnownCursors:
-    """Walks through the previous backup's contexts in step with the shard's current contexts, like
-    a merge join. Contexts found only in the backup have since been deleted, and are appended to
-    `gone`."""
+    """Looks up how much of each context the previous backup already holds.
+
+    Contexts must be looked up in ascending order of their numeric ids. Any that are passed over
+    count as deleted, and are appended to the list `gone`.
+    """
 
     def __init__(self, cursors: AsyncIterator[BackupCursor], gone: list[int]) -> None:
         self._cursors = cursors
@@ -551,11 +564,10 @@ class _KnownCursors:
         self._next: BackupCursor | None = None
 
     async def take(self, ordinal: int | None) -> BackupCursor | None:
-        """Return how far the previous backup got with the context numbered `ordinal`, or None if it
-        lacks that context.
+        """Return how much of a context is already in the previous backup, or None if nothing is.
 
-        Call this for every existing context in ascending order, and finally with None. Any
-        backed-up context that is skipped is recorded as deleted.
+        Call this with the primary key (`ordinal`) of every existing context, in ascending order,
+        and then with None to finish. Contexts that you skip are recorded as deleted.
         """
         while (cursor := self._next or await anext(self._cursors, None)) is not None:
             if ordinal is not None and cursor.ordinal > ordinal:

@@ -106,7 +106,10 @@ class Destination:
         return None
 
     async def files(self, folder: str) -> AsyncIterator[FileInfo]:
-        """List the files under a folder, in any order. The store's listing may be incomplete."""
+        """List the files under a folder of the backup storage, in any order.
+
+        The storage service may omit files from a listing, so an unlisted file may still exist.
+        """
         with self._errors("list"):
             async for page in self._store.list(folder, chunk_size=1000):
                 for meta in page:
@@ -189,11 +192,13 @@ def open_destination(
     create: bool = False,
     credentials: Mapping[str, str] | None = None,
 ) -> Destination:
-    """Open the storage for backups: a local folder, or an `s3://`, `gs://` or `az://` URL.
+    """Open the storage for backups. Raises `BackupRefused` if it cannot be used.
 
-    Pass `os.environ` as `environment`, because the storage library also reads it directly.
-    `credentials` overrides individual environment variables. `create` creates a missing folder.
-    Raises `BackupRefused` if the location cannot be used.
+    Args:
+        url: A local folder, or an `s3://`, `gs://` or `az://` URL.
+        environment: Should be `os.environ`, to match what the cloud storage library reads.
+        create: Create the folder if it is missing.
+        credentials: Values that override those in `environment`.
     """
     scheme, is_url, rest = url.partition("://")
     is_folder = scheme == "file" if is_url else not _MISTYPED.match(url)

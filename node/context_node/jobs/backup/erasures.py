@@ -31,7 +31,8 @@ from context_node.storage.databases.audit import RESTORED, NumberedEvent
 
 FOLDER: Final = "erasures"
 FILE_EVENTS: Final = 10_000
-"""Maximum number of audit events in one file."""
+"""The maximum number of events per file in the copy of the audit log that is kept next to the
+backups."""
 
 PART_EVENTS: Final = 250
 """Maximum number of audit events that a restore sends to the cluster in one request. Each request
@@ -46,8 +47,8 @@ T = TypeVar("T")
 class _Index(msgspec.Struct):
     full: list[str] = []
     last: str = ""
-    """The path of the partly filled file that new audit events are added to. Empty if there is no
-    such file."""
+    """The path of the newest audit log file in the backup location, if that file has room for more
+    events. Otherwise empty."""
     positions: dict[int, NumberedEvent] = {}
     """For each shard, the newest audit event already uploaded to the backup storage. The next
     upload continues after it."""
@@ -60,8 +61,9 @@ class KnownErasures:
     def __init__(self) -> None:
         self._by_subject: dict[str, set[tuple[str, int, int, int, int]]] = {}
         self.used_clusters: set[str] = set()
-        """The ids of the clusters whose erasures have applied to a restored context so far. The
-        restore also imports the audit logs of these clusters."""
+        """A restore repeats the erasures that clusters have logged to the backup storage. These are
+        the ids of the clusters with a matching erasure so far. Their audit logs are restored
+        too."""
 
     def add(self, cluster_id: str, events: Iterable[AuditEvent]) -> None:
         for one in events:
@@ -72,11 +74,11 @@ class KnownErasures:
     def of(
         self, context_id: str, meta: ContextMeta, cluster_id: str, copied_at_ms: int = 0
     ) -> list[int]:
-        """Return the sorted seqs of the messages that must be erased from a context when it is
-        restored. `[0]` means that the whole context was erased.
+        """Return the sorted seqs to erase from a restored context, so that erased messages do not
+        come back. `[0]` means the whole context.
 
-        `meta` is the context's state in the backup or archive. `cluster_id` and `copied_at_ms` say
-        which cluster wrote that copy, and when.
+        `meta` comes from the backup or archive being restored, which the cluster `cluster_id` wrote
+        at `copied_at_ms`.
         """
         if not self._by_subject:
             return []
@@ -106,10 +108,11 @@ async def group_events(
     *,
     is_restored: bool = False,
 ) -> AsyncIterator[NumberedEvent]:
-    """Yield a shard's audit events that are newer than the event `known`. If the shard does not
-    have `known`, for example because its disk was rolled back, yield all events.
+    """Yield a shard's audit events, starting after `known`, the last one that the caller has seen.
 
-    `is_restored` selects the events inherited through a restore instead of the shard's own.
+    If the shard no longer has that event, for example after a disk rollback, start from the
+    beginning. With `is_restored`, read the events that were restored from a backup instead of those
+    recorded in this cluster.
     """
     read = partial(ShardReader(backup_input, shard).events, is_restored=is_restored)
     events = await read(known.number if known else RESTORED.start)
@@ -128,8 +131,11 @@ async def save_erasures(
     origin: Origin,
     on_notice: Callable[[str], None],
 ) -> int:
-    """Upload the cluster's new audit events to the backup storage, and return how many of them are
-    erasures of data. `on_notice` is called with messages for the user. Raises `BackupError`."""
+    """Copy the cluster's new audit events to the backup storage, so that a restore knows which data
+    to erase again. Returns the number of erasures copied.
+
+    `on_notice` receives messages for the user. Raises `BackupError`.
+    """
     erasures, calls, restored = _folders(origin.cluster_id)
     save, shards = partial(_save, destination, backup_input, on_notice), range(origin.shards)
     count = await save(erasures, shards)
@@ -190,10 +196,10 @@ async def _save(
 async def load_erasures(
     destination: Destination, known: KnownErasures, cluster_ids: Iterable[str] = ()
 ) -> None:
-    """Read from the backup storage which data each cluster has erased, and add it to `known`.
+    """Load the records of erased contexts and messages from the backup storage into `known`.
 
-    `cluster_ids` names clusters to look up even if the bucket's listing omits them. Raises
-    `BackupError`.
+    Each cluster has its own folder there. The folders of `cluster_ids` are read even if they do not
+    show up when the storage is listed. Raises `BackupError`.
     """
     listed: dict[str, set[str]] = {name: set() for name in cluster_ids if name}
     async for file in destination.files(FOLDER):
@@ -210,12 +216,13 @@ async def load_trail(
     shards: int,
     on_notice: Callable[[str], None],
 ) -> dict[int, list[AuditEvent]]:
-    """Load the audit logs that the given clusters saved next to their backups, so that a restore
-    can import them into the cluster `target`.
+    """Load the audit logs stored with the backups of `cluster_ids`, for restoring into the cluster
+    `target`.
 
-    Returns the events to add to each shard, oldest first, limited to the newest `EVENTS_MAX`.
-    Events that `target` already has are left out. A damaged file is reported to `on_notice` instead
-    of failing the restore. Raises `BackupError`.
+    Returns the events that `target` lacks, by shard and oldest first. Each shard gets at most its
+    newest `EVENTS_MAX`.
+
+    A damaged file only causes a warning through `on_notice`. Other failures raise `BackupError`.
     """
     found: dict[AuditEvent, None] = {}  # Files may overlap.
     for folder in [each for name in sorted(cluster_ids) for each in _folders(name)]:
@@ -252,11 +259,11 @@ def _folders(cluster_id: str) -> tuple[str, str, str]:
 async def _saved_events(
     destination: Destination, folder: str, listed: set[str]
 ) -> AsyncIterator[list[AuditEvent]]:
-    """Yield the audit events of each file in a folder of the backup storage.
+    """Yield the audit events saved in a backup folder, one list per file.
 
-    `listed` holds the paths found by listing the folder. A listing can be incomplete, so the files
-    named in the folder's index are read too. Raises `BackupDamaged` at the end if a required file
-    could not be read.
+    Reads the paths in `listed`, and any others that the folder's index file names, because
+    directory listings can be incomplete. If a file is missing or damaged, `BackupDamaged` is raised
+    after the rest have been read.
     """
     index_path, read = f"{folder}/index", set[str]()
     for _ in range(_READS_MAX):  # A save may replace the last file in between.

@@ -1,11 +1,11 @@
 """The format of a backup: data files with database rows, and a JSON manifest that lists these files
 with their hashes.
 
-Rows keep the encoding of the shard's database. Each context is stored as a `Header` with its
-mutable state, followed by its messages and other rows. So an incremental backup needs only a new
-header and the rows added since. After an erasure, the whole context is copied again.
+Rows are encoded as in the shard's database. Each context starts with a `Header`, which holds what
+can change, such as its settings and window. Its messages and other rows follow.
 
-A test compares the tables and columns in a backup with the database's schema.
+An incremental backup stores only a new header and the new rows. But if a message has been erased,
+it copies that whole context again.
 """
 
 from collections.abc import Iterator
@@ -103,8 +103,8 @@ class ShardBackup(msgspec.Struct, frozen=True):
 class Versions(msgspec.Struct, frozen=True):
     """The version numbers that determine which releases can read a backup.
 
-    `release` wrote the backup, in the storage format `data_format`. `feature_level` says which
-    features the cluster had enabled; it increases when an upgrade is finalized.
+    `release` is the version of Context Store that wrote it. `feature_level` numbers the set of
+    features that the cluster had enabled.
     """
 
     release: str = ""
@@ -117,10 +117,11 @@ class Versions(msgspec.Struct, frozen=True):
 OWN_VERSIONS: Final = Versions(__version__, DATA_FORMAT, NEWEST)
 
 _EARLIER_FORMATS: Final = {2: 3}
-"""Lets the previous release restore a backup that was made during an upgrade.
+"""The storage format version to label a backup with during an unfinished upgrade, so that the
+previous release can still restore it.
 
-Until the upgrade is finalized, the cluster keeps its old feature level and writes no new fields.
-This maps each such level to the older storage format version that the backup should declare.
+The key is the cluster's feature level, a version number that rises only when the upgrade is
+finalized. Until then, no new fields are written.
 """
 
 
@@ -160,8 +161,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     """Warnings for the user about data that this backup may lack. If there are any, later
     incremental backups do not reuse its files."""
     seen: list[str] = []
-    """The ids of the backups that existed when this one began. They help to find backups that a
-    bucket's listing omits."""
+    """The ids of the backups that existed when this one began. With these, older backups can be
+    found even if the object store returns an incomplete list of files."""
     policies: StoredObject | None = None
     """The data file with the named policies. None only in an unfinished backup."""
     shards: list[ShardBackup]
@@ -257,15 +258,15 @@ class BackupCursor(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     ordinal: int
     digest: bytes
-    """A hash that changes whenever the context does."""
+    """A hash of the context's state when it was backed up, so that the next backup can tell whether
+    it has changed."""
     anchor: bytes
-    """A hash of the context's identity and past changes, which appending messages does not alter.
-    If the next backup computes a different hash, for example after an erasure, it copies the whole
-    context again."""
+    """A hash that tells whether the context can be backed up incrementally. Appends leave it
+    unchanged. If it has changed, for example after an erasure, the next backup copies the whole
+    context."""
     checksum: bytes
-    """The checksum of the last finished message that was backed up. The next backup compares it to
-    make sure that the chat's history has not been replaced. Empty if that message was only in
-    Postgres."""
+    """The checksum of the last complete message in the backup, or empty if that message existed
+    only in Postgres. It lets the next backup verify that it is continuing the same history."""
     sealed_seq: int
     version: int
     key_number: int
@@ -286,10 +287,11 @@ class Header(msgspec.Struct, array_like=True, gc=False):
     since the previous backup."""
     unsealed: list[PackedMessage] = []
     unsealed_ids: list[PackedId] = []
-    """The database rows with the client-chosen ids of the messages that were not final at backup
-    time: an answer that was still streaming, and all messages after it."""
+    """The client-chosen ids of the chat's unfinished tail at backup time: an answer that was still
+    streaming, and all messages after it."""
     files: list[tuple[bytes, HeldFile]] = []
-    """The digest and description of each of the context's files."""
+    """The files attached to the context's messages, as (SHA-256 of the content, details such as
+    size and media type)."""
 
 
 class BackupBatch(msgspec.Struct, array_like=True, gc=False):
@@ -309,11 +311,11 @@ class BackupBatch(msgspec.Struct, array_like=True, gc=False):
     occurrence wins."""
     rewrites: list[RewriteRow] = []
     missing: list[Range] = []
-    """The inclusive seq ranges of messages that could not be read from the node's disk, because
-    they have moved to Postgres. A backup of a running cluster fetches them from there."""
+    """The inclusive seq ranges of messages that this batch lacks because they exist only in the
+    Postgres archive. If the cluster is running, the backup fetches them separately."""
     cursor: BackupCursor | None = None
-    """Tells the next incremental backup where to continue with this context. Set only in the
-    context's first batch of rows."""
+    """Where the next incremental backup should resume copying this context. If the context is split
+    over several batches, only the first has this set."""
     patched: list[PatchedRow] = []
     """The edits to messages' metadata since the previous backup. If a message has several such
     rows, the last one wins."""
@@ -328,8 +330,8 @@ class Policies(NamedTuple):
     system: list[PolicyRow]
     """The cluster's master copy of the named policies."""
     shards: list[list[PolicyRow]]
-    """For each shard, its own copies of the named policies. These also have the token counts of
-    each policy's instructions and tools."""
+    """Each shard's copy of the cluster's named policies, with the token counts of their
+    instructions and tools."""
 
 
 def _hash(version: int, body: bytes) -> str:

@@ -1,14 +1,14 @@
 """Writes, reads and merges the data files of incremental backups.
 
-Each backup adds a *layer* to each shard: a list of files with the changes since the previous
-backup. A restore merges the layers, keeping only one file per layer in memory. Every download is
-checked against its hash in the backup's manifest.
+For each shard, a backup saves the changes since the previous backup as a list of files, called a
+*layer*. A restore merges the layers, holding one file of each in memory. Every download is checked
+against its hash.
 
-A data file has two sections, each Zstandard-compressed MessagePack: a small index of its contexts,
-and then their rows. The file with the named policies has no index.
+A file holds a small index of its contexts and then their rows, both as Zstandard-compressed
+MessagePack. Policies have a separate file, without an index.
 
-A finished backup must not contain permanently deleted contexts or invalid rows. Files that have any
-are therefore rewritten under new names. The originals remain for the older backups that use them.
+A new backup reuses the files of older ones. If a file contains permanently deleted contexts or
+invalid rows, the new backup gets a cleaned copy. Older backups keep the original.
 """
 
 import asyncio
@@ -52,8 +52,8 @@ _batch = msgspec.msgpack.Decoder(BackupBatch)
 Item = TypeVar("Item", BackupCursor, BackupBatch)
 
 LAYERS_MAX: Final = 12
-"""Maximum number of increments in a shard's backup before some are merged. This limits a restore's
-memory use, because it keeps one file per increment in memory."""
+"""How many incremental backups of a shard may build on each other before some are merged. A restore
+holds one file from each in memory, so this limits its memory use."""
 
 
 class Uploads:
@@ -76,15 +76,15 @@ class Uploads:
 
 
 class LayerWriter:
-    """Packs a shard's rows into compressed backup files, and uploads them. Batches must be added in
-    ascending order of `ordinal`, their context's number within the shard."""
+    """Packs a shard's database rows into compressed backup files, and uploads them. Contexts must
+    be added in ascending order of their database key (`ordinal`)."""
 
     def __init__(self, uploads: Uploads, written: Sequence[RowsObject] = ()) -> None:
         self.layer: Layer = list(written)
-        """The data files uploaded so far."""
+        """The files that this backup has uploaded for the shard so far."""
         self.cut: list[int] = []
-        """The internal number of the context that is only partly uploaded so far, as a list of zero
-        or one elements. If the backup is interrupted, that context must be copied again."""
+        """`[n]` if context number `n` is only partly uploaded so far, and otherwise `[]`. If the
+        backup is interrupted, that context must be copied again."""
         self._uploads = uploads
         self._cursors: list[BackupCursor] = []
         self._batches: list[msgspec.Raw] = []
@@ -93,8 +93,8 @@ class LayerWriter:
     async def add(self, batch: BackupBatch, *, is_last: bool = False) -> None:
         """Add a batch of rows to the current backup file, and upload the file when it is full.
 
-        Pass `is_last=True` for a context's last batch, so that files can end between contexts. As a
-        side effect, `batch.cursor` is set to None.
+        Pass `is_last=True` for a context's last batch, which is the preferred place to end a file.
+        This modifies `batch`: its `cursor` is moved to the file's index.
         """
         size = self._uploads.object_bytes
         if batch.header is not None and self._bytes >= size:
@@ -136,8 +136,8 @@ async def read_object(destination: Destination, one: StoredObject) -> bytes:
 
 
 async def read_cursors(destination: Destination, one: RowsObject) -> list[BackupCursor]:
-    """Download only the index at the start of a backup's data file, which says how far each of its
-    contexts is backed up. Raises `BackupDamaged`."""
+    """Return how much of each context has been backed up, according to the backup file `one`. Only
+    the file's index is downloaded. Raises `BackupDamaged`."""
     data = await _checked(destination, one.path, one.cursors_bytes, one.cursors_sha256)
     return _cursors.decode(zstandard.decompress(data))
 
@@ -157,17 +157,17 @@ def encode_policies(policies: Policies) -> bytes:
 
 
 async def read_policies(destination: Destination, manifest: Manifest) -> Policies:
-    """The named policies of a complete backup. Raises `BackupError`."""
+    """Download and decode the policies saved in a finished backup. Raises `BackupError`."""
     assert manifest.policies is not None
     data = await read_object(destination, manifest.policies)
     return msgspec.msgpack.decode(zstandard.decompress(data), type=Policies)
 
 
 async def read_batches(destination: Destination, shard: ShardBackup) -> AsyncIterator[BackupBatch]:
-    """Yield all rows of a shard's backup for a restore, context by context. Raises `BackupError`.
+    """Yield a shard's backed-up data in batches, one context after another. Raises `BackupError`.
 
-    A context's first batch has its settings, instructions and tools in `header`. Messages that were
-    still streaming come in its last batch. Expired idempotency keys are left out.
+    For each context, the settings come first, and any messages that were still streaming come last.
+    Expired idempotency keys are skipped.
     """
     opened: BackupBatch | None = None
     keys_from = keys_since_ms = 0
@@ -188,8 +188,8 @@ async def read_batches(destination: Destination, shard: ShardBackup) -> AsyncIte
 async def merged_batches(
     destination: Destination, layers: Sequence[Layer]
 ) -> AsyncIterator[BackupBatch]:
-    """Read several increments (`layers`) of a shard's backup as if they were one. Each context gets
-    its mutable state from the newest increment, and its rows from all of them, oldest first."""
+    """Read a chain of incremental backups of a shard (`layers`) as one full backup. Each context
+    gets its messages from all of them, and its settings and window from the newest."""
     readers = [await _LayerReader.open(one, partial(read_rows, destination)) for one in layers]
     while leading := _leading(readers):
         firsts = [first for _, first in leading]
@@ -211,9 +211,11 @@ async def merged_batches(
 async def merged_cursors(
     destination: Destination, layers: Sequence[Layer]
 ) -> AsyncIterator[BackupCursor]:
-    """Yield one cursor for each context in a shard's backup, in order of creation. A cursor tells
-    the next backup where to continue. If several increments (`layers`) have the context, the newest
-    wins."""
+    """Yield how far each context of a shard has been backed up, oldest context first.
+
+    `layers` are the shard's incremental backups. Each context's position comes from the newest one
+    that contains it.
+    """
     readers = [await _LayerReader.open(one, partial(read_cursors, destination)) for one in layers]
     while leading := _leading(readers):
         yield leading[-1][1]
@@ -222,8 +224,8 @@ async def merged_cursors(
 
 
 class _LayerReader(Generic[Item]):
-    """Iterates over the contents of one increment of a backup, downloading one file at a time.
-    `item` is the current element, or None at the end."""
+    """A cursor over the data that one incremental backup saved for a shard. It downloads one file
+    at a time. `item` is the current record, or None at the end."""
 
     def __init__(
         self, layer: Layer, read: Callable[[RowsObject], Awaitable[Iterable[Item]]]
@@ -251,11 +253,10 @@ class _LayerReader(Generic[Item]):
 async def without_contexts(
     uploads: Uploads, layers: Sequence[Layer], ordinals: Sequence[int]
 ) -> list[Layer]:
-    """Return the increments (`layers`) of a shard's backup without the contexts whose internal
-    numbers are in `ordinals`.
+    """Remove the contexts whose primary keys are in `ordinals` from a shard's backup.
 
-    Each affected file is uploaded again under a new name, and the original is left in place. Raises
-    `BackupError`.
+    `layers` lists the backup's data files, and the result is the updated list. Affected files are
+    rewritten under new names, so the originals stay unchanged. Raises `BackupError`.
     """
     ascending, gone = sorted(ordinals), set(ordinals)
 
@@ -287,8 +288,8 @@ async def without_contexts(
 
 
 async def with_few_layers(uploads: Uploads, layers: Sequence[Layer]) -> list[Layer]:
-    """Merge the newest increments (`layers`) of a shard's backup into one, if there are more than
-    `LAYERS_MAX`. Returns the new list. Raises `BackupError`."""
+    """Limit a shard's incremental backup to `LAYERS_MAX` increments (`layers`) by merging the
+    newest ones. Returns the resulting list, or raises `BackupError`."""
     kept = [layer for layer in layers if layer]
     if len(kept) <= LAYERS_MAX:
         return kept
@@ -326,8 +327,8 @@ def _with_cursors(
 
 
 def _accept_next_chunk(chunk: tuple[bytes, int, bytes], due: dict[bytes, int]) -> bool:
-    """Return whether `chunk` is the next expected piece of its attachment. `due` maps each file's
-    digest to the next expected chunk number, and is incremented on a match."""
+    """Return whether `chunk` is the next piece of its attached file, and advance that file's
+    counter if so. `due` holds the counters, as {file hash: next chunk number}."""
     digest, number, _ = chunk
     if due.get(digest) != number:
         return False
@@ -342,8 +343,8 @@ def _take_unsealed(ordinal: int, header: Header) -> BackupBatch | None:
 
 
 def _leading(readers: list[_LayerReader[Item]]) -> list[tuple[_LayerReader[Item], Item]]:
-    """Do one step of a k-way merge: return the readers that are positioned at the lowest-numbered
-    context, each paired with its current element. The readers keep their order."""
+    """Pick the readers to take from next when merging incremental backups: those whose current item
+    has the lowest context number. Returns (reader, item) pairs in the order of `readers`."""
     present = [(reader, reader.item) for reader in readers if reader.item is not None]
     if len(present) < 2:
         return present

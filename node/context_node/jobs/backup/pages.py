@@ -105,18 +105,19 @@ class Remainder(msgspec.Struct, array_like=True):
     ids_after_seq: int
     keys_after_number: int
     id: bytes | None = b""
-    """How far a backup has read the context's table of message ids: the key of the last row read,
-    or None once all are read."""
+    """A backup's cursor into the `message_ids` table: the `id` of the last row read. None once all
+    of the context's rows have been read."""
     key: bytes | None = b""
 
 
 class Want(msgspec.Struct, frozen=True, array_like=True):
-    """A request for the rows of one context, identified by its number in the shard."""
+    """A backup's request for the database rows of one context. `ordinal` is the context's primary
+    key."""
 
     ordinal: Number
     known: BackupCursor | None = None
-    """The position up to which the previous backup has this context, so that only newer rows are
-    read. None reads all rows."""
+    """Where the previous backup of this context ended, so that only newer rows are read. If None,
+    all rows are read."""
     remainder: Remainder | None = None
     """The continuation token from the previous response, if the context's rows did not all fit in
     it."""
@@ -128,8 +129,8 @@ class StateQuery(msgspec.Struct, frozen=True, tag="state"):
 
 
 class ListQuery(msgspec.Struct, frozen=True, tag="list"):
-    """A backup's request to list a page of a shard's contexts. A shard numbers its contexts
-    serially, and only the numbers strictly between `after` and `below` are listed."""
+    """A backup's request for one page of a shard's contexts. `after` and `below` are exclusive
+    bounds on the contexts' primary keys."""
 
     after: Number
     below: Number
@@ -143,11 +144,11 @@ class RowsQuery(msgspec.Struct, frozen=True, tag="rows"):
 
 
 class ArchivedQuery(msgspec.Struct, frozen=True, tag="archived"):
-    """A backup's request for a page of a context's messages from Postgres, from seq `first` through
+    """A backup's request for a page of a context's archived messages, from seq `first` through
     `last`.
 
-    The response is a list of messages, which is empty if there is no archive. It is None if the
-    context has been permanently deleted.
+    The response is a list of messages, or None if the context has been permanently deleted. A
+    cluster without a Postgres archive returns an empty list.
     """
 
     ordinal: Number
@@ -169,8 +170,8 @@ class FileQuery(msgspec.Struct, frozen=True, tag="file"):
 class EventsQuery(msgspec.Struct, frozen=True, tag="events"):
     """A backup's request for a page of a shard's audit log, starting at event number `first`.
 
-    A restored cluster also keeps the audit log of the cluster that it came from. `is_restored`
-    selects that log.
+    With `is_restored`, it reads the events that this cluster inherited from a restored backup
+    instead of its own.
     """
 
     first: Annotated[int, msgspec.Meta(ge=-(2**62), le=2**62)]
@@ -180,8 +181,8 @@ class EventsQuery(msgspec.Struct, frozen=True, tag="events"):
 Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery | EventsQuery
 
 PageRequest = tuple[Number, Query, Annotated[int, msgspec.Meta(ge=0)] | None]
-"""A backup's request to a node: the shard, the query, and the Raft log index that the responding
-replica must have applied."""
+"""A request for one page of data to back up, as (shard, query, minimum Raft log index). The
+optional index keeps a lagging replica from answering with outdated data."""
 
 
 class ShardState(msgspec.Struct, frozen=True):
@@ -201,18 +202,21 @@ class RowsResponse(msgspec.Struct, frozen=True, array_like=True):
     """One page of a context's rows, read for a backup."""
 
     batch: BackupBatch | None
-    """The rows, or None if the context has been permanently deleted."""
+    """One page of a context's database rows, or None if the context has been permanently
+    deleted."""
     is_continuation: bool = False
-    """Whether these rows add to the previous backup's copy of the context. If False, they start a
-    full copy that replaces it. Only meaningful in a context's first response."""
+    """True if only the rows added since the previous backup are being sent, and False if the whole
+    context is. When a context takes several responses, only the first one's value counts."""
     remainder: Remainder | None = None
     """The token with which to request the context's remaining rows, or None if this response
     completes the context."""
 
 
 def read_page(connection: apsw.Connection, query: Query) -> bytes:
-    """Run a backup's query and return the encoded response. This call blocks. Raises `apsw.Error`,
-    or `BackupRefused` if the database lacks a message."""
+    """Read one page of a shard's data for a backup, and return it encoded. Blocks on the database.
+
+    Raises `apsw.Error`, or `BackupRefused` if a message is missing.
+    """
     with connection:
         result: object
         match query:
@@ -242,7 +246,8 @@ def encode_response(applied_index: int, result: object) -> bytes:
 
 
 class _Page:
-    """Reads the rows of contexts until they fill one page of `PAGE_BYTES`."""
+    """Reads the next portion of a backup from a shard's database, stopping at about
+    `PAGE_BYTES`."""
 
     def __init__(self, connection: apsw.Connection) -> None:
         self._execute = connection.execute
@@ -347,10 +352,11 @@ class _Page:
         return rows
 
     def _fill(self, batch: BackupBatch, remainder: Remainder, trimmed_seq: int) -> bool:
-        """Read a context's next rows into `batch` until the page is full, and advance the
-        pagination token `remainder`. Returns True if no rows are left.
+        """Add a context's next rows to `batch`, up to the page's size limit. Returns True if no
+        rows are left.
 
-        Messages up to `trimmed_seq` are allowed to be absent, because they have moved to Postgres.
+        `remainder` says where to continue, and is updated in place. Messages up to `trimmed_seq`
+        have moved to Postgres, so they are not reported as missing.
         """
         ordinal, end = batch.ordinal, remainder.end
         if remainder.seq < end.sealed_seq:
@@ -380,8 +386,8 @@ class _Page:
         return self._room > 0
 
     def _take(self, statement: str, values: tuple[Any, ...]) -> list[Any]:
-        """Run an SQL query and return as many rows as it takes to fill this page. The first row is
-        returned however large it is."""
+        """Run an SQL query, and collect its rows until the current page of backup data reaches its
+        size limit. The last row may overshoot the limit."""
         rows, room = [], self._room
         with closing(self._execute(statement, values)) as found:
             for row in found:
@@ -411,10 +417,11 @@ class BackupInput(Protocol):
     """The source of a backup's data: a running cluster, or the databases of stopped nodes."""
 
     async def ask(self, shard: int, query: Query, index_min: int | None) -> bytes:
-        """Run a backup's query on a replica of the shard, and return the encoded response.
+        """Fetch data for a backup from one of the shard's replicas, and return the encoded
+        response.
 
-        The replica must have applied the Raft log up to `index_min`. None demands a linearizable
-        read. Raises `BackupError`.
+        The data is at least as new as the Raft log index `index_min`. Pass None to get every write
+        acknowledged so far. Raises `BackupError`.
         """
         ...
 
@@ -429,8 +436,8 @@ class ShardReader:
         self._index: int | None = None
 
     async def state(self) -> ShardState:
-        """Read the shard's general state, such as its applied Raft index and its named policies. A
-        reader's first query is linearizable."""
+        """Read the shard-wide state for a backup, such as the applied Raft index and the policies.
+        The result includes all writes that were acknowledged before this object's first query."""
         return await self._ask(StateQuery(), tuple[int, ShardState])
 
     async def listing(self, after: int, below: int) -> Listing:
@@ -480,9 +487,12 @@ def _digest(values: tuple[Any, ...]) -> bytes:
 
 
 def _gaps(batch: BackupBatch, after: int, last: int, trimmed_seq: int) -> Iterator[tuple[int, int]]:
-    """Yield the ranges of seqs in (after, last] that the batch lacks. Messages up to `trimmed_seq`
-    may be absent because they have moved to the archive. A later gap is data loss, and raises
-    `BackupRefused`."""
+    """Yield `(first, last)` for each run of messages missing from `batch`, which should cover the
+    seqs `after + 1` through `last`.
+
+    Gaps up to `trimmed_seq` are normal, because those messages have moved to the Postgres archive.
+    A later gap means data loss, and raises `BackupRefused`.
+    """
     for seq in [*(seq for seq, _ in batch.messages), last + 1]:
         if seq > after + 1:
             if seq - 1 > trimmed_seq:

@@ -1,11 +1,10 @@
 """Removes old backups, and then the data files that no remaining backup needs.
 
-This is safe while other prunes or an incremental backup are running, because of the order of steps:
+Several prunes may run at once. An incremental backup may run too, even though it reuses an old
+backup's files. The order of steps ensures that at least one side sees the conflict:
 
-- Pruning deletes an old backup's manifest, and then checks which data files are in use.
-- A new backup declares the files that it reuses, and then checks that their manifest exists.
-
-At least one of the two therefore notices the other.
+- A prune first deletes the old backup's manifest, and then checks which files are in use.
+- A backup first marks the files as in use, and then checks that the old manifest still exists.
 """
 
 import asyncio
@@ -25,8 +24,8 @@ SUPERSEDED_MS: Final = 60_000
 cluster has completed a newer backup."""
 
 ABANDONED_MS: Final = 24 * 3_600_000
-"""Milliseconds without progress after which an unfinished backup is always pruned. Until then, the
-next backup can reuse its uploads."""
+"""Milliseconds without progress after which an unfinished backup is deleted, even if no newer
+backup exists. The delay lets the next backup reuse what was already uploaded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,8 +86,11 @@ async def prune(
 def expired(
     entries: list[Entry], retention: Retention, now_ms: int, cluster: str = ""
 ) -> list[Entry]:
-    """Select the backups to remove, among the clusters whose id begins with `cluster`. `entries`
-    must be sorted oldest first."""
+    """Return the backups that `retention` no longer keeps.
+
+    `entries` lists the existing backups, oldest first. To consider only one cluster's backups, pass
+    its id or an id prefix as `cluster`.
+    """
     # If cluster B was restored from cluster A, A's backups count as B's, so that A's last backup
     # expires too. With `keep_last` alone they are counted apart, because A may still be running.
     heirs = {
@@ -131,8 +133,11 @@ def _expired_in_cluster(backups: list[Entry], retention: Retention, now_ms: int)
 
 
 async def _remove(destination: Destination, entry: Entry) -> bool:
-    """Delete a backup's manifest and status files, but not its data. Returns False, and keeps the
-    backup, if it was listed as unfinished but has finished since."""
+    """Delete a backup's manifest and status files, leaving its data files. Returns True if they
+    were deleted.
+
+    A backup that seemed abandoned may have finished since `entry` was read. It is then kept.
+    """
     # Cancel first, then look for a manifest. A finishing backup does the reverse.
     await destination.delete(catalog.running_path(entry.id))
     if not entry.is_finished and await destination.info(catalog.manifest_path(entry.id)):
@@ -145,7 +150,8 @@ async def _remove(destination: Destination, entry: Entry) -> bool:
 async def _collect(
     destination: Destination, found: Survey, removed: list[Entry], kept: list[Entry]
 ) -> int:
-    """Delete the data files that none of the `kept` backups needs, and return the bytes freed."""
+    """Delete the data files that none of the `kept` backups needs, and return the bytes freed. Only
+    files in the earlier listing `found`, or of the `removed` backups, are considered."""
     # Only files from before `kept` was listed are candidates. Newer ones may belong to a backup
     # that has just begun.
     sizes = dict(found.objects)

@@ -1,10 +1,11 @@
-"""Splits a backup into restore requests (*parts*) for a cluster with any number of shards.
+"""Splits a backup into parts to send to each shard during a restore. The target cluster may have a
+different number of shards than the original.
 
     plan = await plan_restore(destination, manifest, shards=8)
     async for shard, part in plan.parts(): ...
 
-Invariant: the parts depend only on the backup, the number of shards and `SPLIT_VERSION`. So a
-resumed restore can skip the parts that a shard already has.
+A resumed restore skips the parts that were already stored. So the same backup, shard count and
+`SPLIT_VERSION` must always give the same parts.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
@@ -33,8 +34,8 @@ from context_node.state.shard.policies import policy_decoder
 from context_node.storage.databases.packing import unpacked_bytes
 
 SPLIT_VERSION: Final = 2
-"""The version of the algorithm that splits a backup into requests. Increase it if a change splits
-the same backup differently."""
+"""The version of the algorithm that splits a backup into parts to upload during a restore. Increase
+it whenever the split changes, or a resumed restore would skip the wrong parts."""
 
 PART_BYTES: Final = 512 << 10
 """The size in bytes at which a restore sends its buffered rows to a shard. A request can be
@@ -116,7 +117,7 @@ def backup_id_in(restored: str) -> str:
 
 
 def cluster_id_in(restored: str) -> str:
-    """Extract the backed-up cluster's id from the id of a restore, which has the form
+    """Return the id of the cluster that a restored backup came from. `restored` has the form
     `BACKUP/CLUSTER/VERSION`."""
     return restored.partition("/")[2].partition("/")[0]
 
@@ -128,8 +129,11 @@ async def plan_restore(
     on_progress: Callable[[int], None] = lambda _messages: None,
     known: KnownErasures | None = None,
 ) -> RestorePlan:
-    """Prepare a restore: read and verify the whole backup, and look up in `known` which of its
-    contexts and messages have been erased since. Raises `BackupError`."""
+    """Read and verify a whole backup, and plan its restore into a cluster with `shards` shards.
+
+    `known` lists erased contexts and messages, which the restore must not bring back. `on_progress`
+    receives the number of messages read so far. Raises `BackupError`.
+    """
     plan = RestorePlan(destination, manifest, shards, await _newest_policies(destination, manifest))
     messages = 0
     for old in manifest.shards:

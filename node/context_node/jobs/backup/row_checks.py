@@ -95,9 +95,11 @@ _objects = msgspec.json.Decoder(dict[str, Any])
 
 
 def read_message(seq: int, body_json: bytes, packed_info: bytes) -> str | None:
-    """Check that a restored message is well-formed, has this seq, and matches its stored token
-    counts (`packed_info`). Returns its client-chosen id, if any. Raises one of the exceptions in
-    `MALFORMED`."""
+    """Validate a message that is being restored, and return its client-chosen id, if any.
+
+    Raises one of the exceptions in `MALFORMED` if the message cannot be decoded, has the wrong seq,
+    or disagrees with the token counts in `packed_info`.
+    """
     body, info = _bodies.decode(body_json), info_decoder.decode(packed_info)
     _check_depth(body_json)
     is_sound = (
@@ -127,10 +129,10 @@ def message_id(body: bytes) -> str | None:
 
 
 def checked_items(extents: Sequence[Extent], messages: Mapping[int, BodyWithInfo]) -> list[Item]:
-    """Rebuild and validate the contents of a restored window.
+    """Rebuild a window from a backup, and check that it matches the backed-up `messages`.
 
-    `extents` is the window's stored form, which refers to messages by seq, and `messages` supplies
-    those messages. A mismatch raises one of the exceptions in `MALFORMED`.
+    `extents` lists the window's contents, referring to messages by seq. Invalid data raises an
+    exception listed in `MALFORMED`, such as `LookupError`.
     """
     items = restore_items(extents, messages)
     for item in message_items(items):
@@ -141,8 +143,8 @@ def checked_items(extents: Sequence[Extent], messages: Mapping[int, BodyWithInfo
 
 
 def check_rewrite(version: int, record: bytes) -> None:
-    """Validate a restored row that describes what a context's window contained at an earlier
-    `version`. Raises one of the exceptions in `MALFORMED`."""
+    """Validate a snapshot of a past window that is being restored from a backup. If it is invalid,
+    raise one of the exceptions in `MALFORMED`."""
     rewrite = read_rewrite(record)
     # The record of a restore from an archive has no last seq.
     last_seq = SEQ_MASK if rewrite.last_seq == -1 else rewrite.last_seq
@@ -154,7 +156,8 @@ def check_rewrite(version: int, record: bytes) -> None:
 
 
 def check_patched(rows: Sequence[PatchedRow]) -> None:
-    """Validate restored changes to messages' metadata. Raises `Unprocessable`."""
+    """Validate a backup's rows of edited message metadata. Raises `Unprocessable` if one is
+    malformed."""
     try:
         for row in rows:
             _check_object(row.members)

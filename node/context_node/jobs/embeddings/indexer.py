@@ -89,7 +89,7 @@ class _Step:
 
     before: Progress
     seq: int
-    """The seq of the last message that will have been embedded once this step is stored."""
+    """The seq of the context's last message in this batch of messages to embed."""
     bodies: list[BodyRow] = field(default_factory=list)
     rows: list[Row] = field(default_factory=list)
 
@@ -128,19 +128,22 @@ class Indexer:
         self._loop = asyncio.get_running_loop()
         self._worker = Worker(self._loop, "vectors")
         self._queue: dict[str, None] = {}
-        """The contexts that may lack vectors, the longest waiting first."""
+        """The ids of the contexts that may have messages to embed, in the order they were queued.
+        The dict serves as an ordered set."""
         self._batch: list[str] = []
         """The ids of the contexts that are being embedded right now."""
         self._scans: dict[int, tuple[float, str]] = {}
-        """The pending scans for contexts that lack vectors. Maps each shard to (earliest time to
-        continue, last context id scanned)."""
+        """The shards that must still be scanned for messages without embeddings, as `{shard: (time
+        to resume the scan, last context id scanned)}`."""
         self._erased: set[str] = set()
         """The ids of contexts in which data was erased, and whose vectors still have to be cleaned
         up."""
         self._examined: dict[int, object] = {}
-        """Tracks which shards' vectors have been checked against their messages. Maps each shard to
-        the database that was checked, so that a replaced database is checked again. The value is
-        None for a shard that is not on this node."""
+        """The shards whose embeddings have been checked against their messages.
+
+        Each value is the shard's database at that time, or None if the shard was not on this node.
+        A shard is checked again when its database is replaced.
+        """
         self._changing = asyncio.Lock()
         """Serializes changes to the vector database, so that storing new vectors cannot race with
         deleting those of erased messages."""
@@ -186,11 +189,11 @@ class Indexer:
             self._store.close()
 
     async def in_thread(self, job: Callable[[], T], *, is_deleting: bool = False) -> T:
-        """Run `job` on the vector database's thread, and return its result.
+        """Run `job` on the vector database's thread, and return its result. Raises `RunError` if
+        the database fails.
 
-        If the database fails, this raises `RunError` and deletes the file, so that all vectors are
-        recomputed. If the disk is merely full, the file is kept. Pass `is_deleting=True` for a job
-        that erases vectors, to have the file deleted even then.
+        A failed database is deleted and rebuilt, unless the cause is a full disk. `is_deleting`
+        marks a job that erases user data: if it fails, the database is always deleted.
         """
         if self._worker.is_closed:
             raise RunError("store", "The node is stopping.")

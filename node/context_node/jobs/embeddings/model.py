@@ -45,10 +45,12 @@ BATCH_S: Final = 60.0
 """Timeout for one call to the embedding model during background indexing."""
 
 QUERIES_MAX: Final = 64
-"""Maximum number of cached query vectors, and of queries waiting for the model."""
+"""How many search queries have their embeddings cached. It also limits how many queries may wait
+for the embedding model at once."""
 
 MISSES_MAX: Final = 3
-"""After this many consecutive failures or timeouts, searches skip the model for `PAUSE_S`."""
+"""After the embedding model fails or times out this many times in a row, searches do without it for
+`PAUSE_S` seconds."""
 
 PAUSE_S: Final = 5.0
 
@@ -67,13 +69,18 @@ PROBES: Final = (
     "Moss grows slowly on the north side of old stones.",
     "明天图书馆不开门。",
 )
-"""Sample texts that are embedded to detect a change of model, since another model gives other
-vectors. Searches also use them to measure how similar unrelated text is to a query."""
+"""Fixed sample sentences for the embedding model. If their vectors change, the model has been
+replaced.
+
+They also give searches a baseline: the score that irrelevant text gets for a query.
+"""
 
 
 def model_input(text: str) -> str:
-    """Truncate and clean a text for embedding. Returns "" if it has no letter or digit, because its
-    vector would be close to every short query."""
+    """Truncate and clean a text for embedding.
+
+    Returns "" for a text without letters or digits, which would otherwise match every short query.
+    """
     text = text.strip()[:TEXT_CHARS_MAX].encode(errors="replace").decode()
     return text if any(map(str.isalnum, text)) else ""
 
@@ -94,8 +101,8 @@ class Model:
 
     def __init__(self, name: str, options: EmbeddingOptions) -> None:
         self.fingerprint = b""
-        """The embedding model's vectors for a few fixed texts, which show whether the model has
-        been replaced. Empty while the model is disabled."""
+        """The vectors that the embedding model returns for a few fixed texts. If they change, the
+        model has been replaced. Empty while the model is disabled."""
         self.is_suspect = False
         """Whether embedding a search query has failed since the model's last health check. If so,
         the indexer checks the model again at once."""
@@ -124,14 +131,19 @@ class Model:
         return b"".join(vectors)
 
     def adopt(self, fingerprint: bytes) -> None:
-        """Enable the embedding model for searches. `fingerprint` identifies it, as returned by
-        `probe`. The caller must already have deleted the stored vectors of any other model."""
+        """Start using the embedding model for searches. `fingerprint` identifies the model, and
+        comes from `probe()`.
+
+        Delete any other model's stored vectors first, because vectors from different models cannot
+        be compared.
+        """
         if fingerprint != self.fingerprint:
             self.forget_queries()
         self.fingerprint, self._misses = fingerprint, 0
 
     def suspend(self) -> None:
-        """Disable the model until the next `adopt`, so that searches use only keywords."""
+        """Stop using the embedding model for searches, for example after a failure. Searches use
+        only keywords until `adopt` enables the model again."""
         self.fingerprint = b""
 
     def forget_queries(self) -> None:
@@ -299,8 +311,8 @@ class LocalModel:
         self._process: asyncio.subprocess.Process | None = None
         self._number = 0
         self._turn = asyncio.Lock()
-        """Lets only one text at a time be sent to the child process. It is released after each
-        text, so a search query need not wait for a whole batch."""
+        """The lock for sending a text to the subprocess that runs the embedding model. It is taken
+        per text, so a search query need not wait for a whole batch."""
 
     async def start(self) -> None:
         """Start a new child process and wait until it has loaded the model. Raises `RunError`."""
@@ -377,12 +389,13 @@ def cosines(query: bytes, joined: bytes) -> Floats:
 
 
 def closeness(found: Floats, unrelated: Floats) -> Floats:
-    """Rescale the cosine similarities between a query and a chat's messages (`found`), so that the
-    median becomes 0 and an exact match stays 1. This makes scores comparable across embedding
-    models.
+    """Normalize similarity scores, so that they are comparable across embedding models. The median
+    becomes 0, and an exact match stays 1.
 
-    A short chat has too few messages for a reliable median. So the query's similarities to some
-    unrelated sample texts (`unrelated`) are included in it.
+    Args:
+        found: The scores to normalize: a query's cosine similarities to a chat's messages.
+        unrelated: The query's similarities to unrelated sample texts. These count towards the
+            median, to keep it reliable for short chats.
     """
     # The cap prevents a division by zero when most messages equal the query.
     ordinary = min(0.99, float(np.median(np.concatenate([found, unrelated]))))

@@ -1,8 +1,8 @@
-"""Stores a node's embedding vectors in a SQLite database, which only one thread may use.
+"""Stores the embeddings of a node's messages in SQLite, for semantic search. Use it from one thread
+only.
 
-The database also records up to which seq each context has been processed. Erased messages and those
-without text get no vector. If a crash loses the last transactions, those messages are simply
-embedded again. Deleted vectors are wiped from both the file and its WAL.
+The database also tracks each context's progress, so any embeddings lost in a crash are computed
+again. Deleted embeddings are wiped from both the file and its write-ahead log.
 """
 
 import json
@@ -48,7 +48,7 @@ class EmbeddingCounters:
 
 
 class Progress(NamedTuple):
-    """Records up to which message a context's embedding vectors have been computed."""
+    """How far the background job that computes embeddings has got in one context."""
 
     id: str
     shard: int
@@ -103,8 +103,9 @@ class VectorStore:
         remove_vectors(self._data_dir)
 
     def model(self) -> tuple[str, bytes]:
-        """Return the name of the embedding model that made the stored vectors, and the sample
-        vectors that identify it. Both are empty in a new database."""
+        """Return the name and fingerprint of the embedding model that made the stored vectors. The
+        fingerprint is the model's output for a few fixed texts. Both are empty in a new
+        database."""
         rows = self._database.execute("SELECT name, fingerprint FROM model").fetchall()
         return cast(tuple[str, bytes], rows[0]) if rows else ("", b"")
 
@@ -156,12 +157,13 @@ class VectorStore:
                 database.executemany("INSERT OR REPLACE INTO vectors VALUES(?, ?)", keyed)
 
     def delete(self, gone: Iterable[str], kept: Iterable[tuple[Progress, Sequence[int]]]) -> None:
-        """Delete vectors, leaving no trace of them in the database's files.
+        """Delete message embeddings, leaving no trace of them in the database's files.
 
         Args:
-            gone: The ids of contexts that lose all their vectors.
-            kept: A (progress, seqs) pair for each context that loses only some. The vectors of
-                `seqs` are deleted, as are any after `progress.seq`.
+            gone: The ids of the contexts whose embeddings are all deleted.
+            kept: The contexts that keep some embeddings, as (progress, seqs to delete) pairs.
+                `progress` says up to which message the context counts as indexed. Embeddings of
+                later messages are deleted too.
         """
         between = "DELETE FROM vectors WHERE key BETWEEN ? AND ?"
         with self._database as database:

@@ -156,11 +156,11 @@ def _find_proxy(url: str) -> str | None:
 
 
 def check_status(status: int, data: bytes, advices: Mapping[int, str] | None = None) -> None:
-    """Raise `RunError` unless the HTTP status is 2xx. If the server rejected this particular input,
-    the subclass `Refused` is raised.
+    """Raise `RunError` unless a summary model or webhook responded with a 2xx status. The subclass
+    `Refused` means that the input was at fault, for example by being too long.
 
-    The error message includes the provider's error code from the response body `data`, and a hint
-    for the user. Pass `advices` to supply your own hints by status.
+    `data` is the response body. `advices` maps statuses to troubleshooting hints for the error
+    message, replacing the default hints.
     """
     if not 200 <= status < 300:
         code = _error_code(data)

@@ -285,7 +285,8 @@ def decode_secret(key: str) -> bytes:
 
 
 def signature(secret: bytes, message_id: str, at_s: int, body: bytes) -> str:
-    """Compute the `webhook-signature` header of a request."""
+    """Sign an outgoing webhook request with HMAC-SHA256, and return the value of its
+    `webhook-signature` header."""
     signed = hmac.digest(secret, b"%b.%d.%b" % (message_id.encode(), at_s, body), "sha256")
     return f"v1,{base64.b64encode(signed).decode()}"
 
@@ -304,8 +305,12 @@ _ROLE = re.compile("[a-z_]{1,32}")
 
 
 def read_replacement(given: Any) -> list[NewMessage]:
-    """Parse and validate the messages that a webhook returned. They may be in Context Store's own
-    format or that of a supported LLM SDK. Raises `RunError`."""
+    """Parse the messages, such as a summary, that a policy's webhook returned to replace part of a
+    window.
+
+    Accepts Context Store's format and those of the supported LLM SDKs. Raises `RunError` if the
+    messages are invalid.
+    """
     if not isinstance(given, list) or len(given) > MESSAGES_MAX:
         raise RunError(
             "invalid",
@@ -315,8 +320,8 @@ def read_replacement(given: Any) -> list[NewMessage]:
 
 
 async def check_size(run: CompactorRun, messages: Sequence[NewMessage]) -> None:
-    """Raise `RunError` if the messages from a summarizing model or a webhook are too long. They may
-    exceed `run.max_tokens` by the factor `TOLERANCE`."""
+    """Raise `RunError` if the output of a summarization model or webhook has more than
+    `run.max_tokens * TOLERANCE` tokens."""
     parts = [part for message in messages for part in message.parts]
     counts = (_count_message(run.tokenizer, message.parts) for message in messages)
     await vocabularies.load(run.tokenizer)

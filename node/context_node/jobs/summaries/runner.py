@@ -1,13 +1,10 @@
-"""Shortens full windows by calling summarizing models and webhooks, for the shards that this node
-leads.
+"""Calls models and webhooks in the background to summarize the old messages of full windows.
 
-A context has at most one such call at a time, and the node at most `compactions_max`. The tenant
-with the fewest running calls goes next. A failure leaves the window unchanged, and is retried with
-exponential backoff.
+Each node does this for the shards that it leads, with at most one call per context at a time.
+Tenants share the node's `compactions_max` concurrent calls fairly.
 
-If a model or webhook keeps failing for a tenant, a circuit breaker pauses that tenant's calls to
-it, and the cluster's status reports the problem. A new API key or a change of the policy ends the
-pause.
+A failed call leaves the window unchanged, and is retried with backoff. If a tenant's calls to one
+endpoint keep failing, a circuit breaker pauses them.
 """
 
 import asyncio
@@ -67,22 +64,23 @@ WRITE_TRIES, WRITE_PAUSE_S = 5, 0.5
 leaderless or overloaded."""
 
 WORKING_S = 900.0
-"""For how many seconds after a successful summary the policy's settings are assumed to be correct.
+"""For this many seconds after a successful summary, HTTP 400 errors from the model are left out of
+the policy's status.
 
-An HTTP 400 from the model could be caused by one chat or by the settings. During this time it is
-blamed on the chat alone. Later, it also appears in the policy's status.
+The recent success shows that the policy works, so the error is probably caused by a single chat.
 """
 
 REFUSED_CONTEXTS_MIN = 3
-"""How many different contexts a summarizing model or webhook must reject before it is reported as
-unhealthy. It must also have had no success for `WORKING_S` seconds."""
+"""A summarizing model or webhook is reported as unhealthy once it has rejected this many different
+chats, with no success for `WORKING_S` seconds."""
 
 REVIEW_S = 1.0
 """Seconds between updates of the health status that says whether summarizing models and webhooks
 work."""
 
 STOP_S = 2.0
-"""Maximum seconds that a stopping node spends on recording that a running summary was cancelled."""
+"""A node that shuts down cancels its running summaries. This is the timeout, in seconds, for
+recording such a cancellation."""
 
 _LATE = VersionConflict, ContextNotFound, ContextTombstoned
 """The errors that mean that the context changed or was deleted before its summary arrived."""
@@ -110,8 +108,8 @@ class _Failing:
     since_s: float
     last_s: float
     refused: set[str] = field(default_factory=set)
-    """The ids of the contexts whose messages this model or webhook has rejected. At most
-    `REFUSED_CONTEXTS_MIN` are kept."""
+    """The ids of the contexts that this model or webhook has refused to summarize. Only the first
+    `REFUSED_CONTEXTS_MIN` are kept, which is enough to decide whether it is unhealthy."""
 
     @property
     def refuses_all(self) -> bool:
@@ -122,8 +120,9 @@ class Compactors:
     """Shortens full windows in the background, by having a model or a webhook replace their old
     messages.
 
-    `jitter` returns random numbers in [0, 1). `tenant_of` maps a context id to its tenant, so that
-    tenants get a fair share of the calls.
+    Args:
+        jitter: Returns a random number in [0, 1), to vary the delay before a retry.
+        tenant_of: Returns a context id's tenant, so that calls are shared fairly among tenants.
     """
 
     def __init__(
@@ -150,23 +149,23 @@ class Compactors:
         self._tenant_of = tenant_of
         self._loop = asyncio.get_running_loop()
         self._busy: dict[Key, str] = {}
-        """The contexts for which a summary is in progress, each with the address of its model or
-        webhook, or "" until that is known."""
+        """Maps each context that is being summarized to the address of the model or webhook doing
+        the work. The address is "" until it is known."""
         self._paused: dict[Key, str] = {}
-        """The error to show on each context whose summary is being skipped because its model or
-        webhook keeps failing."""
+        """Error messages, by context, for summaries that are on hold because the summarizing model
+        or webhook keeps failing."""
         self._served_s: dict[str, float] = {}
         """When each tenant last started a summary, so that the tenant that has waited longest can
         go next."""
         self._works_until_s: dict[str, float] = {}
-        """For each policy, the time until which its settings are assumed to be correct because a
-        summary recently succeeded. Until then, if the model rejects a chat, the policy is not
-        reported as broken."""
+        """For each policy that recently produced a summary, the time until which it is assumed to
+        work. Until then, a request that the summary model rejects is blamed on the chat, not on the
+        policy."""
         self._calls = HttpCalls(options.compactor_keys_dir)
 
     def paused_count(self) -> int:
-        """Return how many models and webhooks are paused because they keep failing. Each counts
-        once per affected tenant."""
+        """Return the number of summarizing models and webhooks that are paused after repeated
+        failures. A model that is paused for two tenants counts twice."""
         return self.circuits.open_count(self._loop.time())
 
     async def run(self) -> None:
@@ -190,8 +189,11 @@ class Compactors:
             await self._calls.close()
 
     async def _keep_reviewing(self) -> None:
-        """Periodically update `health` to say whether a summarizing model or webhook keeps failing.
-        Failures are forgotten once they are old, or their API key or policy has changed."""
+        """Periodically report in `health` whether any summarizing model or webhook keeps failing.
+
+        A failure stops counting when it is old, or when the user changes the policy or API key
+        involved.
+        """
         while True:
             for config, one in list(self._failing.items()):
                 if (
@@ -237,8 +239,8 @@ class Compactors:
         return {address for address, runs in Counter(self._busy.values()).items() if runs >= most}
 
     async def _work(self, key: Key) -> None:
-        """Have a model or a webhook replace one context's old messages, if that is due. Errors are
-        logged, never raised."""
+        """Shorten one context's window with its summary model or webhook, if that is due. Errors
+        are logged, never raised."""
         began_s = self._loop.time()
         try:
             run = await self._runs.begin(key, partial(self._pause_ms, key))
@@ -268,10 +270,12 @@ class Compactors:
             self._runs.due.wake()
 
     def _pause_ms(self, key: Key, compactor: Compactor, shows_error: bool) -> int:
-        """Return how many milliseconds a context's summary must wait, because its model or webhook
-        is too busy or keeps failing. If the result is 0, the summary is now counted as running.
+        """Mark a context's summary as running and return 0, or return the milliseconds that it must
+        wait.
 
-        `shows_error` says whether the context already reports an error from an earlier attempt.
+        A summary waits while its model or webhook is busy or keeps failing. `shows_error` says
+        whether the context already reports a failure. If not, it may run once without calling the
+        failing service, just to record the error.
         """
         address, tenant = compactor.address(), self._tenant_of(key[1])
         if address in self._full_addresses():
@@ -356,8 +360,8 @@ class Compactors:
         raise AssertionError(f"no compactor for {type(run.compactor).__name__}")
 
     async def _inlined(self, run: CompactorRun) -> CompactorRun:
-        """Return a copy of `run` whose messages contain their attachments' content instead of
-        references, ready to be sent to a webhook."""
+        """Load the attachments of the messages that a webhook is about to summarize. Returns a copy
+        of `run` with the files' content in place of references."""
         try:
             messages = await self._with_files(run.context_id, run.messages)
         except ApiError as error:
@@ -411,7 +415,8 @@ class Compactors:
 # --- configurations that keep failing ------------------------------------------------------------
 
 FAILURES_MAX = 5
-"""Number of consecutive failures that open a circuit breaker."""
+"""The number of consecutive failures after which calls to a summarizing model or webhook are
+paused."""
 
 CIRCUIT_BACKOFF = Backoff(first_s=10.0, max_s=300.0)
 
@@ -424,8 +429,8 @@ the longest retry delay, so failures are never forgotten between retries."""
 class _Circuit:
     failures: int = 0
     until_s: float = 0.0
-    """While the circuit breaker is open, the time at which the next trial call is allowed. Before
-    it opens, the time of the last failure."""
+    """The time until which calls to a failing model or webhook are paused. If it has not failed
+    often enough to be paused, this is the time of its last failure."""
 
 
 class Circuits:
@@ -440,8 +445,8 @@ class Circuits:
         self._failing: dict[Hashable, _Circuit] = {}
 
     def allows(self, config: Hashable, now_s: float) -> bool:
-        """Return whether the circuit breaker for `config` allows a call now. An open breaker allows
-        a single trial call after each pause."""
+        """Return whether the model or webhook identified by `config` may be called now. After
+        repeated failures, only an occasional trial call is allowed."""
         circuit = self._failing.get(config)
         if circuit is None or circuit.failures < FAILURES_MAX:
             return True
@@ -451,8 +456,8 @@ class Circuits:
         return True
 
     def note(self, config: Hashable, now_s: float, *, has_failed: bool) -> bool:
-        """Record whether a call to a model or webhook failed. Returns True if this failure has just
-        opened the circuit breaker."""
+        """Record the outcome of a call to the model or webhook that `config` identifies. Repeated
+        failures suspend calls to it. Returns True for the failure that first suspends them."""
         if not has_failed:
             self._failing.pop(config, None)
             return False
@@ -465,12 +470,13 @@ class Circuits:
         return circuit.failures == FAILURES_MAX
 
     def is_open(self, config: Hashable) -> bool:
-        """Return whether a circuit breaker is open, so that only occasional trial calls are
-        allowed."""
+        """Return whether the circuit breaker for a summary model or webhook (`config`) has tripped
+        after repeated failures. Only occasional trial calls are then allowed."""
         return config in self._failing and self._failing[config].failures >= FAILURES_MAX
 
     def open_count(self, now_s: float) -> int:
-        """Count the open circuit breakers, except those that have long been unused."""
+        """Count the circuit breakers that are pausing calls to a failing summary model or webhook.
+        Those whose last pause ended over `FORGOTTEN_S` seconds ago are ignored."""
         return sum(
             circuit.failures >= FAILURES_MAX and now_s < circuit.until_s + FORGOTTEN_S
             for circuit in list(self._failing.values())

@@ -1,13 +1,13 @@
 """Decides which contexts need a summary, and which of their messages to summarize.
 
-A context is queued when its window grows beyond its policy's threshold. A shard's new leader
-rebuilds the queue by scanning the shard. The queue must never miss a context, but extra entries are
-harmless, because each is checked again before the model or webhook is called.
+A context is queued when its window outgrows the policy's threshold. Any messages that the window
+has already dropped are summarized first.
 
-If a window has overflowed and dropped messages, those messages are summarized first.
+The queue must never miss a context, so a new leader rebuilds it by scanning its shard. Needless
+entries are harmless, because each is checked again before work begins.
 
-Each attempt (a *run*) is recorded in the shard's Raft log, so that no other node duplicates it. Its
-result is stored only if the chosen messages have not changed meanwhile.
+Each attempt is recorded in the Raft log, so that no other node repeats it. The summary is discarded
+if its messages have changed in the meantime.
 """
 
 import asyncio
@@ -73,17 +73,17 @@ Key = tuple[int, str]
 
 @dataclass(slots=True)
 class Due:
-    """The scheduling state of a context that waits for a model or a webhook to shorten its
-    window."""
+    """The scheduler's record of one context that is waiting to be summarized."""
 
     at_ms: int = 0
     """The earliest time (Unix ms) at which to try summarizing this context."""
     seen_version: int = -1
-    """The version that the context had when the scheduler last found nothing in it to summarize. If
-    that happens twice at the same version, the context is removed from the queue."""
+    """The context's version when a check last found nothing to summarize, or -1. The context leaves
+    the queue only after a second check at the same version, so that a concurrent append is not
+    missed."""
     address: str = ""
-    """The address of the model or webhook, if the context is waiting because that server has too
-    many calls running. Otherwise empty."""
+    """The address of the busy model server or webhook for which this context's summary is waiting.
+    Empty if it is not waiting for one."""
     tenant: str | None = None
     """The context's tenant, for fair scheduling. None until it is looked up."""
 
@@ -103,10 +103,10 @@ def needs_run(context: Context, plan: Plan) -> bool:
 
 
 class DueContexts:
-    """The queue of contexts that are waiting for a model or a webhook to shorten their windows.
+    """The queue of contexts whose windows need summarizing.
 
-    Call `note` whenever a context changes. Also start `run` as a task, which refills the queue when
-    this node becomes a shard's leader.
+    Call `note` whenever a context changes. Keep `run` going in the background: it scans a shard for
+    such contexts when this node becomes its leader.
     """
 
     def __init__(self, shards: ShardDirectory) -> None:
@@ -157,15 +157,18 @@ class DueContexts:
         self.wake()
 
     def drop(self, key: Key) -> None:
-        """Remove a context from the queue."""
+        """Remove a context from the queue of those waiting for a summary."""
         self._due.pop(key, None)
 
     def get(self, key: Key) -> Due | None:
         return self._due.get(key)
 
     def ready(self, now_ms: int, full: Container[str]) -> Iterator[tuple[Key, Due]]:
-        """Yield the queued contexts that may be summarized now, longest waiting first. `full` holds
-        the addresses of the models and webhooks that are at their limit of concurrent calls."""
+        """Yield the queued contexts that may be summarized now, longest waiting first.
+
+        `full` holds the addresses of the summary models and webhooks that are too busy to take
+        another call.
+        """
         for key, due in self._due.copy().items():
             # A context that was postponed for a busy server may go as soon as that server has room.
             is_ready = due.at_ms <= now_ms or (due.address and due.address not in full)
@@ -173,12 +176,14 @@ class DueContexts:
                 yield key, due
 
     def wake(self) -> None:
-        """Wake all tasks that wait in `changed`."""
+        """Wake the tasks that are waiting to start a summary. Called when a context is queued or a
+        running summary ends."""
         self._changed.set()
         self._changed = asyncio.Event()
 
     async def changed(self, timeout_s: float) -> None:
-        """Wait until a context is queued or a running summary ends, for at most `timeout_s`."""
+        """Wait up to `timeout_s` seconds for the scheduler to have new work: a context needs a
+        summary, or a summarizer call has ended."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._changed.wait()
@@ -242,8 +247,8 @@ ITEMS_AT_ONCE = 100
 windows take at most 0.5 ms, so they are handled on the event loop."""
 
 TURN_S = 0.05
-"""Maximum seconds that a summary's write to the Raft log waits for clients' appends, so that they
-can share one fsync."""
+"""Maximum seconds for which the summary scheduler delays a Raft log write, in the hope of sharing
+one fsync with clients' writes."""
 
 WRITE_MS = 5_000
 """Milliseconds allowed for storing a summary, on top of the model's timeout. An attempt that
@@ -263,14 +268,15 @@ ReadMessages = Callable[[Replica, Context, list[Range]], Awaitable[list[StoredMe
 class CompactorRun(msgspec.Struct, frozen=True, kw_only=True):
     """One attempt to have a model or a webhook shorten a context's window.
 
-    `covers` is the first and last seq of the messages to replace. The result is discarded if they
-    have changed since the context was at `version`.
+    `covers` is the seq range of the messages to replace, as read at the context's `version`. If
+    those messages change in the meantime, the result is discarded.
     """
 
     key: Key
     name: str
-    """An id for this attempt to shorten a window, unique in the cluster. It is sent as the
-    `webhook-id` header, and serves as the idempotency key when the result is stored."""
+    """A cluster-wide unique id for this attempt to summarize messages. It is the idempotency key
+    for storing the result. If the policy calls a webhook, it is also sent as the `webhook-id`
+    header."""
     number: int
     compactor: Compactor
     failures: int
@@ -282,18 +288,19 @@ class CompactorRun(msgspec.Struct, frozen=True, kw_only=True):
     version: int
     incarnation: int
     used_tokens: int
-    """The token count of the messages that are being summarized or sent to the webhook."""
+    """The total tokens of the messages that this run is to summarize."""
     max_tokens: int
     """The token limit for the summary, or for the messages that a webhook returns."""
     tokenizer: str
     model: str
     messages: bytes
-    """The messages to summarize or to send to the webhook, as a JSON array."""
+    """The messages to be summarized, as a JSON array."""
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """The last error of a policy's model or webhook on this node."""
+    """The last error that this node got from the model or webhook that writes a policy's
+    summaries."""
 
     at_ms: int
     text: str
@@ -302,8 +309,8 @@ class Failure:
 
 
 class Scheduler:
-    """Chooses the messages to summarize in the shards that this node leads, and records each
-    attempt's start and failure in the shard's Raft log."""
+    """Decides which messages to summarize, for the shards that this node leads. It also writes to
+    the Raft log when a summary starts or fails."""
 
     def __init__(
         self, store: ReplicaStore, rules: Rules, now_ms: Callable[[], int], read: ReadMessages
@@ -339,18 +346,18 @@ class Scheduler:
         )
 
     async def turn(self) -> None:
-        """Wait briefly for the next batch of clients' appends, so that a summary's write to the
-        Raft log can share their fsync."""
+        """Briefly delay writing a summary until other writes are about to go to disk, so that they
+        can share one fsync."""
         await self._store.next_batch(TURN_S)
 
     async def begin(
         self, key: Key, pause_ms: Callable[[Compactor, bool], int]
     ) -> CompactorRun | None:
-        """Choose a context's next messages to summarize, and record the attempt in the Raft log.
-        Returns the job to run, or None if there is nothing to do now.
+        """Prepare a context's next summary: choose the messages, and record the attempt in the Raft
+        log. Returns the job to run, or None if none is due.
 
-        `pause_ms(settings, last_attempt_failed)` lets the caller postpone the attempt. It returns a
-        delay in milliseconds, or 0 to go ahead.
+        The callback `pause_ms` returns how long to postpone the job, or 0 to go ahead. It receives
+        the summarizer's settings and whether the last attempt failed.
         """
         due = self.due.get(key)
         replica = self._shards.held(key[0])
@@ -417,11 +424,11 @@ class Scheduler:
     async def _read_evicted(
         self, replica: Replica, context: Context, plan: Plan, window: Window
     ) -> tuple[int, list[Item]]:
-        """Read messages that overflowed the window before they could be summarized. Takes the
-        oldest ones, up to about one window's worth.
+        """Fetch messages that left the window without being summarized, so that a summary can still
+        cover them. Reads about one window's worth, oldest first.
 
-        Returns (first seq for the summary to cover, messages). The list is empty if there are no
-        such messages or the read fails.
+        Returns (seq at which that summary should start, messages). The list is empty if there are
+        none or the read fails.
         """
         if not (evicted := context.meta.window.unsummarized):
             return 0, []
@@ -453,9 +460,12 @@ class Scheduler:
         now_ms: int,
         pause_ms: Callable[[Compactor, bool], int],
     ) -> tuple[Context, Plan, Compactor] | None:
-        """Check whether a queued context's summary may begin now. If so, return the context, its
-        effective window settings, and its model or webhook. Otherwise postpone the context or
-        remove it from the queue, and return None."""
+        """Return (context, window settings, summarizer settings) if a queued context can be
+        summarized now.
+
+        Otherwise return None. The context is rescheduled if it is too early, or dropped from the
+        queue if it needs no summary.
+        """
         context = replica.context(key[1])
         if context is None or context.meta.status != ACTIVE:
             self.due.drop(key)
@@ -505,8 +515,11 @@ class Scheduler:
             accepted(await replica.propose(command))
 
     async def charge(self, run: CompactorRun, tenant: str, billed: Sequence[object]) -> None:
-        """Add the tokens that a summary used to the tenant's daily usage. They are not recorded if
-        this node no longer leads the shard."""
+        """Add the tokens spent on a summary to the tenant's daily usage. `billed` holds the `usage`
+        objects from the model's responses.
+
+        Nothing is recorded if this node no longer leads the chat's shard.
+        """
         replica = self._shards.held(run.key[0])
         if replica is None or not isinstance(run.compactor, Summarize):
             return
@@ -533,8 +546,11 @@ async def _read_run(
     choice: Choice,
     compactor: Compactor,
 ) -> CompactorRun:
-    """Build the job for a summarizing model or a webhook, from the messages in `items` whose seqs
-    are in the range `choice`. `number` is the serial number of this attempt for the context."""
+    """Collect the messages and settings for one call to a summarizing model or webhook.
+
+    `choice` says which of the messages in `items` to summarize. `number` is the call's serial
+    number within its context.
+    """
     read = partial(_read_range, items, choice, meta.last_seq)
     messages, tokens = await in_thread_if(len(items) > ITEMS_AT_ONCE, read)
     return CompactorRun(
@@ -557,8 +573,8 @@ async def _read_run(
 
 
 def _read_range(items: Sequence[Item], choice: Choice, last_seq: int) -> tuple[bytes, int]:
-    """Return the messages in `items` whose seqs are in the range `choice`, as (JSON array, total
-    tokens)."""
+    """Return the window's messages that were chosen for a summary, as (JSON array, total tokens).
+    `last_seq` is the context's newest seq."""
     inside = items_in(items, choice.first, choice.last, last_seq)
     messages = b"[%b]" % b",".join([item.body for item in inside])
     return messages, sum(item.tokens for item in inside)

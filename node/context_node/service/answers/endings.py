@@ -46,10 +46,10 @@ class Endings:
     histories: HistoryReader
 
     async def seal(self, live: LiveContext, seq: int, ending: Interruption) -> None:
-        """Save the interrupted answer `seq` as finished, with the reason `ending` in its metadata.
-        Text that was streamed since the last save is included, if the app has allowed that.
+        """Mark the streaming answer `seq` as interrupted, with the reason `ending` in its metadata.
 
-        Raises `VersionConflict` on a concurrent write, which may be the app's own final save.
+        Any unsaved text is saved too, if the app that streamed it has opted in. Raises
+        `VersionConflict` on a concurrent write, such as that app's own final save.
         """
         context, draft = require_context(live.replica, live.id), live.drafts.get(seq)
         if draft is None:
@@ -69,12 +69,13 @@ class Endings:
             live.drafts.pop(seq, None)
 
     async def mark(self, live: LiveContext, seq: int, ending: Interruption) -> int:
-        """Record that an answer was interrupted, by appending an empty assistant message with the
-        reason `ending` in its metadata. The model never sees this message.
+        """Record that an answer was interrupted before any of its text was stored.
 
-        Use this when there is no partial answer to store the reason in, for example if the app died
-        before the model's first word. `seq` is the last message before the interruption. Returns
-        the new message's seq, or `seq` if nothing was appended.
+        This appends an empty assistant message after message `seq`, with the reason `ending` in its
+        metadata. The model never sees it.
+
+        Returns the new message's seq. If none is needed, as when the chat has moved on, returns
+        `seq`.
         """
         meta = require_context(live.replica, live.id).meta
         version = meta.version

@@ -39,23 +39,23 @@ logger = logging.getLogger("contextstore.service")
 TICK_S = 1.0
 
 STOP_WAIT_S = 1.0
-"""When a user stops an answer, the node waits this long for the app's final save before it ends the
-answer itself. The app's save is better, because it has all the text that the user has seen."""
+"""How long the node waits for the app to save an answer that the user has stopped. After that, the
+node ends the answer itself, possibly without the last words that the user saw."""
 
 LEASES_MAX = 256
 """The maximum number of answers that may be streaming into one context at the same time."""
 
 ATTEMPTS_MAX = 8
-"""How many times the node tries to save an interrupted answer as finished, if concurrent writes
-keep causing version conflicts."""
+"""Maximum number of attempts to mark a streaming answer as interrupted. An attempt can fail if
+another write changes the chat at the same time."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Leases(Operations):
-    """Manages leases. An app holds and renews a lease while it streams an answer, so that the node
-    notices if the app dies.
+    """Manages leases. A lease is an app's temporary right to stream an answer. The app keeps
+    renewing it, so the node notices if the app dies.
 
-    Call `check_level` first, to make sure that all nodes support leases. Each operation raises
+    Call `check_level` first, because older nodes do not support leases. Each operation raises
     `ContextNotFound` for an unknown context, and `ContextTombstoned` for a deleted one.
     """
 
@@ -64,8 +64,8 @@ class Leases(Operations):
     writes: Writes
     level: Callable[[], int]
     _tenures: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """Maps each shard that this node leads to `(Raft term, seconds as leader in that term)`. A new
-    leader uses this to give apps time to reconnect before it treats their answers as abandoned."""
+    """How long this node has led each of its shards, as `(Raft term, seconds)`. After a change of
+    leader, apps get time to reconnect before their unfinished answers count as abandoned."""
 
     def check_level(self) -> None:
         """Check that all nodes are new enough to support heartbeats (leases) for streaming answers.
@@ -131,11 +131,11 @@ class Leases(Operations):
     async def release_lease(
         self, context_id: str, lease_id: str, seq: int, ending: Interruption | None
     ) -> None:
-        """Record that one of an app's workers has stopped writing an answer, so that another worker
-        can take over at once.
+        """Release the lock that an app's worker holds while it writes an answer, so that another
+        worker can take over at once.
 
-        `seq` is the last message that the worker was answering or writing. If the answer was
-        interrupted, `ending` is the reason to store in the history.
+        `seq` is the last message that it worked on. If the answer was interrupted, `ending` says
+        why, and is stored in the history.
         """
         live = await self._find(context_id, lease_id)
         lease = live.leases.get(lease_id) or _add(live, lease_id)
@@ -209,11 +209,12 @@ class Leases(Operations):
         return live
 
     async def _is_free(self, live: LiveContext, lease_id: str) -> bool:
-        """Return whether an app's worker may start answering a question, given that no other worker
-        has asked this leader to.
+        """Try to claim a question for the app process that wants to answer it, and return whether
+        it may start.
 
-        A previous leader may have given the question to another worker. To find out, this checks
-        the replicated state for an earlier request.
+        Call this when this leader knows of no other claim. A previous leader may still have granted
+        one, so the replicated state is checked. If there is such a claim, returns False until it
+        must have expired.
         """
         # Leases exist only in memory, so the first worker for each question leaves an idempotency
         # key as a durable trace. The patch itself changes nothing: it removes a field that never
@@ -248,8 +249,8 @@ class Leases(Operations):
                 del live.drafts[seq]
 
     async def _end(self, live: LiveContext, lease_id: str, ending: Interruption | None) -> None:
-        """Save a worker's unfinished answers as finished, and then take away its right to answer
-        (its lease). `ending` is the reason to store if the worker was interrupted."""
+        """Release the lock (lease) that an app holds while it generates an answer. Any partial
+        answer is first made final, and marked with the reason `ending`, by default "abandoned"."""
         lease = live.leases.setdefault(lease_id, Lease())
         for _ in range(ATTEMPTS_MAX):
             with suppress(VersionConflict):
@@ -267,9 +268,8 @@ class Leases(Operations):
 
 
 def _revoke_replaced(live: LiveContext, new_id: str) -> None:
-    """Stop the streaming answers that have become obsolete because the user has regenerated an
-    answer or edited a question. `new_id` identifies the new attempt to answer, which keeps
-    running."""
+    """Stop the streaming answers that a regenerated answer or an edited question has made obsolete.
+    `new_id` identifies the writer of the new answer, which keeps running."""
     branch, new = require_context(live.replica, live.id).meta.branch, live.leases.get(new_id)
     for lease_id, lease in live.leases.items():
         is_other_turn = lease.seq and _turn_of(lease_id) and lease is not new
@@ -281,7 +281,7 @@ def _revoke_replaced(live: LiveContext, new_id: str) -> None:
 
 
 def _turn_of(lease_id: str) -> str:
-    """Extract the question's id from the id of a worker's attempt to answer it: `turn-7` from
+    """Return the part of a lease id that names the question being answered: `turn-7` for
     `turn-7:worker-a`. Returns "" if there is no colon."""
     return lease_id.rpartition(":")[0]
 

@@ -18,7 +18,8 @@ from context_node.state.api.answers import LEASE_LEVEL, Piece
 from context_node.state.api.errors import ApiError, MessageNotFound, TooLarge
 
 WATCH_S = 2
-"""The timeout of a long poll to the leader for an answer's new text."""
+"""How many seconds a shard's leader waits for more text of a streaming answer before it responds to
+a poll."""
 
 RETRY_S = 0.25
 """The pause before asking the leader again for an answer's new text after a failure, for example
@@ -38,10 +39,10 @@ class LiveText(Operations):
     async def show_piece(
         self, context_id: str, piece: Piece, message_bytes_max: int, may_store: bool
     ) -> None:
-        """Send subscribers the text that a streaming answer has gained since its last save. With
-        `may_store`, the node may also save that text if the app fails to finish the answer.
+        """Send the unsaved text of a streaming answer to the clients that are watching it.
 
-        Raises `TooLarge` if the message would exceed `message_bytes_max`.
+        `may_store` lets the node save this text itself if the app never finishes the answer. Raises
+        `TooLarge` if the message would exceed `message_bytes_max`.
         """
         live = self._with_draft(context_id, piece.seq)
         draft = live.drafts[piece.seq]
@@ -56,9 +57,11 @@ class LiveText(Operations):
 
     @read(On.SHARD_LEADER)
     async def watch_draft(self, context_id: str, seq: int, known: Piece | None) -> Piece | None:
-        """Wait for new text in the streaming answer `seq`, and return the text that is not saved
-        yet, if any. Other nodes call this on the leader as a long poll, passing their previous
-        result as `known`. It waits at most `WATCH_S` seconds."""
+        """Wait up to `WATCH_S` seconds for the streaming answer `seq` to grow. Returns its unsaved
+        text, or None if there is none.
+
+        Other nodes use this to long-poll the leader. `known` is the result of their previous call.
+        """
         live = self._with_draft(context_id, seq)
         draft = live.drafts[seq]
         # Longer than one poll, so that the answer still counts as watched between two polls.

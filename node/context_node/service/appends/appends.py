@@ -1,8 +1,7 @@
-"""Appends messages to a context: counts their tokens, and proposes them to Raft as one command.
+"""Appends messages to a context: counts their tokens, and writes them to the Raft log.
 
-A chat can be copied by reading its messages and appending them unchanged to another context. If all
-messages are copied, their `parent` fields recreate the branches left by edits and regenerated
-answers. If only one branch is copied, it becomes a linear history with new seqs.
+It also accepts messages exactly as they were read from another context, so that clients can copy a
+chat, including its edits and regenerated answers.
 """
 
 import asyncio
@@ -76,14 +75,14 @@ from context_windows.preparation.prepared_messages import PreparedMessage
 logger = logging.getLogger("contextstore.service")
 
 FORWARDED_BYTES_MAX = 32 << 20
-"""The maximum size of a window that is returned along with an append, in a cluster. It is half the
-limit for responses between nodes, so that a huge window cannot cause the append's acknowledgement
-to be lost."""
+"""In a cluster, the response to an append includes the window only up to this size. The response
+may be relayed between nodes, and exceeding their size limit (twice this) would lose the
+acknowledgement."""
 
 
 class Stepped(msgspec.Struct, frozen=True, array_like=True):
-    """The result of an append, with either the new window or the error that prevented reading
-    it."""
+    """The result of `step`, which appends messages and then reads the window. If only the read
+    failed, `error` is set instead of `window`."""
 
     appended: Appended
     window: WindowJson | None = None
@@ -98,14 +97,14 @@ class Retry:
     count: int = 0
     """How many attempts at this append have been rejected so far."""
     calls: Sequence[str] = ()
-    """A new tool result may belong to a tool call that has already left the window. These are the
-    ids of such calls, which the next attempt at the append must load from the history."""
+    """The ids of tool calls to load from the history before the append is retried. The append
+    contains their results, but the calls themselves are no longer in the window."""
 
 
 @dataclass(kw_only=True, eq=False)
 class Appends(Operations):
-    """The operations that append messages to a context. Also handles window reads that bring their
-    own settings, such as a model, because those may need a write too."""
+    """The operations that append messages to a context. Window reads that also change the context's
+    settings, such as its model, are handled here too."""
 
     windows: WindowReads
     histories: HistoryReader
@@ -116,9 +115,9 @@ class Appends(Operations):
     defaults: Defaults
     answers: LiveAnswers
     check_derived: Callable[[str, int], Awaitable[None]]
-    """A callback that keeps erased content from coming back. A new message can name another as its
-    source, and is erased too if that source has already been erased. The arguments are the context
-    id and the first new seq. See `MessageErasures.check_derived`."""
+    """A callback that erases newly appended messages if they were derived from a message that has
+    been erased. This keeps erased content from coming back. It takes the context id and the first
+    new seq."""
 
     @write(On.SHARD_LEADER)
     async def append(self, context_id: str, request: Append) -> Appended:
@@ -160,11 +159,14 @@ class Appends(Operations):
     async def window_for(
         self, context_id: str, settings: CallSettings, read: ReadWindow, may_write: bool
     ) -> WindowJson | None:
-        """Apply the settings sent with a read, such as a model or a budget, and return the window.
-        Returns None if that would change the context's settings and `may_write` is false.
+        """Return the window for a request that brings its own settings, such as a model or a
+        budget.
 
-        Raises `SettingsNeeded` if the client sent only a hash of its settings and the hash is
-        unknown. Also raises the errors of `WindowReads.window`.
+        New settings must first be saved to the context. If that is needed and `may_write` is false,
+        this returns None.
+
+        Raises `SettingsNeeded` if the client sent an unknown hash in place of its settings, and the
+        errors of `WindowReads.window`.
         """
         async with self.settings.lock(context_id):
             replica, context = await find_context(self.shards, context_id)
@@ -187,8 +189,11 @@ class Appends(Operations):
     async def _window(
         self, replica: Replica, context_id: str, settings: CallSettings | None, read: ReadWindow
     ) -> WindowJson:
-        """Read the window for a request that has just written to the context. Raises `Unavailable`
-        if the `settings` sent with that request have been replaced in the meantime."""
+        """Read the window to return in the response to a write.
+
+        `settings` are those that the request asked for, such as a model. Raises `Unavailable` if
+        the context no longer has them.
+        """
         # No read barrier is needed: the replica has applied that write and all earlier ones (H5).
         window = await self.windows.read_on(replica, context_id, read)
         if settings is not None and not self.settings.are_in_force(
@@ -229,8 +234,8 @@ class Appends(Operations):
     ) -> Appended:
         """Store any settings sent with an append, such as a model, and then append its messages.
 
-        If the client also wants the new window, pass that request as `read`, because it can name a
-        model that needs a different token budget.
+        `read` is the window request that will follow, if any. The model that it names can affect
+        the token budget.
         """
         # This also validates the parents, so it comes before anything is written.
         starts = _branch_starts(request.messages) if request.batch else []
@@ -306,8 +311,8 @@ class Appends(Operations):
         if_version: int | None,
         retry: Retry,
     ) -> Appended:
-        """Make one attempt at an append: build its command, and propose it. Raises `Stale` if it
-        must be tried again."""
+        """Make one attempt to append messages through Raft. Raises `Stale` if the context has
+        changed in the meantime, in which case the caller should retry."""
         command = await self._build_command(replica, context_id, request, if_version, retry)
         # Check the lease last, because the answer may be stopped while its command is built.
         if request.lease:
@@ -409,9 +414,11 @@ class Appends(Operations):
     async def _with_parent(
         self, replica: Replica, command: AppendMessages, request: Append, retry: Retry
     ) -> AppendMessages:
-        """Return the append command with its `parent` set to the message that the new messages
-        follow. If the chat thereby goes back to an earlier point, as when a user edits a question,
-        the command also gets the window to continue from."""
+        """Work out which message an append should follow, and return `command` with that `parent`.
+
+        The parent may be an older message, as when a user edits a question. The command then also
+        carries the window for that point in the chat.
+        """
         await reserve_memory(window_bytes(replica.context(command.context_id)))
         await replica.read_barrier()
         context = replica.context(command.context_id)
@@ -451,8 +458,11 @@ class Appends(Operations):
         return None
 
     async def _propose(self, replica: Replica, command: AppendMessages, retry: Retry) -> Appended:
-        """Propose an append to Raft, and return its result. Raises `Stale` if the append must be
-        tried again, after updating `retry` for that next attempt."""
+        """Propose an append to Raft, and return its result.
+
+        Raises `Stale` if the caller must try again. `retry` carries state between attempts: their
+        count, and any old tool calls that must be loaded from the history first.
+        """
         # An earlier attempt was rejected because a new tool result belongs to a call that has left
         # the window. Load such calls from the history, and attach them.
         if retry.calls and (context := replica.context(command.context_id)) is not None:
@@ -471,9 +481,8 @@ class Appends(Operations):
 
 
 def _with_window_basis(command: AppendMessages, context: Context) -> AppendMessages:
-    """Add a precondition to an append command: it is rejected with `Stale` if the window is
-    compacted or otherwise rewritten from now on. Call this before loading old messages into the
-    command, since such a change could make them outdated."""
+    """Return a copy of an append command that fails with `Stale` if the window is rewritten before
+    the command is applied. Call this before adding data that depends on the current window."""
     assert command.basis is not None
     if command.basis.epoch is not None:
         return command
@@ -501,9 +510,11 @@ def _branch_starts(messages: Sequence[NewMessage]) -> list[int]:
 
 
 def _branch_request(request: Append, start: int, end: int, last_seq: int) -> Append:
-    """Build a separate append request for `request.messages[start:end]`. An imported chat with
-    edited questions is a tree, and each of its branches needs its own request. `last_seq` is the
-    context's newest seq so far."""
+    """Build the append request for one branch of an imported chat, `request.messages[start:end]`.
+    Edits give a chat several branches, which must be appended one at a time.
+
+    `last_seq` is the newest seq already in the context.
+    """
     first = request.messages[start]
     parent = first.parent or 0
     if first.seq is not None:

@@ -1,9 +1,8 @@
 """Supports clients of release 0.2, which save a streaming message by sending only its new text (a
 delta). Newer clients use `service.answers` instead.
 
-The leader adds the text to the stored message, and saves the result with an ordinary append. So
-this release never writes the old `GrowMessage` command to the log, and the next release can drop
-it.
+The leader turns each delta into an ordinary append of the whole message. This avoids the old Raft
+command for deltas, `GrowMessage`, so that the next release can remove it.
 """
 
 from collections.abc import Sequence
@@ -101,8 +100,8 @@ def _grown(stored: dict[str, Any], delta: Delta) -> NewMessage:
 
 
 def _changed(stored: dict[str, Any], delta: Delta) -> tuple[Any, Any, Any]:
-    """Add the new text in `delta` to a stored message, and return the new values of the message's
-    JSON fields as `(parts, metadata, source)`."""
+    """Add newly streamed text (`delta`) to a stored message, and return its updated `(parts,
+    metadata, source)`. `source` records the SDK format in which the message was sent, if any."""
     # The paths in a delta refer to the message as the client sent it, for example in OpenAI's
     # format.
     source = stored.get("source")
@@ -137,8 +136,11 @@ def _too_large(name: str, bytes_max: int) -> TooLarge:
 
 
 def _with_text(value: Any, path: Sequence[str | int], text: str) -> Any:
-    """Return a copy of a JSON value with `text` appended to the string at `path`. Raises
-    `LookupError` if there is no such string, or if it ends with a placeholder for a file."""
+    """Return a copy of a JSON value with `text` appended to the string at `path`.
+
+    Raises `LookupError` if there is no such string, or if the end of the string has been moved out
+    to a stored file.
+    """
     if not path and type(value) is str and not parse_stub(value[-STUB_CHARS:]):
         return value + text
     if not path or (type(value), type(path[0])) not in ((dict, str), (list, int)):

@@ -16,13 +16,16 @@ from context_windows.tokens.vocabularies import ESTIMATES
 from context_windows.window.items import Item
 
 USAGE_TOLERANCE_MIN = 50
-"""The store's token count for a window is corrected only if the provider's count differs by more
-than this many tokens, and by more than 2 %. This avoids a write after most model calls."""
+"""How many tokens our count of a window may differ from the model provider's before ours is
+corrected. For large windows, the tolerance is 2% instead. It saves a write after most model
+calls."""
 
 SUM_RATIO_MIN = 1.7
-"""The ratio of billed tokens to window tokens at which a provider's usage report is suspected of
-covering several model calls. Two calls would give about 2. The threshold is lower in case the store
-has overestimated the window."""
+"""The threshold for suspecting that a provider's token usage is the sum of several model calls, as
+a multiple of the window's tokens.
+
+Two calls would give about 2. This is a little lower, because our own count may be too high.
+"""
 
 BILLED_RATIO_MIN = 0.6
 """If a provider bills less than this share of the window's tokens, the model cannot have been sent
@@ -32,14 +35,15 @@ the whole window. Such a figure is not used to correct the store's token count."
 def reported_extra(
     context: Context, billed: int, used: int, new: Sequence[PartInfo] = ()
 ) -> int | None:
-    """Return how many tokens to add to the store's own count of a window to match the provider's.
-    Returns None if the current correction is close enough, or if the provider's count is
-    implausible.
+    """Return how many tokens to add to our count of a window, so that it matches the provider's
+    count.
+
+    Returns None if the two already roughly agree, or if the provider's count is implausible.
 
     Args:
-        billed: The input tokens that the provider has reported.
-        used: The input tokens that the store expected.
-        new: The content blocks of any messages that are appended along with the report.
+        billed: The provider's count of input tokens.
+        used: Our count of the same input.
+        new: The content of any messages that the same request appends.
     """
     extra = calibration(context.meta) + billed - used
     tolerance = max(USAGE_TOLERANCE_MIN, billed // 50)
@@ -56,11 +60,11 @@ def reported_extra(
 def answered_extra(
     context: Context, given: Sequence[NewMessage], prepared: Sequence[PreparedMessage]
 ) -> int | None:
-    """Use the provider's `usage` in a newly appended answer to correct the store's token count for
-    the window. Returns the number of tokens to add, or None if no correction is needed or possible.
+    """Return how many tokens to add to our count of a window, so that it matches what the provider
+    billed for a new answer. Returns None if the count should stay as it is.
 
-    `given` holds the new messages as the client sent them, and `prepared` the same messages with
-    their token counts.
+    `given` holds the messages being appended, with the answer last. `prepared` holds the same
+    messages with our token counts.
     """
     meta, window, last = context.meta, context.window, given[-1]
     model, writer = meta.config.model, last.usage.model if last.usage else ""
@@ -95,11 +99,12 @@ def _is_answer(message: PreparedMessage | Item) -> bool:
 
 
 def _may_be_a_sum(input_tokens: int, used_tokens: int, parts: Sequence[PartInfo]) -> bool:
-    """Return whether the `input_tokens` that a provider reports may be the total of several model
-    calls. Mistaking such a total for the window's size would evict most of the window.
+    """Guess whether a provider's reported `input_tokens` adds up several model calls, as can happen
+    when an answer uses tools.
 
-    `used_tokens` is the store's own count of the window. `parts` holds the content blocks of the
-    latest answer, which show whether tools were used.
+    Such a total must be ignored. It would make the window seem far too large, and most messages
+    would be evicted. `used_tokens` is our own count of the window, and `parts` describes the
+    answer's content.
     """
     # OpenAI's hosted tools, Anthropic's code execution and the AI SDK's `totalUsage` report such
     # sums without saying so.

@@ -67,8 +67,8 @@ REPLAYED_MAX = 10_000
 replay, counted from the newest."""
 
 REPLAYED_BYTES_MAX = WINDOW_BYTES_MAX // 2
-"""The most bytes of messages that are replayed to preview a policy. It is half of a window's limit,
-because the response may hold two windows: for the current settings and for the new ones."""
+"""The maximum bytes of chat history to use when previewing a policy. This is half the maximum
+window size, because a preview may return two windows to compare."""
 
 REPLAY_S = 20.0
 """The time limit for replaying a conversation to preview a policy. Unusual chats, such as one with
@@ -173,13 +173,13 @@ class Compactions(Operations):
 
     @read(On.SHARD_LEADER)
     async def preview_policy(self, context_id: str, request: PreviewPolicy) -> PolicyPreview:
-        """Show what new settings would do to a chat's window, by replaying the chat under both the
-        current and the new settings. Writes nothing. Raises `Overloaded` if it takes over
-        `REPLAY_S` seconds.
+        """Preview how new settings would change a chat's window, without saving anything.
 
-        If the request contains sample messages, they are replayed instead of a stored chat, and the
-        default settings stand in for the current ones. `context_id` then only selects the shard
-        that does the work.
+        The chat is replayed twice: with its current settings, and with the new ones. Raises
+        `Overloaded` if that takes over `REPLAY_S` seconds.
+
+        The request may supply sample messages instead of a stored chat. The comparison is then with
+        the default settings, and `context_id` only selects the shard that does the work.
         """
         try:
             async with asyncio.timeout(REPLAY_S), self._replays:
@@ -229,8 +229,8 @@ class Compactions(Operations):
         return PolicyPreview(min(messages, default=1), max(messages, default=0), *trials)
 
     async def _newest(self, replica: Replica, context: Context) -> dict[int, NewMessage]:
-        """Load a chat's newest messages, keyed by seq, as `NewMessage` objects that a policy
-        preview can replay."""
+        """Load a chat's newest messages, keyed by seq, in order to simulate what a proposed policy
+        would do with them."""
         pinned = pinned_seqs(context.window_extents())
         rows: list[StoredMessage] = []
         end, size = context.meta.head_seq + 1, 0
@@ -249,9 +249,11 @@ class Compactions(Operations):
 def _check_replaced_files(
     context: Context, request: Compact, replacement: Sequence[PreparedMessage]
 ) -> None:
-    """Raise `Unprocessable` if a client's summary attaches a large file that is in none of the
-    summarized messages. A file is kept only while a message in the history refers to it, and
-    summaries are not part of the history."""
+    """Raise `Unprocessable` if a client's summary introduces a new large file.
+
+    A summary may only reuse the files of the messages that it replaces, because a file is kept only
+    while an ordinary message refers to it.
+    """
     first, last = request.covers or (1, request.through_seq or context.meta.last_seq)
     for file in (file for message in replacement for file in message.files):
         held = context.files.get(file.digest)
@@ -275,8 +277,8 @@ async def _preamble(state: ShardState, config: Config, own: Preamble) -> Preambl
 
 
 def _as_new(row: StoredMessage, is_pinned: bool) -> NewMessage:
-    """Convert a stored message back into the form in which clients append it, so that its tokens
-    can be counted again under other settings."""
+    """Convert a stored message back to a `NewMessage`, so that its tokens can be recounted as if it
+    were appended under different settings."""
     stored, info = msgspec.json.decode(row.body), info_decoder.decode(row.info)
     # The server adds an overhead for each message, so a total without it came from the client.
     is_given = info.tokens == sum(part.tokens for part in info.parts)

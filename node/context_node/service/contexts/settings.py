@@ -1,13 +1,11 @@
-"""Changes a context's settings, such as its model, budget and policy. They are set with a PUT
-request, and can be overridden by settings sent with an append or a read.
+"""Changes a context's settings, such as its model, budget and policy.
 
-A context stores only one window, which is replaced whenever the settings change (promise W12 in
-docs/promises.md). Concurrent requests therefore take a lock on the leader, so that each gets the
-window for its own settings:
+Settings are saved with a PUT request, but any append or read can override them. Each change
+replaces the context's one stored window (promise W12 in docs/promises.md).
 
-    async with settings.lock(context_id):
-        if_version = await settings.apply(replica, context_id, call, if_version=if_version)
-        ...    # append, and read the window
+Concurrent requests with different settings could therefore get each other's windows. To prevent
+that, a request holds `settings.lock(context_id)` on the leader from applying its settings until it
+has read the window.
 """
 
 import asyncio
@@ -87,13 +85,13 @@ class ContextSettings:
     _locks: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
     def lock(self, context_id: str) -> asyncio.Lock:
-        """Return the lock that keeps other requests from changing a context's settings. Take it
-        before applying a request's settings, and hold it until that request has read its window."""
+        """Return the lock on a context's settings. A request that changes settings and then reads
+        the window must hold it throughout, so that no other request changes them in between."""
         return self._locks.setdefault(context_id, asyncio.Lock())
 
     def command(self, context_id: str, request: PutContext) -> PutConfig:
-        """Build the Raft command that stores the settings in `request`. The command is not ready to
-        propose yet: it still lacks the token counts and the window for those settings."""
+        """Start building the Raft command that stores the context settings in `request`. The caller
+        must add token counts and the resulting window before proposing it."""
         check_numbers(
             None if request.token_budget == FOLLOW_POLICY else request.token_budget,
             request.trigger_ratio,
@@ -152,8 +150,12 @@ class ContextSettings:
         call: CallSettings | None,
         read: ReadWindow | None = None,
     ) -> bool:
-        """Return whether the context exists and already has the settings that a client sent with
-        its request (`call`). If the client sent none, the context only has to exist."""
+        """Return whether the context exists and already has any settings that the client sent in
+        `call`.
+
+        If the request also reads the window, pass `read`, because the model that it names can
+        affect the token budget.
+        """
         if (context := replica.context(context_id)) is None:
             return False
         if call is None or _has_hash(context, call, read):
@@ -173,12 +175,14 @@ class ContextSettings:
         if_version: int | None = None,
         may_create: bool = False,
     ) -> int | None:
-        """Store the settings sent with an append or a read, and rebuild the window for them if
+        """Store the settings that came with a request (`call`), and rebuild the window if
         necessary.
 
-        Storing them may advance the context's version, so this returns the `if_version`
-        precondition to use for the rest of the request. Raises `SettingsNeeded` if the client sent
-        only a hash of its settings, and the context has a different hash.
+        Returns the client's expected version (`if_version`), adjusted so that this write does not
+        make the request fail its own version check.
+
+        Raises `SettingsNeeded` if the client sent only a hash of its settings, and the hash does
+        not match.
         """
         context = replica.context(context_id)
         if context is not None and not replica.machine.needs_settings(context):
@@ -220,8 +224,8 @@ class ContextSettings:
     async def _prepared(
         self, replica: Replica, command: PutConfig, request: PutContext
     ) -> PutConfig:
-        """Complete a Raft command that changes a context's settings. This counts the tokens of the
-        new instructions and tools, and adapts the window to the new settings."""
+        """Prepare a change of a context's settings for the Raft log. Returns `command` with token
+        counts for the new instructions and tools, and with any changes that the window needs."""
         state, context = replica.machine, replica.context(command.context_id)
         if context is None:
             # The empty basis matches no context, so the command is retried if another request
@@ -252,12 +256,13 @@ class ContextSettings:
         own: Preamble,
         replaces_counts: bool,
     ) -> PutConfig:
-        """Adapt a context's window to the new settings in `config`, and return `command` with the
-        result attached. For example, a larger budget brings older messages back, and another model
-        needs new token counts.
+        """Return `command`, a change of settings, with any update that the window needs as a
+        result. For example, a larger budget brings older messages back.
 
-        `own` holds the context's new instructions and tools. If `replaces_counts` is true, token
-        counts that clients supplied are recomputed too.
+        Args:
+            config: The new settings.
+            own: The new system prompt and tools.
+            replaces_counts: Whether to recount tokens even where the client supplied a count.
         """
         state, meta = replica.machine, replica.machine.live_meta(context).copy()
         old_tools = tools_in_force(replica, meta.config, context.preamble.tools)
@@ -294,8 +299,8 @@ class ContextSettings:
 
 
 def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> PutContext:
-    """Prepare a request that resets a context's token budget to the default. The default can depend
-    on the model, so this returns the request with the context's current model filled in.
+    """Add the context's current model to a request that resets its token budget, because the
+    default budget can depend on the model.
 
     Raises `Unprocessable` while the cluster is still upgrading from release 0.2.
     """
@@ -333,7 +338,8 @@ def _check_room_for_default(config: Config, preamble: Preamble) -> None:
 
 
 def settings_needed() -> SettingsNeeded:
-    """Build the error for a request whose `settings_hash` does not match the context's settings."""
+    """Build the error that asks a client to send its settings in full, because the hash that it
+    sent in their place does not match the context's settings."""
     return SettingsNeeded(
         "settings_hash does not match the context's settings; send the request again with settings."
     )
@@ -351,10 +357,11 @@ def _has_hash(context: Context, call: CallSettings, read: ReadWindow | None) -> 
 
 
 def _hash_with_model(call: CallSettings, read: ReadWindow | None) -> str:
-    """Append a model's name to the hash that identifies a client's settings.
+    """Return a string that identifies both a request's settings (`call.hash`) and the model for
+    which it reads the window.
 
-    A client may request a window for a larger model than its settings name. The context then
-    switches to that model, and stores this combined value to recognize the same request next time.
+    The hash alone is not enough when the model in `read` overrides the one in the settings. The
+    context stores this string to recognize later requests with the same combination.
     """
     return f"{call.hash} {read.model} {read.model_family}" if read else call.hash
 

@@ -1,8 +1,8 @@
-"""Handles the writes to a context other than appends, such as deleting it or pinning a message.
+"""Handles writes to a context other than appends, such as deleting it or pinning a message.
 
-Each request is validated, and then proposed as a command in the Raft log. The leader puts token
-counts, hashes and the current time into the command, so that every replica applies it with the same
-result. That result becomes the response. See promises S1 and W5 in docs/promises.md.
+Each request is validated before it becomes a command in the Raft log, so that bad input cannot stop
+a shard. The leader puts token counts, hashes and the current time into the command, so that every
+replica gets the same result. See docs/promises.md for both guarantees.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -167,9 +167,9 @@ class Writes(Operations):
 
     @write(On.SHARD_LEADER)
     async def report_usage(self, context_id: str, request: Usage) -> ContextView:
-        """Correct the window's token count with the input tokens that a provider has billed. Writes
-        nothing if the counts already agree, or if the provider's is implausible for a single model
-        call."""
+        """Calibrate the window's token count against the input tokens that the model's provider has
+        billed, and return the context's description. A figure that is implausible for a single
+        model call is ignored."""
         replica, context = await find_context(self.shards, context_id)
         used = request.used_tokens
         if used is None:

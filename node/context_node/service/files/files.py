@@ -82,8 +82,8 @@ AHEAD_FILES_MAX = 4
 latency."""
 
 RANGE_FILE_BYTES_MAX = 64 << 20
-"""The size limit for attached files, in base64, when messages are sent to a summarizing webhook.
-Above this total, the webhook gets references to the files instead of their contents."""
+"""The most bytes of base64-encoded attachments in one request to a webhook that summarizes
+messages. If there are more, the webhook gets references to the files instead."""
 
 CORRUPT_FILES_MAX = 10_000
 """The maximum length of a node's list of corrupt files. When the list is full, its oldest entry is
@@ -195,8 +195,11 @@ class Files(Operations):
     async def leader_file_piece(
         self, context_id: str, digest: bytes, start: int, size: int
     ) -> bytes:
-        """Read part of a file on the shard's leader. A follower calls this when it finds the file
-        corrupt, because the leader keeps the list of files that need repair."""
+        """Read part of an attachment on the shard's leader.
+
+        A follower that finds a file corrupt repeats the read here. That way the leader, which
+        tracks the files to repair, can notice the damage too.
+        """
         return await self._piece(context_id, digest, start, size)
 
     async def _piece(self, context_id: str, digest: bytes, start: int, size: int) -> bytes:
@@ -241,13 +244,12 @@ class Files(Operations):
         """Stream the JSON of stored messages, replacing each file's placeholder with the file's
         content.
 
-        Raises `Unavailable` if one of the first files cannot be read. For later files, the iterator
-        raises an `ApiError`.
+        The first few files are read before streaming begins, so that a failure (`Unavailable`) can
+        still set the HTTP status. Later failures raise an `ApiError` from the iterator.
 
         Args:
             pieces: The JSON to send, as `(context id, JSON)` pairs.
-            keys: The secrets that mark real placeholders. Text that merely looks like a
-                placeholder has none of them, and is left alone.
+            keys: Secret markers that tell real placeholders from text that imitates one.
         """
         groups = _groups(
             each if isinstance(each, bytes) else (context_id, each)
@@ -261,11 +263,11 @@ class Files(Operations):
     async def inline_in_chunks(
         self, context_id: str, json: bytes, keys: Container[str]
     ) -> AsyncIterator[bytes]:
-        """Stream the JSON of stored messages, replacing each file's placeholder with the file's
-        content. This is a slower version of `inline_files` that holds only one small chunk in
-        memory.
+        """Stream the JSON of stored messages, replacing each file placeholder with the file's
+        content. `keys` are the random strings that mark the placeholders.
 
-        Raises `FileNotFound` or `Unavailable` during iteration if a file cannot be read.
+        This is slower than `inline_files`, but holds only one chunk in memory. Raises
+        `FileNotFound` or `Unavailable` during iteration if a file cannot be read.
         """
         for piece in split_at_stubs(json, keys):
             if isinstance(piece, bytes):
@@ -318,8 +320,12 @@ class Files(Operations):
         yield speller.end()
 
     async def _beginnings(self, group: Sequence[_Piece]) -> list[bytes]:
-        """Prefetch the first `PIECE_BYTES` of each file in `group`, a section of a response that
-        mixes JSON text and attached files."""
+        """Fetch the first `PIECE_BYTES` of several attached files concurrently, and return them in
+        order.
+
+        `group` is a part of a response body, made of JSON bytes and references to files. The JSON
+        is skipped.
+        """
         files = [piece for piece in group if not isinstance(piece, bytes)]
         reads = [self.file_piece(name, stub.digest, 0, PIECE_BYTES) for name, stub in files]
         try:
@@ -407,9 +413,11 @@ def file_not_found(digest: bytes) -> FileNotFound:
 
 
 def _groups(pieces: Iterable[_Piece]) -> Iterator[list[_Piece]]:
-    """Split a response, given as a sequence of JSON text and attached files, into groups whose
-    files are prefetched together. Each group has at most `AHEAD_FILES_MAX` files, and there is
-    always at least one group."""
+    """Split a response into groups with at most `AHEAD_FILES_MAX` attached files each, to limit how
+    many files are prefetched at once.
+
+    Each piece is either JSON text or a file. At least one group is always yielded.
+    """
     group: list[_Piece] = []
     count = 0
     for piece in pieces:

@@ -53,8 +53,9 @@ class FileScrub:
                     self._due_s[replica.shard] = loop.time() + interval_s
 
     async def check_shard(self, replica: Replica) -> bool:
-        """Verify all of a shard's files in the object storage. Returns False if interrupted, for
-        example by a change of leader."""
+        """Check a shard's attached files in object storage for corruption. Returns whether the scan
+        ran to its end, regardless of what it found. A change of leader, for example, interrupts
+        it."""
         start = self.random_bytes(32)
         for after, last in ((start, b"\xff" * 32), (b"", start)):
             while replica.leads:

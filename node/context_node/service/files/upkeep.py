@@ -1,12 +1,14 @@
 """Background work for attached files: ends abandoned uploads, and moves files to object storage.
 
-A new file is first replicated through the Raft log. The shard's leader later copies it to object
-storage, and commits the object's name. Only then do the replicas delete their own copies. So an
-append never waits for object storage, and incomplete uploads never end up there.
+A new file is first stored on the replicas, so an append never waits for object storage. Later, the
+shard's leader uploads the complete file and records its object name in the Raft log. Only then do
+the replicas delete their copies.
 
-Objects are named `CLUSTER/SHARD/SHA256-TERM-RANDOM`. No name is used twice, so a delayed delete
-from a former leader cannot remove a newer upload of the same file. An object is deleted only when
-no present or future log entry can need it.
+Two rules make it safe to delete objects:
+
+- An object is deleted only when no log entry can need it again.
+- Every upload gets a new name (`CLUSTER/SHARD/SHA256-TERM-RANDOM`). A former leader's delayed
+  delete therefore cannot hit a newer upload.
 """
 
 import asyncio
@@ -32,8 +34,8 @@ from context_node.storage.errors import StorageError
 logger = logging.getLogger("contextstore.files")
 
 UPLOAD_IDLE_S = 30.0
-"""The interval between checks for idle uploads. An upload is ended if it made no progress between
-two checks."""
+"""Seconds between checks for stalled file uploads. An upload is cancelled if it has made no
+progress since the previous check."""
 
 MOVE_INTERVAL_S = 1.0
 FAILURE_PAUSE_S = 10.0
@@ -48,7 +50,8 @@ SEARCH_INTERVAL_S = 3_600.0
 
 
 _NAME: Final = re.compile(r".*/(?P<digest>[0-9a-f]{64})-(?P<term>[0-9]+)-[0-9a-f]+\Z")
-"""Parses an object's name into the file's digest and the Raft term of the leader that wrote it."""
+"""Matches the path of an attachment in object storage. It captures the file's SHA-256 digest, and
+the Raft term of the leader that uploaded it."""
 
 
 class IdleUploads:
@@ -80,8 +83,8 @@ class IdleUploads:
 
 @dataclass(slots=True)
 class _Led:
-    """Tracks the object storage housekeeping for one shard that this node leads: moving new files
-    there, and deleting unused ones. It is reset in each Raft term."""
+    """The progress of moving a shard's attached files to object storage, and of deleting unused
+    ones there. Only the shard's leader tracks this, and it starts afresh in each Raft term."""
 
     term: int
     search_at_s: float = 0.0
@@ -113,8 +116,8 @@ class FileMover:
             await asyncio.sleep(MOVE_INTERVAL_S if has_worked else FAILURE_PAUSE_S)
 
     async def round(self) -> bool:
-        """For each shard, move a batch of files to the object storage, and delete the objects that
-        are no longer needed. Returns False if the object storage failed."""
+        """Move a batch of each shard's attached files to object storage, and delete the objects
+        that are no longer needed. Returns False if the object storage failed."""
         replicas = iter([one for one in self.shards.all() if one.shard != SYSTEM_SHARD])
         errors: list[BackupError] = []
 

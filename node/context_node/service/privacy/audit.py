@@ -1,5 +1,5 @@
-"""Writes and reads the audit trail. Its events are stored partly in the shards and partly in the
-cluster-wide Raft group, so a read merges them into one list."""
+"""Writes and reads the audit trail, which records erasures and administrative calls. Its events are
+spread over several Raft groups, so a read merges them into one list."""
 
 import asyncio
 import logging
@@ -73,8 +73,8 @@ class Audit(Operations):
     async def audit(
         self, wanted: AuditFilter, before: AuditPosition | None, limit: int
     ) -> AuditPage:
-        """Return the newest `limit` matching audit events of all shards that precede the cursor
-        `before`."""
+        """Return a page of up to `limit` matching audit events from all shards, newest first.
+        `before` is the previous page's cursor, or None for the first page."""
         at_ms, last_shard, number = before or (NUMBER_MAX, 0, 0)
         found: list[tuple[AuditPosition, AuditEvent]] = []
         for shard in (*range(self.shards.count), SYSTEM_SHARD):
@@ -93,11 +93,11 @@ class Audit(Operations):
     async def shard_audit(
         self, shard: int, wanted: AuditFilter, before: tuple[int, int], limit: int
     ) -> list[NumberedEvent]:
-        """Return one shard's audit events that match `wanted` and precede the cursor `before`,
-        which is `(time in ms, event number)`.
+        """Return a page of one shard's audit events that match `wanted`. The page starts before the
+        position `before`, given as `(time in ms, event number)`.
 
-        The result has up to `limit` events recorded in this cluster, followed by up to `limit`
-        events restored from a backup. Each group is sorted newest first.
+        This cluster's own events come first, then those restored from a backup. Each group has up
+        to `limit` events, newest first.
         """
         replica = await self.shards.current(shard)
         if replica.machine.changes.audit or replica.machine.changes.restored_events:

@@ -57,14 +57,13 @@ class _Progress:
     key_scan_at_s: float
     """When the next scan for expired idempotency keys is due, on the event loop's clock."""
     key_ordinal: int = 0
-    """Expired idempotency keys are deleted in batches, going through a shard's contexts in order of
-    their internal numbers. This is the number at which the next batch starts."""
+    """The primary key of the context at which the scan for expired idempotency keys will resume."""
     settings: object = None
     """The retention settings that applied when the leader last looked for expired contexts. If they
     have changed since, all contexts must be checked again."""
     cursors: dict[int, expiry.UpdatePosition] = field(default_factory=dict)
-    """Where to resume looking for expired contexts. Maps each retention period in use, in
-    milliseconds, to the last context checked against that period."""
+    """Where to resume the scans for expired contexts. There is one scan for each retention period,
+    keyed by its length in milliseconds."""
 
 
 @dataclass(eq=False)
@@ -156,11 +155,10 @@ class Expiry:
         return min(self.clock.now_ms(), self.clock.passed_ms())
 
     async def _watch(self, replica: Replica, is_used: bool) -> None:
-        """Periodically write the current time and the cluster's default retention period to a
-        shard's Raft log, so that all replicas agree on which contexts have expired.
+        """Write the current time and the default retention period to a shard's Raft log, if an
+        update is due. This lets all replicas agree on which contexts have expired.
 
-        `is_used` says whether a retention period is set anywhere: on the cluster, a policy or a
-        context.
+        `is_used` is false if no retention period is configured anywhere.
         """
         state, now_ms = replica.machine.retention, self.clock.now_ms()
         is_due = not is_used or abs(now_ms - state.watched_at_ms) >= WATCH_MS

@@ -55,21 +55,24 @@ from context_node.storage.errors import StorageError
 from context_windows.window.items import Item
 
 FORKS_MAX, FORKS_WAIT_S = 100, 2.0
-"""After a message is erased, the response lists the copies (forks) of the chat that may still
-contain it. These are the maximum length of that list, and the timeout for finding the copies."""
+"""The maximum number of results, and the timeout, when looking for copies (forks) of a chat after
+erasing a message. The client is told about them because they may still contain the message."""
 
 LONG_VERSIONS = REWRITES_MAX // 2
-"""A context keeps earlier versions of its window, and an erased message must be removed from those
-too. With at least this many versions, the work is split over several Raft commands."""
+"""The number of past windows at which erasing a message is split into several Raft commands. The
+message has to be removed from every past window that its context has saved."""
 
 READ_BYTES = 1 << 20
-"""When a message is erased, the history is scanned for messages that name it as their source, to
-erase them too. This is how many bytes that scan reads at a time."""
+"""How many bytes of a chat's history to read at a time when looking for copies of an erased
+message's text."""
 
 
 class Erasing(msgspec.Struct, frozen=True, array_like=True):
-    """The result of erasing a message. `version` is the context's new version. `derived` lists the
-    seqs of other messages that were erased with it, because they name it as their source."""
+    """The result of erasing a message.
+
+    `version` is the context's new version. `derived` has the seqs of messages that were erased too
+    because they copied its text, such as a search tool's results.
+    """
 
     version: int
     derived: list[int]
@@ -107,11 +110,11 @@ class MessageErasures(Operations):
     async def erase_derived(
         self, context_id: str, erased: Erased, actor: Actor = NO_ACTOR
     ) -> list[int]:
-        """Erase the messages in a context that name an erased message as their source, such as
-        facts extracted from it, and return their seqs.
+        """Erase a context's messages that were derived from erased ones, and return their seqs. An
+        example is a remembered fact whose source message was erased.
 
-        `erased` maps context ids to the seqs that were erased there. Call this on the shard's
-        leader. Raises `ArchiveUnavailable` if old messages cannot be read.
+        `erased` lists the erased sources, as {context id: seqs}. Call this on the shard's leader.
+        Raises `ArchiveUnavailable` if old messages cannot be read.
         """
         found = set[int]()
         # An entry of a profile may be replaced in the meantime, and pass its sources on.
@@ -154,9 +157,9 @@ class MessageErasures(Operations):
         return erased_seqs(context.meta.history.erasures)
 
     async def _derived(self, context_id: str, first_seq: int) -> list[tuple[int, set[Source]]]:
-        """An app can record which messages a message was derived from, for example when it extracts
-        a fact. Return `(seq, source messages)` for each such derived message from `first_seq`
-        on."""
+        """Find a context's messages that contain text taken from other messages, such as the
+        results of a history search. Returns `(seq, source messages)` for each, starting at
+        `first_seq`."""
         replica, found = self.shards.replica_for(context_id), list[tuple[int, set[Source]]]()
         while (context := replica.context(context_id)) and (known := context.meta.history.derived):
             ranges = Branch([*known.ranges]).between(first_seq, context.meta.last_seq)
@@ -247,9 +250,12 @@ class MessageErasures(Operations):
     async def _recounts(
         self, replica: Replica, context: Context, seq: int, archived: Sequence[StoredMessage]
     ) -> tuple[Recount, ...]:
-        """Erasing message `seq` removes any summary of it, so the other summarized messages return
-        to the window. Return new token counts for those that were last counted for a different
-        model."""
+        """Recount, for the chat's current model, the tokens of the messages that an erasure puts
+        back into the window.
+
+        For example, erasing message 3 deletes a summary of messages 1 to 5, so the other four come
+        back.
+        """
         if not context.meta.history.recounted_seq:
             return ()
         find = partial(_uncounted, context.id, seq, archived, replica.rules_in_force(self.rules))
@@ -261,10 +267,11 @@ class MessageErasures(Operations):
 def _uncounted(
     context_id: str, seq: int, archived: Sequence[StoredMessage], rules: Rules, copy: MachineCopy
 ) -> list[Item]:
-    """Simulate erasing message `seq`, to find out which messages will need new token counts.
+    """Simulate erasing message `seq`, and return the window entries whose tokens would need
+    recounting.
 
-    The erasure removes any summary of that message, so the other summarized messages return to the
-    window. This returns those among them that were last counted for a different model.
+    Erasing a message also removes any summary of it, which brings older messages back into the
+    window. Their token counts may be for a model that the chat no longer uses.
     """
     if (context := copy.machine.contexts.get(context_id)) is None:
         raise not_found(context_id)
@@ -277,11 +284,11 @@ def _uncounted(
 
 
 async def _erase_past_windows(replica: Replica, context: Context, command: EraseMessage) -> int:
-    """Remove a message that is being erased from the stored earlier versions of a context's window,
-    in batches.
+    """Erase a message from the saved snapshots of a context's earlier windows, using several Raft
+    commands. Returns the newest context version that was cleaned.
 
-    This is needed only if there are too many versions for a single Raft command. Returns the newest
-    version that was cleaned, or 0 if no batches were needed.
+    Does nothing and returns 0 if there are few snapshots, because the main erase command can then
+    handle them all.
     """
     # Go from newest to oldest, because windows refer to summaries that are stored with earlier
     # ones.

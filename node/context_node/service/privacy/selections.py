@@ -1,9 +1,8 @@
-"""Finds or erases all of a user's contexts, one page at a time. The caller selects them by id
-prefix and metadata.
+"""Finds or erases all of a user's contexts, selected by id prefix and metadata, one page at a time.
 
-The facts remembered about a user are kept in a separate context, the *profile*. Its id does not
-reveal the user, so it is found through the chats that use it. A profile is included only if all of
-those chats are selected.
+This includes the user's *profile*, a separate context with the facts remembered about them. A
+profile's id does not name the user, so we find it through the chats that use it. It is left alone
+if an unselected chat uses it too.
 """
 
 import asyncio
@@ -34,8 +33,9 @@ PAGE_CONTEXTS = 1_000
 """The most matching contexts in one page, when listing or erasing all of a user's data."""
 
 SCOPES_AT_ONCE, RECORDS_AT_ONCE = 1_000, 50
-"""Batch sizes for finding all of a user's data: how many candidate context ids are collected before
-they are looked up, and how many are read in one database query."""
+"""Batch sizes for finding the contexts that hold a user's remembered facts, to export or erase
+them. Possible ids are looked up once `SCOPES_AT_ONCE` have been collected, with `RECORDS_AT_ONCE`
+in each database query."""
 
 PURGES_AT_ONCE = 100
 """How many contexts a node purges at once when it erases a user. A larger batch would block other
@@ -49,12 +49,12 @@ class Selector(msgspec.Struct, frozen=True):
     prefix: str
     metadata: Mapping[str, str]
     profile_id: str = ""
-    """The id of one more context to export or erase, even though it lacks the selected id prefix:
-    the context that holds the facts remembered about the user."""
+    """The id of the context that holds the facts remembered about the user. That context does not
+    need to match `prefix`."""
 
     def filter(self) -> ListFilter:
-        """Convert this selector to a filter for listing contexts. The filter may match too much, so
-        check each result with `has_values`."""
+        """Return a filter for listing the contexts to export or erase. It can give false positives,
+        so check each result with `has_values`."""
         return ListFilter(ListContexts(self.prefix, "any", self.metadata))
 
     def matches(self, context_id: str, metadata: bytes) -> bool:
@@ -62,7 +62,8 @@ class Selector(msgspec.Struct, frozen=True):
         return has_id and self.has_values(metadata)
 
     def has_values(self, metadata: bytes) -> bool:
-        """Return whether a context's metadata, given as JSON, has all of the selector's values."""
+        """Return whether a context's JSON `metadata` matches all of this selector's metadata
+        filters, such as `user=42`."""
         present = msgspec.json.decode(metadata) if self.metadata else {}
         return all(
             present.get(name) is not None and _is_spelled(present[name], text)
@@ -84,8 +85,8 @@ class PageStart(NamedTuple):
     shard: int = 0
     after: str = ""
     has_kept_profiles: bool = False
-    """Whether an earlier page of this export or erasure had to skip a user's remembered facts,
-    because chats outside the selection use those facts too."""
+    """Whether an earlier page of this export or erasure skipped the facts remembered about a user.
+    That happens when the request covers only some of the chats that share those facts."""
 
 
 FIRST_PAGE = PageStart()
@@ -99,9 +100,8 @@ class Selection:
     contexts: list[Selected] = field(default_factory=list)
     next: PageStart | None = None
     kept_profiles: list[str] = field(default_factory=list)
-    """A profile is a context that holds the facts remembered about a user. These are the ids of the
-    profiles that are not exported or erased, because unselected chats use them too. Always empty if
-    the selection filters by metadata."""
+    """The ids of the user profiles (remembered facts) to leave out of an export or erasure, because
+    chats outside the selection also use them. Always empty when selecting by metadata."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -116,8 +116,9 @@ class Selections(Operations):
     async def select(self, selector: Selector, start: PageStart = FIRST_PAGE) -> Selection:
         """Return one page of the contexts that match `selector`, for export or erasure.
 
-        The facts remembered about a user are kept in a separate context. That context is included
-        if all the chats that use it match.
+        The page can also include profiles, the special contexts that store remembered facts about a
+        user. Several chats can share a profile, so it is included only if they all match
+        `selector`.
         """
         page = await self._matches(selector, start)
         profiles, kept = await self._profiles(selector, page.contexts)
@@ -153,8 +154,12 @@ class Selections(Operations):
             start = page.next
 
     async def erase(self, selector: Selector, start: PageStart, actor: Actor) -> Selection:
-        """Purge one page of matching contexts, and return them. Raises `OutcomeUnknown` if it fails
-        partway."""
+        """Permanently delete the next batch of contexts that match `selector`, beginning at the
+        pagination cursor `start`.
+
+        Returns the deleted contexts and the next cursor. Raises `OutcomeUnknown` if it fails
+        partway.
+        """
         page = await self.select(selector, start)
         profiles = [one for one in page.contexts if is_profile(one.id)]
         chats = [one for one in page.contexts if not is_profile(one.id)]
@@ -186,11 +191,10 @@ class Selections(Operations):
     async def _profiles(
         self, selector: Selector, chats: Sequence[Selected]
     ) -> tuple[list[Selected], list[str]]:
-        """Find the profiles that `chats` use. A profile is a context that holds the facts
-        remembered about a user.
+        """Find the user profiles (remembered facts) that belong to `chats`.
 
-        Returns `(own, shared)`. `own` has the profiles used only by chats that match `selector`.
-        `shared` has the ids of the profiles that other chats use too.
+        Returns two lists: the profiles used only by chats that match `selector`, and the ids of the
+        profiles that other chats use too.
         """
         profiles: dict[RecallScope, Selected] = {}
         for shard, ids in self._by_shard(one.id for one in chats).items():
@@ -207,11 +211,10 @@ class Selections(Operations):
     async def profiles_of_chats(
         self, shard: int, selector: Selector, context_ids: list[str]
     ) -> list[tuple[RecallScope, Selected]]:
-        """Find the profiles of the given chats' users, to export or erase them along with the
-        chats. A profile is a context that holds the facts remembered about a user.
+        """Find the user profiles to export or erase along with the given chats.
 
-        Returns `(the user's identity, profile)` pairs. Profiles that already match `selector` are
-        left out.
+        A profile holds the facts remembered about a user. Returns `(user, profile)` pairs. Profiles
+        that match the request's `selector` are skipped, since they are included anyway.
         """
         replica, found = await self.shards.current(shard), dict[RecallScope, Selected]()
         scopes: dict[str, RecallScope] = {}
@@ -234,7 +237,8 @@ class Selections(Operations):
     async def unselected_in_shard(
         self, shard: int, selector: Selector, context_ids: list[str]
     ) -> list[Selected]:
-        """Return the contexts among `context_ids` that exist but do not match the selector."""
+        """Return the existing contexts among `context_ids` that do not match `selector`, the filter
+        of an export or erasure request."""
         replica, found = await self._stored_replica(shard), []
         for start in range(0, len(context_ids), RECORDS_AT_ONCE):
             await pause(replica)
@@ -247,11 +251,10 @@ class Selections(Operations):
     async def _first_chats(
         self, selector: Selector, scopes: Sequence[RecallScope], *, is_selected: bool
     ) -> dict[RecallScope, str]:
-        """Find one chat that matches `selector` in each of the `scopes`. A scope is a group of
-        chats, such as all with one user id. Returns the first such chat's id for each scope that
-        has one.
+        """Return the id of one chat that matches `selector` from each scope. A scope is a group of
+        chats, such as one user's. Scopes without a match are left out.
 
-        With `is_selected=False`, look for an undeleted chat that does not match instead.
+        `is_selected=False` inverts the search, to find undeleted chats that do not match.
         """
         found: dict[RecallScope, str] = {}
         for shard in range(self.shards.count):
@@ -263,10 +266,11 @@ class Selections(Operations):
     async def first_chats_in_shard(
         self, shard: int, selector: Selector, scopes: list[RecallScope], is_selected: bool
     ) -> list[tuple[RecallScope, str]]:
-        """Find one chat in this shard that matches `selector` for each of the `scopes`. A scope is
-        a group of chats, such as all with one user id. Returns `(scope, chat id)` pairs.
+        """Find one example chat in this shard for each scope (a group of chats, such as one
+        user's). Returns `(scope, chat id)` pairs.
 
-        With `is_selected=False`, look for an undeleted chat that does not match instead.
+        If `is_selected` is true, the chat must match `selector`. Otherwise it must not match, and
+        must not be deleted.
         """
         replica, found = await self._stored_replica(shard), []
         for scope in scopes:
@@ -290,8 +294,8 @@ class Selections(Operations):
     ) -> list[str]:
         """Permanently erase contexts of one shard, and return the ids of those that existed.
 
-        `contexts` holds `(id, incarnation)` pairs. The incarnation number protects a newer context
-        that has reused the same id.
+        `contexts` holds `(id, incarnation)` pairs. A context that has since been created again
+        under the same id has another incarnation number, and is not erased.
         """
         replica = self.shards.replica(shard)
         async with self.writes.withdrawals.awaited(replica, dict(contexts)), self._purging:

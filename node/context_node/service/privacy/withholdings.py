@@ -43,8 +43,8 @@ from context_node.state.shard.sharing import RecallScope, continues_withheld_tur
 from context_node.state.window.stored_items import info_decoder
 
 Origins = dict[str, Source | None]
-"""Records which chats are copies (forks) of others. Maps a context id to the chat and message that
-it was split off from, or to None if it is not a copy."""
+"""Maps a chat's id to where it was forked (copied) from: the original chat's id and a seq. The
+value is None for a chat that is not a fork."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -59,12 +59,14 @@ class Withholdings(Operations):
     tenants: Tenants
 
     async def withhold(self, scope: RecallScope, sources: Iterable[Source]) -> None:
-        """Keep a user's chats from finding a fact again after the user has asked to forget it.
+        """Stop a user's chats from quoting the messages behind a fact that the user asked to
+        forget.
 
-        `scope` identifies the user, and `sources` names the messages that mention the fact. Each
-        such message, its answer and everything before it is hidden from the user's other chats.
-        Copies of those messages in forked chats are hidden too. Fails while any shard is
-        unavailable.
+        `scope` identifies the user, and `sources` lists the messages. Each source chat is hidden
+        from the other chats, from its start through the answer to the listed message. The same goes
+        for its forks.
+
+        Fails while any shard is unavailable.
         """
         own = [at for at in sources if self.tenants.of(at.context_id) == scope.tenant]
         due = {at.context_id: at.seq for at in latest_sources(own)}
@@ -80,11 +82,10 @@ class Withholdings(Operations):
             due = _copies(done, dict(chain(*map(dict.items, listed))))
 
     async def withhold_turns(self, seqs: Mapping[str, int]) -> None:
-        """Keep a user's other chats from finding or quoting the earlier messages of the given
-        chats.
+        """Hide the beginning of each given chat from searches by the user's other chats.
 
-        `seqs` maps each context id to the last message to hide. The answer to that message is
-        hidden too. Unlike `withhold`, this does not look for copies of the chats.
+        For example, `{"chat-1": 7}` hides messages 1 to 7 of that chat, and the answer to message
+        7. Use `withhold` to cover the chats' forks as well.
         """
         by_shard: defaultdict[int, dict[str, int]] = defaultdict(dict)
         for context_id, seq in seqs.items():
@@ -92,11 +93,12 @@ class Withholdings(Operations):
         await gather_all(self.withhold_in_shard(*each) for each in by_shard.items())
 
     async def withhold_restored(self, replica: Replica, context_id: str, seq: int) -> None:
-        """Restoring a backup can bring back a fact that a user had asked to forget. This hides the
-        messages that the fact came from again, so that the user's other chats cannot find it there.
+        """Stop a user's other chats from quoting the messages in which an erased fact about the
+        user was learned. This is needed after a restore, because the backup may predate the
+        erasure.
 
-        The fact is stored as message `seq` of `context_id`. Call this before erasing that message.
-        Does nothing if the context is an ordinary chat instead of a list of remembered facts.
+        The fact is stored as message `seq` of `context_id`. Call this before erasing it again. Does
+        nothing for an ordinary chat message.
         """
         context = replica.context(context_id)
         if context and (scope := profile_scope(context_id, context.meta.metadata)):
@@ -105,9 +107,11 @@ class Withholdings(Operations):
 
     @write(On.SHARD_LEADER)
     async def withhold_in_shard(self, shard: int, seqs: dict[str, int]) -> None:
-        """Keep a user's other chats from finding or quoting the earlier messages of some chats in
-        this shard. `seqs` maps each context id to the last message to hide. The answer to that
-        message is hidden too."""
+        """Stop old messages in this shard from being found or quoted by their user's other chats.
+
+        For example, `seqs={"chat-1": 12}` covers `chat-1` from its start through message 12 and the
+        answer to it.
+        """
         replica = await stored_replica(self.shards, shard)  # Only a flush shows restored contexts.
         if replica.level() < SINCE[WithholdMessages]:
             raise Unprocessable(
@@ -124,8 +128,11 @@ class Withholdings(Operations):
                         accepted(await replica.propose(command))
 
     async def _command(self, replica: Replica, context: Context, seq: int) -> WithholdMessages:
-        """Build the Raft command that keeps a user's other chats from finding or quoting this
-        chat's messages, up to message `seq` and all answers to it."""
+        """Build the Raft command that hides the start of a chat from searches by the user's other
+        chats.
+
+        It covers all messages up to `seq`, and the model's answers to message `seq`.
+        """
         last_seq, tree = context.meta.last_seq, context.meta.tree
         through_seq = min(seq, last_seq + 1)
         try:
@@ -143,9 +150,8 @@ class Withholdings(Operations):
 
     @read(On.SHARD_REPLICA)
     async def origins_in_shard(self, shard: int, scope: RecallScope) -> Origins:
-        """Find out which of a user's chats in this shard are copies (forks) of other chats. `scope`
-        identifies the user. Maps each chat's id to the chat and message that it was split off from,
-        or to None."""
+        """Return where each of a user's chats in this shard was forked (copied) from, or None for a
+        chat that is not a fork. `scope` identifies the user."""
         chats = chats_in_scope(await stored_replica(self.shards, shard), scope, self.tenants)
         return {context_id: _origin(meta.metadata) async for context_id, meta in chats}
 
@@ -159,11 +165,11 @@ def _origin(metadata: bytes) -> Source | None:
 
 
 def _copies(withheld: Mapping[str, int], origins: Origins) -> dict[str, int]:
-    """Find the chats that have copies of some messages, because one chat was forked from another.
-    When messages are hidden from a user's other chats, their copies must be hidden too.
+    """Find the copies of messages that are being hidden from search, so that they can be hidden
+    too. Copies arise when one chat is forked from another.
 
-    `withheld` maps context ids to the last seq hidden so far, and the result has the same form.
-    `origins` says which chat was forked from which.
+    `withheld` gives the messages as `{context id: last seq to hide}`, and the copies are returned
+    in the same form. `origins` maps each fork to the chat that it came from.
     """
     related: defaultdict[str, list[Source]] = defaultdict(list)
     for fork_id, origin in origins.items():

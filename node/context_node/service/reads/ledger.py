@@ -17,9 +17,10 @@ from context_node.storage.databases.ledger import sums_by
 
 Column = Literal["day", "model", "key_id", "purpose"]
 Sums = dict[int | str, list[int]]
-"""One table of a usage report, with a row for each day, model, API key or purpose. A row holds the
-number of model calls, then the token counts in the order of `TokenUsage.counts`, and finally the
-tokens saved by leaving messages out of windows."""
+"""Token usage totals, keyed by what a report is grouped by, such as the day or the model.
+
+Each value is `[model calls, *TokenUsage.counts, tokens saved by shortening windows]`.
+"""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -39,11 +40,11 @@ class Ledger(Operations):
         accepted(await self.shards.replica(shard).propose(NoteUsage(self.now_ms(), charge, key)))
 
     async def usage(self, days: int, prefix: str) -> tuple[range, dict[Column, Sums]]:
-        """Report the token usage of the last `days` days, for the tenants whose context ids start
-        with `prefix`. All acknowledged writes are included.
+        """Sum the token usage of the last `days` days, including all acknowledged writes. `prefix`
+        selects tenants by the start of their context ids.
 
-        Returns `(day_numbers, totals)`. Days are counted from 1970 in UTC. `totals` has one
-        breakdown each by day, model, API key and purpose.
+        Returns the range of days covered (UTC days since 1970) and the totals. These are grouped in
+        four separate ways: by day, by model, by API key and by the purpose of the model call.
         """
         today = self.now_ms() // DAY_MS
         wanted = range(today + 1 - days, today + 1)
@@ -59,7 +60,12 @@ class Ledger(Operations):
     async def shard_usage(
         self, shard: int, first_day: int, prefix: str
     ) -> dict[Column, list[tuple[int | str, list[int]]]]:
-        """Sum one shard's usage since `first_day`, grouped by day, model, API key and purpose."""
+        """Return one shard's token usage as four tables of totals: by day, model, API key and
+        purpose.
+
+        Only usage since `first_day` (in days since 1970) counts, and only for tenants whose id
+        prefix starts with `prefix`.
+        """
         replica = await self.shards.current(shard)
         if replica.machine.changes.charges:
             await replica.flusher.stored()

@@ -35,9 +35,8 @@ from context_node.storage.errors import StorageError
 CURSOR_CHARS_MAX = 1024
 
 PAGE_BYTES_MAX, WHOLE_PAGE = 2 << 20, 200
-"""These keep a response that lists contexts from growing too large. A page is cut short once it
-holds more than `PAGE_BYTES_MAX` bytes of metadata and policies, but never to fewer than
-`WHOLE_PAGE` contexts."""
+"""Size limits for one page of a list of contexts. A page is filled `WHOLE_PAGE` contexts at a time,
+and ends early once their metadata and policies exceed `PAGE_BYTES_MAX` bytes."""
 
 VIEWS_PER_STEP = 8
 """How many contexts are fetched from a shard at a time to fill a page of a listing. The number is
@@ -48,8 +47,11 @@ NODE_TIMEOUT_S = 0.5
 writes may wait for the answer, to check the tenant's storage limit."""
 
 ShardTotals = dict[int, tuple[int, list[Totals]]]
-"""How much data each shard stores. Maps a shard to `(Raft log index when read, totals)`, where
-`totals` has the counts of contexts, messages and bytes for each requested id prefix."""
+"""Storage usage by shard number.
+
+Each value is `(index, totals)`. `index` is the shard's position in the Raft log when it was
+measured. `totals` has one entry for each context id prefix that was asked about.
+"""
 
 
 class ShardList(msgspec.Struct, frozen=True, array_like=True):
@@ -65,8 +67,8 @@ class Lists(Operations):
     """The operations that list contexts, or sum their sizes."""
 
     _known_totals: dict[str, dict[int, tuple[int, Totals]]] = field(default_factory=dict)
-    """The latest storage figures (contexts, messages and bytes), kept as a fallback for when a
-    shard does not respond. The layout is `{id prefix: {shard: (Raft log index, figures)}}`."""
+    """The storage totals that each shard last reported, for use when it does not respond. Stored as
+    `{context id prefix: {shard: (Raft log index, totals)}}`."""
 
     async def list_contexts(self, request: ListContexts) -> ContextPage:
         """Return one page of the contexts that match `request`, from all shards. The result
@@ -106,8 +108,8 @@ class Lists(Operations):
         return ContextPage(views, _encode_cursor(request, page[-1][0]) if has_more else None)
 
     async def read_indexes(self) -> list[int]:
-        """Return, for each shard, a log index that includes all acknowledged writes. In a cluster,
-        the shards are asked concurrently."""
+        """Return, for each shard, the Raft log index that a replica must reach for a read to see
+        all acknowledged writes."""
         shards = range(self.shards.count)
         if self.router is None:
             return [await self.read_index(shard) for shard in shards]
@@ -124,10 +126,13 @@ class Lists(Operations):
     async def list_positions(
         self, shard: int, index: int, asked: ShardList, before: Position | None
     ) -> list[Position]:
-        """Return one shard's candidates for a page in a listing of contexts, as sort keys.
+        """Return the sort keys of this shard's contexts that could appear on the next page of a
+        listing.
 
-        The replica first catches up to the Raft log `index`. If other shards have already filled
-        the page, `before` is the sort key from which further candidates are of no use.
+        Args:
+            index: The Raft log index that the replica must reach before it is read.
+            before: An optional upper bound. Contexts that sort after it cannot make the page, which
+                other shards have already filled.
         """
         replica = await self.replica_at(shard, index)
         wanted = ListFilter(asked.request)
@@ -160,12 +165,11 @@ class Lists(Operations):
         return replica
 
     async def totals(self, prefixes: list[str]) -> list[Totals]:
-        """Sum the contexts, messages and bytes under each id prefix, including all acknowledged
-        writes.
+        """Return the number of contexts, messages and bytes under each id prefix, for checking
+        storage quotas.
 
-        If a shard's leader does not respond, older figures are used for that shard. Writes are
-        checked against storage limits with these sums, so failing here would block writes to
-        healthy shards.
+        The totals normally include every acknowledged write. For an unreachable shard, the last
+        known figures are used, so that its outage does not block writes to other shards.
         """
         others = [] if self.router is None else self.router.other_leaders()
         found = await asyncio.gather(*(self._ask_for_totals(node, prefixes) for node in others))

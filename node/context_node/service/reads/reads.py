@@ -42,8 +42,8 @@ class Reads(Operations):
     """The operations that read a context or its messages. Each raises `ContextNotFound` for an
     unknown context.
 
-    By default, a read sees every acknowledged write. To allow a stale read from this node's
-    replica, pass the lowest acceptable version of the context as `local`.
+    By default, a read sees every acknowledged write. With `local=N`, it accepts possibly stale data
+    from this node, as long as the context is at version N or later.
     """
 
     histories: HistoryReader
@@ -51,8 +51,10 @@ class Reads(Operations):
 
     @read(On.SHARD_REPLICA)
     async def get_context(self, context_id: str, local: int | None = None) -> ContextView:
-        """Return a context's settings and status, such as its version and token count, without its
-        messages."""
+        """Return a context's settings and status, without its messages.
+
+        To allow a stale read, pass the lowest acceptable version of the context as `local`.
+        """
         return describe_context(
             *await find_context(self.shards, context_id, local), has_preamble=True
         )
@@ -73,7 +75,8 @@ class Reads(Operations):
         Args:
             from_seq: Where to start. A negative number counts from the end. None means the
                 first message, or the newest if `descending`.
-            local: If given, allows a stale read of at least this version of the context.
+            local: The oldest version of the context that the caller accepts from a lagging
+                replica. None requires the latest data.
             branch: Which messages to show if the chat has edits or regenerated answers.
             is_shared: Return only the messages that the user's other chats may see.
         """
@@ -106,7 +109,11 @@ class Reads(Operations):
         branch: Shown = "active",
     ) -> Page:
         """Return the last `limit` messages of a chat, oldest first, after skipping the newest
-        `offset` messages."""
+        `offset`.
+
+        To allow a stale read from this node's replica, pass the lowest acceptable context version
+        as `local`.
+        """
         replica, context = await find_context(self.shards, context_id, local)
         shown = shown_branch(context.meta, branch)
         skipped = shown.before(shown.head + 1, offset)
@@ -123,9 +130,10 @@ class Reads(Operations):
         ranges: list[Range],
         descending: bool,
     ) -> Page:
-        """Read the messages whose seqs are in `ranges`, and build a response page of at most about
-        `PAGE_BYTES_MAX`. `shown` holds all the seqs that the client is paging through, and
-        determines the cursors.
+        """Read one page of a chat's history: the seqs in `ranges`, up to about `PAGE_BYTES_MAX`.
+
+        `branch` is the view of the chat that the client asked for, such as "active" or "all".
+        `shown` holds all the seqs in that view.
 
         Raises `ContextNotFound` if the context is erased during the read.
         """
@@ -169,20 +177,25 @@ class Reads(Operations):
 
     @read(On.SHARD_REPLICA)
     async def find_seq(self, context_id: str, message_id: str, local: int | None = None) -> int:
-        """Return the seq of the message to which the client gave the id `message_id`. Raises
-        `MessageNotFound`."""
+        """Look up a message's seq by its client-assigned id. Raises `MessageNotFound`.
+
+        To allow a stale read, pass the lowest acceptable version of the context as `local`.
+        """
         replica, context = await find_context(self.shards, context_id, local)
         return find_seq(replica, context, message_id)
 
     async def export(
         self, context_id: str, has_all: bool = True, has_omitted: bool = False
     ) -> AsyncIterator[bytes]:
-        """Stream a context's history as JSON Lines. Messages appended after the export has begun
-        are left out, and the stream ends early if the context is erased.
+        """Stream a context's history as JSON Lines.
+
+        Messages appended during the export are left out. The stream ends early if the context is
+        erased.
 
         Args:
-            has_all: Also export the messages that edits and regenerated answers have replaced.
-            has_omitted: Also export a forked chat's placeholders for messages that it did not copy.
+            has_all: Include the old versions of edited and regenerated messages.
+            has_omitted: If the chat is a partial copy of another, include a placeholder for each
+                message that was not copied.
         """
         # Nothing is yielded until the first read has succeeded, so that its error can still become
         # the response.
@@ -209,15 +222,17 @@ class Reads(Operations):
         has_all: bool,
         has_omitted: bool,
     ) -> tuple[list[bytes], int]:
-        """Read about `EXPORT_BYTES` of messages for an export, from seq `first` up to at most
-        `last`. Returns `(messages as JSON, last seq read)`.
+        """Read the next batch of messages for an export. Returns `(messages as JSON, last seq
+        read)`.
 
-        Raises `ContextNotFound` if the context has been erased, even if a new one has reused its
-        id.
+        Reading starts at seq `first`, and stops at `last` or after about `EXPORT_BYTES`. Raises
+        `ContextNotFound` if the context has been erased.
 
         Args:
-            has_all: Also export the messages that edits and regenerated answers have replaced.
-            has_omitted: Also export a forked chat's placeholders for messages that it did not copy.
+            incarnation: Tells the context apart from a later one with the same id.
+            has_all: Include messages that were replaced by an edit or a regenerated answer.
+            has_omitted: If the chat is a partial copy of another, include the placeholders for the
+                messages that were left out.
         """
         replica, context = await find_context(self.shards, context_id)
         if context.meta.incarnation != incarnation:

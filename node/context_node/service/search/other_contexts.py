@@ -1,13 +1,10 @@
-"""Finds messages in a user's other chats that are relevant to a new question, to quote them in the
-window. A group of chats that may quote each other is called a *scope*.
+"""Searches a user's other chats for messages to quote in the window when a new question arrives.
 
-    found = await others.matches(asking, question)       # each shard names its best messages
-    said = await others.messages(asking, wanted, question, chars_max)
+`matches` asks each shard for its best hits, and `messages` then fetches their text. Slow and
+unreachable shards are skipped, because appending the question waits for this search.
 
-Before a chat's text is read for quoting, the chat is always flagged as shared. If one of its
-messages is erased later, that flag shows that other chats must be checked for quotes of it.
-
-Appending the question waits for this search, so slow and unreachable shards are skipped.
+A chat is always marked as shared before its text is fetched. A later erasure in that chat then
+knows to look for quotes in the others.
 """
 
 import asyncio
@@ -54,17 +51,23 @@ SHARD_RESULTS, MATCHES_MAX = 16, 200
 of the best matches are kept overall."""
 
 READ_BYTES_MAX = 4 << 20
-"""A window can quote relevant messages from the user's other chats. This is the most bytes that one
-shard reads to supply those quotes for one question."""
+"""The most bytes of messages that one shard reads per question, when fetching relevant passages
+from the user's other chats."""
 
 LATE_SCOPES_MAX = 1_000
-"""If searching a user's chats times out on a shard, that user's later searches skip the shard until
-it recovers. Once this has happened to more than this many users, everyone's searches skip it."""
+"""The maximum number of users whose search timeouts are tracked per shard.
+
+After a timeout, only that user's searches skip the slow shard. Beyond this many users, all searches
+skip it until it recovers.
+"""
 
 MATCH_SHARE_MIN, MATCH_TERMS_MAX = 0.3, 16
-"""A message from another chat counts as relevant to a question if it contains at least
-`MATCH_SHARE_MIN` of the question's words, with rare words counting for more. For a long question,
-that threshold is computed from only its `MATCH_TERMS_MAX` most significant words."""
+"""Thresholds for whether a message from another chat is relevant to a question.
+
+Each word of the question has a weight, which is higher for rare words. The weights of the top
+`MATCH_TERMS_MAX` words are summed. The words that a message matches must reach `MATCH_SHARE_MIN` of
+that sum.
+"""
 
 # Length stands in for frequency here: a user's few chats are too little text to show which words
 # are common.
@@ -116,9 +119,8 @@ class OtherContexts(Operations):
     """The timeout, in seconds, for each request to a shard while searching a user's other chats.
     The search continues without the shards that exceed it."""
     _late: dict[int, set[RecallScope | None]] = field(default_factory=dict)
-    """The shards that searches currently skip because of a recent timeout. Maps each shard to the
-    affected users (or other groups of chats), so that one user's slow search does not affect the
-    rest. None in the set means everyone."""
+    """For each shard, the users whose searches recently timed out there and now skip it. If the set
+    contains None, all users skip the shard."""
 
     async def matches(self, asking: Asking, question: str) -> ShardMatches:
         """Search a user's other chats for messages relevant to `question`. Returns the combined
@@ -159,9 +161,10 @@ class OtherContexts(Operations):
         return replace(hits, results=results)
 
     async def mark(self, scope: RecallScope, context_ids: Iterable[str]) -> None:
-        """Record that other chats in `scope` (usually the same user's) may quote these contexts.
-        Call this before using their text, so that erasing a message later also removes any quotes
-        of it."""
+        """Record that text from these contexts may be copied into the user's other chats (`scope`).
+
+        Call this before copying any text. Otherwise, erasing a message later would miss its copies.
+        """
         await gather_all(self.mark_context(each, scope) for each in {*context_ids})
 
     async def messages(
@@ -205,11 +208,11 @@ class OtherContexts(Operations):
         ask: Callable[[int], Awaitable[Result]],
         scope: RecallScope | None,
     ) -> list[Result]:
-        """Call `ask(shard)` for all `shards` concurrently, and return the results that arrive in
-        time. Sets `asking.is_partial` if any result is missing.
+        """Query shards concurrently with `ask(shard)`, as part of searching a user's other chats.
+        Returns the results that arrive in time.
 
-        A shard is skipped if it is unreachable, or if it recently timed out for the same user
-        (`scope`).
+        Shards that are unreachable, or recently timed out for this user (`scope`), are skipped. If
+        any result is missing, the search (`asking`) is marked as partial.
         """
         until_s = asyncio.get_running_loop().time() + self.wait_s
 
@@ -243,10 +246,10 @@ class OtherContexts(Operations):
 
     @write(On.SHARD_LEADER)
     async def share_profile(self, shard: int, scope: RecallScope) -> list[ProfileEntry]:
-        """Return the facts remembered about a user, to show them in a chat's window.
+        """Return the facts remembered about a user, for showing in a chat's window.
 
-        This is a write because it first records that chats may hold copies of the facts, so that
-        erasing a fact later also removes those copies.
+        As a side effect, the facts are marked as shared, so that erasing one later also removes it
+        from windows.
         """
         replica = await self.shards.current(shard)
         replica.machine.check_serves()
@@ -258,8 +261,9 @@ class OtherContexts(Operations):
 
     @write(On.SHARD_LEADER)
     async def mark_context(self, context_id: str, scope: RecallScope) -> None:
-        """Record that other chats in `scope` (usually the same user's) may quote this context, so
-        that erasing one of its messages later also removes any quotes of that message."""
+        """Mark a chat as one whose messages may be quoted in the windows of other chats. The mark
+        tells a later erasure to remove those quotes too. `scope` identifies the other chats,
+        usually by their user."""
         await self._mark(self.shards.replica_for(context_id), context_id, scope)
 
     @write(On.SHARD_LEADER)
@@ -267,10 +271,10 @@ class OtherContexts(Operations):
         self, shard: int, peers: Peers, wanted: list[Located], question: str, chars_max: int
     ) -> list[Said]:
         """Return the passages of the `wanted` messages that best match `question`, for quoting in
-        another chat. Skips erased and hidden messages.
+        another chat. Erased and hidden messages are skipped.
 
-        This is a write because it first flags the messages' contexts as quoted, so that erasing a
-        message later also removes its quotes.
+        As a side effect, the source chats are marked as quoted, so that a later erasure also
+        removes the quotes.
         """
         replica, scope = await self.shards.current(shard), peers.scope
         seqs: defaultdict[tuple[str, int], list[int]] = defaultdict(list)

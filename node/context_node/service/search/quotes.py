@@ -23,8 +23,8 @@ from context_windows import formats, tokens
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
 
 QUOTE_DIVISOR = 4
-"""Relevant old messages can be quoted in a window, within a token budget. A single quote may use
-that budget divided by this number, so that one long message leaves room for others."""
+"""When search results are quoted in a window, each gets up to `1 / QUOTE_DIVISOR` of the tokens set
+aside for them. This keeps one long message from crowding out the others."""
 
 QUOTE_TOKENS_MIN, QUOTE_TOKENS_MAX = 48, 500
 """When a relevant old message is quoted in a window, it is cut to a token limit that grows with the
@@ -59,12 +59,11 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
 def read_said(
     rows: Iterable[BodyRow], question: str, chars_max: int, source: str = ""
 ) -> list[Said]:
-    """Prepare stored messages for quoting in a window, by cutting each down to the passage of about
-    `chars_max` characters that best matches `question`. Skips system messages and those without
-    text.
+    """Extract from each message the passage that best matches `question`, for quoting to the model.
+    A passage has up to about `chars_max` characters. System messages are skipped.
 
-    If the messages come from another chat, pass that chat's id as `source`. Passwords and API keys
-    in them are then masked.
+    If the messages come from another chat, pass its id as `source`. Their passwords and API keys
+    are then masked.
     """
     # Messages that were derived from other messages are not quoted in other chats.
     messages = [

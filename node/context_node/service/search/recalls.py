@@ -56,41 +56,39 @@ from context_windows.window.ranges import merged
 logger = logging.getLogger("contextstore.recall")
 
 DEFAULT_SHARES = {"always": 0.75, "asked": 0.75, "auto": 0.15}
-"""The default fraction of a window that may be filled with quotes of relevant old messages. The
-keys are the values of the policy setting `recall.when`, which says when to search for such
-messages. The fraction is low for `auto`, which aims to save cost."""
+"""The default fraction of a window that old messages found by search may fill, for each value of
+the policy setting `recall.when`. It is low for `auto`, because that mode aims to save cost."""
 
 SHARE_MIN_WITH_NOTES = 0.18
-"""Some policies keep notes about dropped messages, which leaves less room for the chat itself. To
-make up for that, they allow by default at least this fraction of the window for quotes of relevant
-old messages."""
+"""The default share of a window for quoting relevant old messages is raised to this if the policy
+keeps notes on dropped messages. The notes crowd out chat messages, and the extra quotes make up for
+that."""
 
 DEFAULT_TOKENS_MAX = 6_000
-"""The default cap on the tokens of relevant old messages that are quoted in the window for one
-question. A higher cap would cost more, and add only weak matches."""
+"""The default limit on how many tokens of old messages a search may add to the window for one user
+question. More would raise the cost and add only weak matches."""
 
 # In the `auto` mode, an old message must match the question this many times as well as anything in
 # the window. The bar is lower for a large window, which has a fair match for most questions.
 RATIO, LARGE_RATIO = 1.5, 1.0
 LARGE_BUDGET = 8_000
-"""With a token budget of at least this size, an old message needs a lower search score to be quoted
-in the window (`LARGE_RATIO` applies instead of `RATIO`). Quotes add little to the cost of such a
-large window."""
+"""The token budget from which a window counts as large. Old messages found by search are added to a
+large window more readily, because they raise its cost only slightly."""
 
 MESSAGES_PER_READ = 32
 MESSAGES_MAX = 2_000
 READ_BYTES_MAX = 16 << 20
-"""The most bytes of old messages that are read when looking for passages to quote in the window for
-a new question."""
+"""The maximum bytes of chat history to read when searching for passages relevant to a user's new
+question."""
 
 SHARED_MAX, SHARED_TOKENS_MIN = 400, 24
-"""These limit how many messages are fetched from a user's other chats to quote in a window.
-`SHARED_MAX` is the hard limit for one question. `SHARED_TOKENS_MIN` is the assumed size of a short
-quote, used to estimate how many could fit."""
+"""Limits on fetching messages from a user's other chats to quote in a window. At most `SHARED_MAX`
+are fetched per question. To estimate how many will fit, each is assumed to take `SHARED_TOKENS_MIN`
+tokens."""
 
 SHARED_ATTEMPTS = 2
-"""Appending a question can include a search of the user's other chats. If the append has already
-been tried this many times because of conflicts, further attempts skip that search."""
+"""How many attempts at an append may search the user's other chats for messages to quote. Later
+retries skip that search."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,14 +104,14 @@ class _Search:
     tokens_max: int
     ratio: float
     free_tokens: int
-    """How many tokens are left in the window for quoting old messages, before compaction would be
-    triggered. Negative if the messages being appended may trigger it on their own."""
+    """How many more tokens the window can take after this append without triggering compaction. May
+    be negative."""
     has_profile: bool
 
 
 class RecallCounts:
-    """Metrics for recall, the feature that quotes relevant old messages in the window. Counts the
-    questions by outcome (`recalled`, or the reason for skipping), and the total tokens quoted."""
+    """Metrics on the searches for old messages to quote in a window: how many succeeded, how many
+    were skipped and why, and how many tokens were quoted."""
 
     def __init__(self) -> None:
         self.outcomes = dict.fromkeys(("recalled", *get_args(Skipped)), 0)
@@ -139,11 +137,11 @@ class Recaller:
     async def with_candidates(
         self, replica: Replica, command: AppendMessages, request: Append, attempts: int = 0
     ) -> AppendMessages:
-        """Search for old messages that are relevant to the question being appended, and return
-        `command` with passages from them attached, for quoting in the window.
+        """Search for old messages that are relevant to a new question, so that the window can quote
+        them.
 
-        The command is returned unchanged if it has no question, or if neither the policy nor the
-        request enables this (`recall`). `attempts` is how often this append has already been tried.
+        Returns `command` with the matches attached, or unchanged if no search is called for.
+        `attempts` counts the earlier tries of this append.
         """
         context = replica.context(command.context_id)
         if context is None:

@@ -24,18 +24,16 @@ CHATS_PER_SLICE = 50
 
 
 class Peers(msgspec.Struct, frozen=True, array_like=True):
-    """A filter for the other chats that a chat may search and quote, usually those of the same
-    user. Deleted chats are excluded.
+    """Selects the other chats that a chat may search and quote, usually those of the same user.
 
-    So are chats related to this one by forking (copying), because they may still contain messages
-    that were hidden or erased here.
+    It excludes deleted chats. It also excludes the searching chat's copies and its original, which
+    may still contain messages that the chat has hidden or erased.
     """
 
     scope: RecallScope
     origins: frozenset[str] = frozenset()
-    """When a chat searches the user's other chats, it skips the chats with these ids and all copies
-    (forks) of them. The set holds the chat's own id and, if it is a copy itself, the id of its
-    original."""
+    """The ids of the chats to skip, along with their copies, when searching a user's other chats.
+    They are the current chat and the chat that it was copied from, if any."""
     own_id: str = ""
     """A search of a user's other chats normally leaves out the current chat. To include the current
     chat, set this to its id."""
@@ -49,25 +47,28 @@ class Peers(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def shown(self, context_id: str, meta: ContextMeta, tenants: Tenants) -> Branch | None:
-        """Return the seqs of the messages in a context that a search across the user's chats may
-        see. Returns None if the whole context is off limits."""
+        """Return the seqs that a search across a user's chats may read in this context. Returns
+        None if the filter excludes the context, for example because it is another user's."""
         if not self.has(context_id, meta, tenants):
             return None
         return meta.visible() if context_id == self.own_id else meta.shared()
 
     def search(self, text: str, limit: int) -> SearchContexts:
-        """Build a request to search all of a user's chats for `text`. The request does not exclude
-        the chats and messages that are off limits, so the caller must also check them with
-        `shown`."""
+        """Build a request to search all of a user's chats for `text`.
+
+        The results can include messages that must not be shared between chats. Filter them with the
+        `shown` method.
+        """
         scope = self.scope
         return SearchContexts(text, scope.tenant, {scope.key: scope.value}, limit, limit)
 
 
 def peers_of(context: Context, policies: dict[str, Policy], tenants: Tenants) -> Peers | None:
-    """Return a filter for the other chats that a context may search and quote: those with the same
-    value in the metadata field that its policy names, such as a user id.
+    """Return a filter for the other chats that this context may search, or None if it may search
+    only itself.
 
-    Returns None if memory across chats is not enabled for this context.
+    The policy names a metadata field, such as `user`. The filter matches chats with the same value
+    in that field.
     """
     meta, settings = context.meta, recall_for(context.meta.config.policy, policies)
     key = None if settings is None else settings.scope
@@ -79,8 +80,8 @@ def peers_of(context: Context, policies: dict[str, Policy], tenants: Tenants) ->
 async def chats_in_scope(
     replica: Replica, scope: RecallScope, tenants: Tenants
 ) -> AsyncGenerator[tuple[str, ContextMeta], None]:
-    """Yield a shard's chats that have the metadata value of `scope`, such as one user's id, ordered
-    by context id. Includes deleted chats, and those with `"memory": false`."""
+    """Yield `(id, state)` for a shard's chats that belong to `scope`, usually one user's chats, in
+    id order. Includes chats that are soft-deleted or have opted out of cross-chat memory."""
     wanted = ListFilter(ListContexts(scope.tenant, "any", {scope.key: scope.value}, "id"))
     after = None
     while True:

@@ -57,8 +57,8 @@ the event loop."""
 
 
 class Searched:
-    """A snapshot of which messages to search in one context, so that appends during a search do not
-    affect it."""
+    """The messages of one context that a search covers. Messages appended after the search began
+    are not included."""
 
     def __init__(
         self, ordinal: int, meta: ContextMeta, branch: Branch, tail: Sequence[MessageRow]
@@ -118,8 +118,8 @@ if TYPE_CHECKING:
 
 
 class Matches(NamedTuple):
-    """The result of searching one chat: the score of each matching message by seq, and the weight
-    of each query word."""
+    """The result of searching one chat. `scores` maps each matching message's seq to its relevance.
+    `weights` says how much each query word counts towards a score."""
 
     scores: dict[int, float]
     weights: dict[str, float]
@@ -145,12 +145,13 @@ class Searcher:
         wait_s: float = inf,
         others: WordCounts | None = None,
     ) -> Matches:
-        """Score the messages in `branch` by their relevance to the question `text`, to choose which
-        to quote in the window. The neighbours of a matching message get a score too. All scores are
-        positive.
+        """Score a chat's messages by their relevance to `text`, to choose which to quote in the
+        window. Matching messages and their neighbours get positive scores.
 
-        Waits at most `wait_s` for the embedding model. If other chats are searched too, pass their
-        word frequencies as `others`, so that the scores are comparable.
+        Args:
+            branch: The messages to search.
+            wait_s: How long to wait for the embedding model.
+            others: Word frequencies in other chats being searched, to make their scores comparable.
         """
         searched = Searched(context.ordinal, context.meta, branch, context.tail)
         terms = query_terms(text)
@@ -188,8 +189,14 @@ class Searcher:
         wait_s: float = inf,
         others: WordCounts | None = None,
     ) -> Matches:
-        """Score the `count` messages that best match the query's words, with BM25. If an embedding
-        model is configured, also add scores for similarity in meaning."""
+        """Score a chat's messages against the query `text`, whose search terms are `terms`.
+
+        The best `count` keyword matches are scored with BM25. `others` adds the word frequencies of
+        other chats, to make scores comparable across chats.
+
+        If an embedding model responds within `wait_s`, similarity in meaning counts too. A message
+        with no keyword match needs a similarity of at least `closeness_min`.
+        """
         if not self.is_on:
             return Matches({}, {})
         found, counts = await match_words(replica, [searched], terms)
@@ -213,10 +220,11 @@ async def match_words(
     terms: Sequence[str],
     titles: Sequence[tuple[int, int, bytes]] = (),
 ) -> tuple[WordMatches, WordCounts]:
-    """Look up the query words `terms` in the messages of several chats (`histories`, newest chat
-    first) and in the chats' `titles`.
+    """Search several chats for the words `terms`. Returns the matches, and how often each word
+    occurs.
 
-    Returns the matches, and how often each word occurs. Raises `Unavailable` if the replica stops.
+    `histories` are the chats, newest first. `titles` are their titles as rows of the search index,
+    to be searched too. Raises `Unavailable` if the replica stops.
     """
     found = WordMatches(terms, ROWS_PER_WORD_MAX)
     found.add(titles)
@@ -238,11 +246,12 @@ async def best_matches(
     per_context: int,
     count: int,
 ) -> list[tuple[int, int, bytes, float]]:
-    """Select the `count` messages in `found` that best match the query's words, at most
-    `per_context` from each context.
+    """Shortlist the `count` best search matches in `found`, with at most `per_context` from each
+    searched chat (`histories`).
 
-    Each is returned as `(row id in the search index, length in words, query words matched, total
-    weight of those words)`.
+    A match scores the summed weights of the query words that it contains. The weights come from the
+    word frequencies in `counts`. Each result is `(row id in the search index, length in words,
+    matched words, score)`.
     """
     known = word_weights(counts)
     weights = [known.get(term, 0) for term in counts.matching]

@@ -116,17 +116,17 @@ class Candidate(NamedTuple):
 
 
 class ShardMatches(msgspec.Struct, frozen=True, array_like=True):
-    """One shard's contribution to a search: its best matches, and how often each query word occurs
-    in it. Those of all shards are combined into the final ranking."""
+    """The search results from one shard: its best matches, and its counts of the query's words. The
+    results from all shards are merged into one ranking."""
 
     counts: WordCounts
     candidates: list[Candidate]
     is_complete: bool
     embeddings: Coverage = "off"
     branches: dict[str, list[Range]] = {}
-    """Maps the id of each chat with a search match to the seq ranges that were searched in it. This
-    is used to find the messages just before and after a match, which may be quoted along with
-    it."""
+    """The seq ranges that were searched in each matching chat, by context id. They are needed to
+    find a match's neighbouring messages, because seqs on a chat's branch need not be
+    consecutive."""
 
 
 class Chosen(NamedTuple):
@@ -181,17 +181,19 @@ class Searches(Operations):
 
     @read(On.SHARD_REPLICA)
     async def is_peer(self, context_id: str, peers: Peers) -> bool:
-        """Return whether a context exists and may be searched from another chat. `peers` is that
-        chat's filter, which usually admits only the same user's chats."""
+        """Return whether a context exists and may be included in a search across chats. `peers`
+        says which chats the search covers, usually those of one user."""
         with suppress(ContextNotFound):
             _, context = await find_context(self.shards, context_id)
             return peers.has(context_id, context.meta, self.tenants)
         return False
 
     async def check_in_scope(self, context_id: str, other_id: str) -> Peers:
-        """Raise `ContextNotFound` unless the chat `context_id` may read the chat `other_id`, for
-        example because both belong to one user. Returns a filter that matches all chats that
-        `context_id` may read."""
+        """Check that one chat may read another (`other_id`), which usually means that they have the
+        same user. Raises `ContextNotFound` if not.
+
+        Returns a filter for all the chats that `context_id` may read.
+        """
         peers = await self.peers(context_id)
         if peers is None or not await self.is_peer(other_id, peers):
             text = "There is no context with this id in the recall scope."
@@ -202,8 +204,7 @@ class Searches(Operations):
         """Search the messages and titles of many contexts, and return the best matches. The search
         sees every acknowledged write.
 
-        When searching on behalf of a chat's model, pass `peers` to limit the results to what that
-        chat may see.
+        If a model is searching from within a chat, `peers` says which other chats it may see.
         """
         indexes = await self.lists.read_indexes()
         parts = []
@@ -233,8 +234,12 @@ class Searches(Operations):
     async def search_shard(
         self, shard: int, index: int, request: SearchContexts, peers: Peers | None = None
     ) -> ShardMatches:
-        """Run one shard's share of a search over many contexts, and return its best matches and
-        word frequencies. The replica first catches up to the Raft log `index`."""
+        """Search the contexts of one shard. Returns the best matches, with word frequencies for
+        ranking them across shards.
+
+        Waits until the replica has applied the Raft log up to `index`. `peers` restricts the search
+        to related chats, usually one user's.
+        """
         replica = await self.lists.replica_at(shard, index)
         terms = query_terms(request.text, is_typed=True)
         return await self.matches_in(replica, request, terms, peers)
@@ -242,9 +247,12 @@ class Searches(Operations):
     async def matches_in(
         self, replica: Replica, request: SearchContexts, terms: Sequence[str], peers: Peers | None
     ) -> ShardMatches:
-        """Search for the words `terms` in those of a replica's contexts that `request` selects.
-        Returns the best matches, and how often each word occurs. `peers`, if given, further
-        restricts which chats and messages are searched."""
+        """Search one shard's chats for the words in `terms`. Returns the best matches, and how
+        often each word occurs.
+
+        `request` selects the chats. When searching on behalf of a chat, `peers` narrows them to
+        those that it may quote, usually the same user's.
+        """
         self._check_search_is_on()
         shown = None if peers is None else partial(peers.shown, tenants=self.tenants)
         chosen, has_all = await choose_contexts(replica, request, self.shards.count, shown)
@@ -327,8 +335,14 @@ class Searches(Operations):
         archive_wait_s: float,
         own_id: str | None = None,
     ) -> list[Hit]:
-        """Turn the `(context, seq, score)` matches of a search into results with snippets. Skips
-        messages that have been erased in the meantime."""
+        """Turn `(context, seq, score)` search matches into results with snippets, skipping erased
+        messages.
+
+        Args:
+            weights: The weight of each search term, for choosing snippets.
+            archive_wait_s: How long to wait for messages that are only in Postgres.
+            own_id: The chat from which a model is searching. Secrets in other chats are masked.
+        """
         until = asyncio.get_running_loop().time() + archive_wait_s
         hits = []
         for context, seq, score in scored:
@@ -375,11 +389,12 @@ class Searches(Operations):
     def _with_snippet(
         self, hit: Hit, body: bytes, weights: Mapping[str, float], before: str | None
     ) -> Hit | None:
-        """Return the search result `hit` with a snippet from the stored message `body`, or None if
-        the result must be dropped.
+        """Add an excerpt of the message `body` to the search result `hit`. Returns None if the
+        match is false or the message must not be shown.
 
-        To mask passwords and API keys in the snippet, pass the preceding message's text as
-        `before`. This is required when a model searches a chat other than its own.
+        When a model searches a chat other than its own, `before` must be the text of the preceding
+        message. This turns on the masking of passwords and API keys, which that text helps to
+        recognize. `weights` gives the importance of each search term.
         """
         # Messages that were derived from other messages are not shown to other chats.
         if before is not None and named_sources(body, hit.context_id):
@@ -395,8 +410,8 @@ class Searches(Operations):
 
 
 def _title_hit(hit: Hit, meta: ContextMeta, weights: Mapping[str, float]) -> list[Hit]:
-    """Build the search result for a match in a context's title. Returns an empty list if the
-    current title contains none of the query's words."""
+    """Return `[hit]` with the chat's title as its highlighted snippet, or `[]` if the title does
+    not match the query. The keys of `weights` are the query's words."""
     if not has_term(title := title_of(meta.metadata), weights):
         return []
     text, highlights = snippet(title, weights)
@@ -417,11 +432,12 @@ async def choose_contexts(
     shown: Callable[[str, ContextMeta], Branch | None] | None = None,
     count_max: int = SHARD_CONTEXTS_MAX,
 ) -> tuple[list[Chosen], bool]:
-    """Choose the contexts to search in one shard, most recently active first. Returns `(contexts,
-    is_complete)`, where `is_complete` is False if there were too many to include them all.
+    """Choose the contexts to search in one shard, most recently active first. Returns them, and
+    False if some were left out because there are too many.
 
-    The optional callback `shown` returns the seqs that may be searched in a context, or None to
-    skip that context. If it is given, titles are not searched.
+    `shards` is the number of shards that share the search's limit on contexts. `shown`, if given,
+    restricts the search: it returns the seqs to search in a context, or None to skip it. Titles are
+    then not searched.
     """
     wanted = ListFilter(
         ListContexts(request.prefix, "active", request.metadata, "-last_message_at")
@@ -457,8 +473,8 @@ async def _matching_ids(
 ) -> AsyncIterator[list[str]]:
     """Yield the ids of the contexts that match a filter, in batches.
 
-    `listed_at_once` is the page size of the underlying query. Make it large enough to need only one
-    page: a context that gets a new message between pages moves to the front, and is missed.
+    Each database query fetches `listed_at_once` ids. Choose it so that one query is enough, because
+    a context that is updated between two queries can be missed.
     """
     after: Position | None = None
     while True:
@@ -507,8 +523,8 @@ def _candidates(
     close: Mapping[str, Mapping[int, float]],
     count: int,
 ) -> list[Candidate]:
-    """Merge a shard's keyword matches (`best`) and up to `count` of its semantic matches (`close`)
-    into one list of possible search results."""
+    """Merge a shard's keyword matches (`best`) with its top `count` semantic matches (from
+    `close`). `chosen` holds the contexts that were searched."""
     contexts = {each.searched.ordinal: each for each in chosen}
     found = {at: (words, size) for at, size, words, _ in best}
     near = {

@@ -1,10 +1,8 @@
-"""Opens subscriptions to a context's events, such as new messages. The code calls an event a
-*frame*.
+"""Opens subscriptions to a chat's live events, such as new messages.
 
-A node with a replica of the context serves the subscription itself. Any other node opens it on the
-shard's leader, and polls the leader for events. There is only one poll at a time, so events arrive
-in order and without duplicates. If a response is lost, the stream ends with an error, and the
-client reconnects from the last seq that it received.
+A node that stores the chat serves the events itself. Any other node polls the shard's leader for
+them, one request at a time to keep them in order. If a poll's response is lost, the stream fails,
+and the client reconnects from its last seq.
 """
 
 import asyncio
@@ -25,12 +23,12 @@ from context_node.state.api.errors import ApiError, Overloaded, Unavailable
 from context_node.state.api.views import Frame
 
 FOLLOWED_MAX = 10_000
-"""A node without a replica of a chat gets the chat's events by subscribing on the shard's leader.
-This is the most such subscriptions that one node accepts."""
+"""The maximum number of event subscriptions that this node serves for other nodes. A node
+subscribes remotely when it has no replica of the chat that its client is watching."""
 
 FORGOTTEN_S = 120.0
-"""A stream that another node has not polled for this long is closed, because that node is probably
-gone."""
+"""Other nodes can subscribe to a chat's events on this node and poll for them. A subscription is
+closed after this many seconds without a poll, since its node is probably gone."""
 
 ASK_S = 20.0
 """When another node long-polls this one for a chat's events, the poll returns after at most this
@@ -62,8 +60,9 @@ class RemoteSubscription:
         return sum([len(frame.data) for frame in self._ready])
 
     def next_live(self) -> Frame | None:
-        """Always return None, so that the caller falls back to `next`. This exists only to match
-        `Subscription`, where it is a fast path for streamed text."""
+        """Always return None, which tells the caller to use `next()` instead. In a local
+        `Subscription` this method is a shortcut to newly streamed text, but a remote subscription
+        has no such shortcut."""
         return None
 
     def release(self, memory: StreamMemory) -> None:
@@ -113,21 +112,24 @@ class StreamReads(Operations):
     """How many messages a subscriber may fall behind. Beyond this, the messages are skipped, and a
     `gap` event tells the subscriber which ones it has missed."""
     budget: StreamBudget
-    """Limits the memory used by the event streams that other nodes have opened on this node for
-    their clients."""
+    """The memory limit for event streams that this node sends to other nodes, which relay them to
+    clients."""
     _followed: dict[int, _Followed] = field(default_factory=dict)
     """The event streams that other nodes have opened on this node, keyed by the handle that
     `open_stream` returned."""
     _last_handle: int = 0
 
     async def subscribe(self, context_id: str, cursor: int, format: str = "parts") -> FrameSource:
-        """Subscribe to a chat's events, starting after the message with the seq `cursor`. Use 0 for
-        the whole history, or -1 for new messages only. Raises `CursorAhead` if there is no such
-        message yet.
+        """Subscribe to a chat's live events.
 
-        If the message at the cursor was streamed, it may be sent again, since the client may have
-        only part of it. `format` applies only to incremental updates of streaming messages. Whole
-        messages are returned as stored.
+        Args:
+            cursor: The last seq that the client has: 0 for the whole history, or -1 for new
+                messages only. A streamed answer at this seq may be sent again, in case the client
+                missed its end.
+            format: The format of updates to streaming answers. Whole messages are sent as stored.
+
+        Raises:
+            CursorAhead: The chat has not reached `cursor` yet.
         """
         if self.router is None or self.router.can_read(context_id):
             return await self._subscribe_here(context_id, cursor, format)
@@ -159,16 +161,22 @@ class StreamReads(Operations):
 
     @read(On.NODE)
     async def wait_stream(self, node: int, handle: int, timeout_s: float) -> bool:
-        """Handle another node's long poll for a chat's events. Returns True as soon as the
-        subscription `handle` may have an event to fetch, or False after `timeout_s` (at most
-        `ASK_S`)."""
+        """Wait for new chat events on behalf of another node, whose subscription is identified by
+        `handle`.
+
+        Returns True when an event may be ready to fetch, or False on timeout. `timeout_s` is capped
+        at `ASK_S`.
+        """
         with self._using(handle) as subscription:
             return await subscription.wait(min(timeout_s, ASK_S))
 
     @read(On.NODE)
     async def fetch_stream(self, node: int, handle: int, timeout_s: float) -> list[Frame]:
-        """Return the next events of the subscription `handle` to the node that polls it. Returns an
-        empty list if none arrives within `timeout_s` or `ASK_S`, whichever is shorter."""
+        """Serve another node's long poll for a chat's events. `handle` identifies its subscription.
+
+        Returns an empty list if no event arrives within `timeout_s`, which is capped at `ASK_S`
+        seconds.
+        """
         frames: list[Frame] = []
         size = 0
         with self._using(handle) as subscription:
@@ -206,7 +214,8 @@ class StreamReads(Operations):
             followed.memory.close()
 
     def _close_abandoned(self) -> None:
-        """Close the subscriptions that other nodes have not polled for `FORGOTTEN_S`."""
+        """Close the event subscriptions that another node opened here but has not polled for
+        `FORGOTTEN_S` seconds."""
         until = asyncio.get_running_loop().time() - FORGOTTEN_S
         for handle in [handle for handle, each in self._followed.items() if each.used_s < until]:
             self._close(handle)

@@ -1,16 +1,15 @@
-"""Delivers a context's events to a subscribed client: first the past messages that the client
-lacks, and then new events as they happen. The code calls an event a *frame*. The main kinds are:
+"""Sends a chat's events (called *frames* in the code) to a subscribed client.
 
-- `message`: a whole message, with placeholders for its files. Messages arrive in order of seq, and
-  a streaming message is sent again when it is saved.
-- `delta`: new text for a streaming message. A slow client gets only the latest state.
-- `gap`: the client fell more than `lag_max` messages behind, so those were skipped.
-- `compaction`: the messages just sent have caused the window to be compacted.
-- `branch`: the chat went back to an earlier point, as after an edit. The event names the last
-  message that the client can keep, and the messages after that one follow.
+The client first gets the messages that it has missed, and then live events. The main kinds are:
 
-A subscription remembers the last seq sent and reads on from the history, so a slow client builds up
-no queue. To save memory while it is idle, call `release` and `wait` before `next`.
+- `message`: a whole message, in order of seq. A streaming answer is sent again when it is saved.
+- `delta`: more text for a streaming answer.
+- `gap`: messages were skipped, because the client fell too far behind.
+- `compaction`: the window was shortened.
+- `branch`: the chat went back to an earlier message, as after an edit.
+
+Messages are read from storage when the client is ready for them, so a slow client builds up no
+queue.
 """
 
 import asyncio
@@ -100,8 +99,8 @@ class Subscription:
         self._window_state = window_state
         self._frames = _MessageFrames(format, piece_of)
         self._has_only_piece = False
-        """True if the only thing waiting to be sent is more text for the streaming answer that the
-        subscriber is already receiving. That text can be sent without reading the history."""
+        """Whether the only unsent update is more text for the answer that the subscriber is
+        following. If so, reading the chat's history can be skipped."""
         self._is_live = False
         self._ready: deque[Frame] = deque()
         self._notices: deque[tuple[int, Frame]] = deque()
@@ -109,9 +108,8 @@ class Subscription:
         """The edits to messages' metadata that the subscriber has not been told about yet. Maps a
         message's seq to its new metadata, as JSON."""
         self._erased = deque(sorted(seq for seq in erased if seq <= cursor))
-        """The seqs of erased messages that the subscriber has yet to be told about. A reconnecting
-        client may have missed some erasures, so this starts with all erased messages that it could
-        have received."""
+        """The seqs for which the subscriber is still owed an `erased` event. At first these are all
+        erased messages up to its starting seq, in case it missed events while disconnected."""
         self._wake = asyncio.Event()
         """Wakes the task that waits for this subscription's next event. Set whenever there may be
         something to send."""
@@ -119,17 +117,19 @@ class Subscription:
         self._has_open = bool(meta.opened)
         self._tree, self._head = meta.tree, meta.head_seq
         self._is_switched = self._position > 0 and self._position not in meta.branch
-        """Whether the subscriber still has to be told that the chat has switched to another branch,
-        for example because a question was edited."""
+        """True if the chat has switched branches and the subscriber has not been told yet. Editing
+        an earlier question causes such a switch, for example."""
         self._is_purged = False
         self._is_over = False
         self._error: Exception | None = None
         replica.followed.setdefault(context.id, []).append(self)
 
     def notify(self, event: Event, meta: ContextMeta | None) -> None:
-        """Tell the subscription that its context has changed, and wake its reader. `meta` is the
-        context's new state, or None if it was purged. New messages are not queued here; `next`
-        reads them from the history."""
+        """Tell the subscription that its context has changed, and wake the task that is waiting for
+        events.
+
+        `meta` is the context's new state, or None if the context was permanently deleted.
+        """
         self._has_only_piece = False
         if self._is_purged:
             return  # the event belongs to a new context with the same id
@@ -173,8 +173,8 @@ class Subscription:
             self._wake.set()
 
     def next_live(self) -> Frame | None:
-        """Return an event with a streaming answer's new text, if nothing else is waiting to be
-        sent. Otherwise return None, and the caller must use the slower `next`."""
+        """A fast path for `next`: return the next event at once if all that is waiting is new text
+        of a streaming answer. If this returns None, call `next`."""
         is_sound = self._error is None and self._replica.failure is None
         frame = self._frames.live_delta() if self._has_only_piece and is_sound else None
         self._has_only_piece = False
@@ -184,8 +184,8 @@ class Subscription:
         return frame
 
     def _unread(self) -> None:
-        """Discard the messages that are buffered for the subscriber but not sent yet, so that they
-        are read afresh from the history."""
+        """Discard the messages that are waiting to be sent to the subscriber, because they may
+        contain text that was just erased. They will be read from storage again."""
         while self._ready and self._ready[-1].event in ("message", "delta"):
             self._go_back_before(self._ready.pop().seq or 0)
         self._frames.forget()
@@ -202,11 +202,10 @@ class Subscription:
         return sum([len(frame.data) for frame in self._ready]) + self._frames.size_bytes
 
     def release(self, memory: StreamMemory) -> None:
-        """Free memory while the subscription is idle, by dropping its copy of the last message
-        sent.
+        """Drop an idle subscription's copy of the last message sent, to save memory.
 
-        The copy is kept if the message may still be streaming and the budget `memory` has room. It
-        lets the next update contain just the new text.
+        If that message may still grow, the copy is needed to send only the new text. In that case
+        it is kept, provided that `memory` has room.
         """
         is_needed = self._has_open or self._position < self._head
         if not is_needed or not memory.keep(2 * self._frames.size_bytes):  # It may be decoded.
@@ -363,8 +362,8 @@ class Subscription:
         return b"{}" if context is None else self._window_state(self._replica, context)
 
     def _take(self, rows: Iterable[BodyRow], upto: int) -> None:
-        """Queue the messages in `rows` for the subscriber, and record that it has caught up to the
-        seq `upto`. If they exceed `BYTES_PER_PULL`, the rest are left for a later read."""
+        """Queue messages to send to the subscriber, and advance its position to seq `upto`. Stops
+        early after `BYTES_PER_PULL` bytes, leaving the rest for the next read."""
         size = 0
         for seq, body in rows:
             self._ready.append(self._frames.frame(seq, body))
@@ -418,14 +417,14 @@ class _MessageFrames:
     def __init__(self, format: str, piece_of: Callable[[int], Piece | None]) -> None:
         self._format, self._piece_of = format, piece_of
         self.seq = 0
-        """The seq of the message that was last sent to the subscriber. Further changes to that
-        message can be sent as diffs. 0 if no message is remembered."""
+        """The seq of the last message sent to the subscriber, or 0 if unknown. If that message
+        grows, only the difference needs to be sent."""
         self._body = b""
         """The stored JSON of the message that was last sent to the subscriber, kept to compute a
         diff when that message changes."""
         self._decoded: _Decoded | None = None
-        """The decoded form of the message that was last sent to the subscriber, including any text
-        streamed since it was saved. None until it is needed."""
+        """A parsed copy of the last message sent to the subscriber, kept up to date as more text
+        streams in. None until first needed."""
 
     @property
     def size_bytes(self) -> int:
@@ -433,8 +432,8 @@ class _MessageFrames:
 
     @property
     def is_large(self) -> bool:
-        """Whether the message that was last sent to the subscriber is too costly to resend in full
-        on every save, because it is large or has attached files."""
+        """Whether the streaming message last sent to this subscriber is large or may have
+        attachments. If so, it is too costly to resend in full each time it grows."""
         return len(self._body) > REPEATED_BYTES_MAX or may_have_files(self._body)
 
     def forget(self) -> None:
@@ -443,9 +442,11 @@ class _MessageFrames:
         self.seq, self._body, self._decoded = 0, b"", None
 
     def frame(self, seq: int, body: bytes) -> Frame:
-        """Build the event that sends a stored message to the subscriber, including any text
-        streamed since it was saved. If the previous event was for the same message, only a diff is
-        sent where possible."""
+        """Build the stream event for message `seq`, from its stored JSON (`body`) and any text not
+        saved yet.
+
+        If the previous event was about the same message, the new one may carry only the changes.
+        """
         old = self._last() if seq == self.seq else None
         if old is None or body != self._body:
             self.seq, self._body, self._decoded = seq, body, None

@@ -69,8 +69,8 @@ PAUSE_S_MAX = 0.25
 SHARDS_AT_ONCE = 32
 
 PURGED_AT_ONCE = 25
-"""Contexts that were erased after a backup was made must be erased again when it is restored. This
-is the batch size for doing so, kept small so that other requests are not blocked for long."""
+"""How many contexts to erase per batch when a restore repeats the erasures made since its backup.
+Small batches keep other requests from waiting long."""
 
 REMOVED_AT_ONCE = 100
 """Cancelling a restore deletes the contexts restored so far. This is how many are deleted from a
@@ -97,8 +97,8 @@ class Backups(Operations):
     thread, so that their reads never get in the way of that work."""
     cluster_id: Callable[[], str]
     level: Callable[[], int]
-    """Returns the cluster's feature level: a number for the features that all nodes support, which
-    rises when an upgrade is finalized."""
+    """Returns the cluster's feature level, a version number that says which features all nodes
+    support. It rises at the end of an upgrade."""
     _page_turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     _restoring_policies: asyncio.Lock = field(default_factory=asyncio.Lock)
     _next_page_at_s: float = 0.0
@@ -127,10 +127,12 @@ class Backups(Operations):
 
     @read(On.SHARD_REPLICA)
     async def backup_page(self, shard: int, query: pages.Query, index_min: int | None) -> bytes:
-        """Read one page of a shard's data for a backup, as of Raft log index `index_min` or later.
+        """Read one page of a shard's data for a backup. The data includes all writes up to Raft log
+        index `index_min`.
 
-        Raises `Unavailable`, `ArchiveUnavailable`, and `Unprocessable` if the query is invalid or
-        the shard has lost data since the backup began.
+        Raises:
+            Unavailable, ArchiveUnavailable: The shard or its archive cannot be read now.
+            Unprocessable: The query is invalid, or the shard has lost data since the backup began.
         """
         replica = self.shards.replica(shard)
         if index_min is None or replica.flusher.stored_index < index_min:
@@ -253,8 +255,8 @@ class Backups(Operations):
 
     @write(On.SHARD_LEADER)
     async def cancel_shard(self, shard: int) -> None:
-        """Mark a shard's restore as cancelled, and keep clients out while its contexts are
-        removed."""
+        """Cancel the restore of a backup into one shard. The shard refuses clients while the
+        contexts restored so far are removed."""
         replica = await stored_replica(self.shards, shard)
         if replica.machine.restore.backup not in ("", CANCELLED):
             accepted(await replica.propose(BeginRestore(self.now_ms(), CANCELLED, 0)))
@@ -410,8 +412,11 @@ def _in_entries(records: list[PolicyRecord]) -> Iterator[tuple[list[PolicyRecord
 
 
 def _time_if_ahead(backup: str, now_ms: int) -> int:
-    """Detect a backup that was made under a clock that ran ahead. Returns the backup's start time
-    in milliseconds, taken from its id, if that time is still in the future. Otherwise returns 0."""
+    """Return a backup's start time in Unix milliseconds if it lies in the future, and otherwise 0.
+
+    This detects a backup that was made while the clock was ahead. `backup` is the backup's id,
+    which contains the time.
+    """
     with suppress(ValueError):
         if (started_ms := catalog.started_by_ms(backup)) > now_ms + SKEW_MS:
             return started_ms

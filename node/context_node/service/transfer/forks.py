@@ -1,12 +1,12 @@
-"""Creates forks. A fork is a new context that starts as a copy of another chat (its *source*), up
-to a chosen message.
+"""Creates forks: new contexts that start as a copy of another chat (the *source*), up to a chosen
+message.
 
-The node that gets the request reads the source in batches, and uploads them to the fork's shard.
-The fork becomes visible only when it is complete.
+Messages are copied to the fork's shard in batches. The fork becomes visible only when it is
+complete.
 
-If a message of the source is erased meanwhile, the copy starts over. So a fork can contain erased
-text only if it was complete before the erasure, and the client is then told about that fork
-(promise H8 in docs/promises.md).
+If a message of the source is erased during the copy, the copy starts over. A fork that was already
+complete keeps the message, and the client that erases it is told so. See promise H8 in
+docs/promises.md.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -75,27 +75,27 @@ from context_windows.window.ranges import Range, without
 
 SLICE_BYTES = 512 << 10
 SLICE_ROWS = 500
-"""When a chat is copied (forked), this is the most messages, or earlier versions of its window, to
-copy in one batch."""
+"""The maximum number of rows per batch when a chat is copied. A row is a message or a saved
+window."""
 
 
 class ForkPoint(msgspec.Struct, frozen=True, array_like=True):
-    """Says how much of a chat to copy into a fork: everything up to message `seq`. The other fields
-    describe the original chat when copying began, so that changes such as an erasure can be
-    detected."""
+    """The point at which a chat is forked: messages up to `seq` are copied into the new chat.
+
+    It also records the original chat's state, to detect changes such as an erasure during the copy.
+    """
 
     incarnation: int
     erasures: int
-    """How many messages had been erased in the original chat when forking (copying) it began. If
-    this number changes, the copy starts over, so that it does not keep the erased text."""
+    """The number of erased messages in the original chat when copying began. If another is erased
+    meanwhile, copying starts over, so that the fork does not keep its text."""
     seq: int
     version: int
-    """A context keeps the earlier versions of its window. This is the newest version that is copied
-    when the context is forked."""
+    """The newest version of the original chat's window to include in the copy (fork)."""
     withheld_seq: int = 0
-    """The seq up to which the original chat is hidden from searches by the user's other chats, or
-    0. Messages are hidden in this way when the user asks to forget a fact from them, and a copy
-    (fork) of the chat must hide them too."""
+    """Messages up to this seq must not be shared with the user's other chats, because the user
+    asked to forget a fact in them. A fork inherits this from the original chat. 0 means no
+    restriction."""
 
 
 class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
@@ -108,8 +108,8 @@ class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
     rewrites: tuple[Rewrite, ...]
     base_version: int
     too_old: tuple[Range, ...]
-    """A fork (a copy of a chat) may have to build its first window from the history, and reads only
-    a limited amount for that. These are the seq ranges of the older messages that were not read."""
+    """The seq ranges of the messages that were too far back in the history to be considered for the
+    copied chat's window."""
     preamble: Preamble
     patched: tuple[PatchedRow, ...]
     opened: dict[int, CopiedMessage]
@@ -176,11 +176,11 @@ class Forks(Operations):
         name: str,
         on_progress: Callable[[], None],
     ) -> tuple[int, Completion]:
-        """Copy a chat's messages, earlier windows and files to the shard of its new copy,
-        `fork_id`. `name` identifies the upload.
+        """Copy a chat's messages, past windows and files into the new context `fork_id`. They are
+        sent in batches, with `name` as the transfer's id.
 
-        Returns the number of batches sent and the new context's final state. Pass both to
-        `finish_load` to make the context visible.
+        Returns the number of batches, and the new context's settings and window. The copy stays
+        hidden until these are passed to `finish_load`.
         """
         meta, copy, parts = plan.meta, ContextCopy(), 0
         start = Upload(fork_id, source_id=source_id)
@@ -329,8 +329,8 @@ class Forks(Operations):
     async def fork_rewrites(
         self, source_id: str, point: ForkPoint, first: int
     ) -> list[tuple[int, bytes]]:
-        """Read the next batch of stored earlier windows from a chat that is being forked (copied),
-        starting at version `first`. Returns `(version, encoded window)` pairs."""
+        """Read a batch of a chat's past windows, to copy them into a fork of that chat. Returns
+        `(version, encoded window)` pairs, starting at version `first`."""
         replica, _ = await find_context(self.shards, source_id)
         await replica.flusher.stored()
         source = _unchanged(replica, source_id, point)
@@ -372,11 +372,11 @@ def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
 def _open_messages(
     replica: Replica, source: Context, old: ContextMeta, branch: Branch
 ) -> dict[int, CopiedMessage]:
-    """Take snapshots of the messages that are still streaming in a chat that is being forked
-    (copied), and return them by seq. Only the seqs in `branch` are considered.
+    """Return copies of the messages that are still streaming on a `branch` of the chat `source`,
+    keyed by seq.
 
-    `old` is the chat's state when copying began. Raises `Stale` if one of the messages has changed
-    since.
+    This is part of copying a chat. Raises `Stale` if one of them has changed since `old`, the
+    chat's state when copying began.
     """
     found = {}
     for then in (each for each in old.opened if each.seq in branch):
@@ -430,10 +430,11 @@ def _fork_metadata(given: Mapping[str, Any], source_id: str, seq: int, bytes_max
 def _own_rewrites(
     rewrites: Sequence[Rewrite], changed_seq: int | None, meta: ContextMeta
 ) -> tuple[Rewrite, ...]:
-    """A context keeps a list of the seq ranges in which its window was rewritten, for example by
-    compaction. Build that list for a copy (fork) of a chat from the original's list, `rewrites`.
+    """Adapt a chat's record of window changes (`rewrites`) for a copy of that chat. Each entry is a
+    range of seqs that changed, for example by being summarized.
 
-    If the copy's window differs from the original's, `changed_seq` is where the difference begins.
+    `meta` describes the copy. `changed_seq` is the first seq at which its window differs from the
+    original's, or None.
     """
     if changed_seq is not None:
         rewrites = with_rewrite(rewrites, Rewrite(changed_seq, meta.last_seq, meta.version))
@@ -445,11 +446,11 @@ def _own_rewrites(
 
 
 def _with_own_summaries(extents: list[Extent], lacks_from: int, version: int) -> list[Extent]:
-    """Make a copied (forked) chat's window, `extents`, independent of data that was not copied.
+    """Update a forked chat's window (`extents`) so that its summaries do not refer to data that was
+    not copied.
 
-    A window refers to earlier window versions for the text of its summaries, but the copy lacks all
-    versions from `lacks_from` on. The affected summaries are therefore stored with the copy's own
-    first `version`.
+    Each summary points to the window version that stores its text. Versions from `lacks_from` on
+    were not copied, so those pointers are changed to `version`, the fork's first version.
     """
     return [
         replace(extent, origin=(version, position))

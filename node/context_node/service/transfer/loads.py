@@ -1,12 +1,12 @@
-"""Writes whole contexts into a shard in bulk, to fork (copy) a chat or to restore from a backup or
-the archive. The code calls such an upload a *load*, and sends it in numbered *parts*.
+"""Writes whole contexts into a shard, to copy a chat or to restore data.
+
+Send the rows in numbered parts, and then create the context from them:
 
     await loads.load_rows(shard, LoadPart(name, 1, [batch]), Upload(context_id))
     view = await loads.finish_load(context_id, name, 1, completion)
 
-Someone may have edited a backup or the archive, and bad data in the Raft log could stop a shard
-(see promise S1 in docs/promises.md). So the leader first checks that each context is complete and
-readable. `state.apply.loads` then applies the commands.
+The leader validates each context first. A backup or archive may have been tampered with, and bad
+data in the Raft log could stop the shard (promise S1 in docs/promises.md).
 """
 
 from dataclasses import dataclass
@@ -69,19 +69,17 @@ requests."""
 
 
 class _LoadChecker:
-    """Validates data before it is written to a shard by a restore or a fork (a copy of a chat). The
-    data arrives in pieces, and each instance checks one. All earlier pieces must already be in the
-    shard's database."""
+    """Validates one batch of the data that a shard receives when a backup is restored or a chat is
+    copied. All earlier batches must already be in the shard's database."""
 
     def __init__(self, replica: Replica, shards: int, load: Upload) -> None:
         self.clock_ms = 0
-        """The latest modification time, in Unix milliseconds, among the uploaded contexts validated
-        so far."""
+        """The highest `updated_at_ms` of the contexts checked so far. The Raft command that stores
+        them is never dated earlier than this."""
         self.configs: set[Config] = set()
         self.preambles: set[tuple[Preamble, str]] = set()
-        """The system instructions and tool definitions found in the uploaded contexts, each paired
-        with its context's tokenizer. They are collected to verify later that their tokens can be
-        counted."""
+        """The (system prompt and tools, tokenizer name) pairs of the contexts being restored or
+        copied. The node later checks that it can count the tokens of each."""
         self._replica = replica
         self._store = replica.store
         self._shards = shards
@@ -89,8 +87,7 @@ class _LoadChecker:
         """Tracks how many messages and file chunks of a restored or copied context have arrived, to
         check that the next batch follows without a gap."""
         self._batches: list[RowBatch] = []
-        """The batches of data received so far for the uploaded context that is currently being
-        validated."""
+        """The batches of rows received so far for the context that is being restored or copied."""
         self._chunks: dict[tuple[bytes, int], bytes] = {}
         self._ids: set[str] = set()
         self._messages_bytes = 0
@@ -151,9 +148,12 @@ class _LoadChecker:
             self._chunks.setdefault((digest, number), data)
 
     async def _ended(self, end: ContextEnd) -> ContextEnd:
-        """Finish validating a restored or copied context. Its settings and window arrive last, in
-        `end`, and must agree with the messages and files that came before. Returns `end`, adapted
-        for storage in this shard."""
+        """Validate the last record of a context that is being restored or copied, and return it
+        ready to be stored.
+
+        The record holds the context's settings and window, which must agree with the messages and
+        files already received.
+        """
         _require(shard_for(end.id, self._shards) == self._replica.shard, "wrong shard")
         if not self._load.context_id:  # Otherwise the state machine looks for the id.
             is_new = end.id not in self._ids and self._store.context_by_id(end.id) is None
@@ -203,8 +203,8 @@ class _LoadChecker:
             )
 
     async def _check_window(self, window: WindowRecord) -> None:
-        """Validate the summaries and shortened messages in an uploaded context's window. Its other
-        messages are only references to the history, which was already checked."""
+        """Validate the window of a context that is being restored or copied. Messages that appear
+        in it unchanged are skipped, because they were validated with the history."""
         others = [extent for extent in window.extents if type(extent) is not Unchanged]
         for start in range(0, len(others), STEP_MESSAGES):
             some = others[start : start + STEP_MESSAGES]
@@ -256,8 +256,11 @@ class Loads(Operations):
 
     @write(On.SHARD_LEADER)
     async def load_rows(self, shard: int, part: LoadPart, start: Upload | None) -> None:
-        """Validate and store the next piece of data of a restore or a fork (a copy of a chat). A
-        repeated piece is ignored. To begin a new upload with this piece, describe it in `start`."""
+        """Validate and store one part of the data being copied into a shard by a restore or a fork.
+        A part that was already stored is ignored.
+
+        `start` describes a new transfer, and comes only with its first part.
+        """
         await reserve_memory(_unpacked_size(part))
         await take_turn()
         replica = await stored_replica(self.shards, shard)
@@ -326,9 +329,11 @@ class Loads(Operations):
     async def _count(
         self, replica: Replica, checker: _LoadChecker, *, is_fork: bool = False
     ) -> None:
-        """Make sure that the shard can count tokens for the restored or copied contexts that
-        `checker` has validated. Raises `Unprocessable` if one of them uses an unknown tokenizer or
-        policy."""
+        """Prepare a shard to count tokens for contexts that are being restored or forked.
+
+        `checker` holds the settings of those contexts. Raises `Unprocessable` if they name an
+        unknown tokenizer or policy.
+        """
         for preamble, tokenizer in checker.preambles:
             await check_countable(preamble, tokenizer)
         for ref, tokenizer in {(one.policy.ref, one.tokenizer) for one in checker.configs}:
@@ -344,8 +349,8 @@ class Loads(Operations):
 
 
 async def check_countable(preamble: Preamble, tokenizer: str) -> None:
-    """Raise `Unprocessable` if `tokenizer` is unknown, or if the restored instructions and tools in
-    `preamble` are too malformed to count their tokens."""
+    """Check that the tokens of a restored context's system instructions and tools (`preamble`) can
+    be counted. Raises `Unprocessable` if they are malformed or `tokenizer` is unknown."""
     if tokenizer not in tokens.TOKENIZERS:
         raise Unprocessable(f"This version has no tokenizer {tokenizer!r}.", field="tokenizer")
     try:

@@ -1,12 +1,10 @@
-"""Loads old messages from the history so that they can return to a window, for example because the
-budget was raised or a message was pinned.
+"""Loads old messages so that they can return to a window, for example after its budget was raised.
 
 The messages come from memory, the database or the archive, and never include erased content. If the
-context has changed models since they were appended, their tokens are counted again. See promises H8
-and W1 in docs/promises.md.
+context has switched models, their tokens are counted again.
 
-Other writes may change the window while messages are loading. So call `window_basis` first, and put
-its result into the Raft command as a precondition.
+Another write may change the window during the load. To detect that, call `window_basis` first to
+record the window's state, and include the result in the Raft command.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -54,13 +52,13 @@ from context_windows.window.units import opens_call
 from context_windows.window.window import Window
 
 UNIT_SIDE_BYTES_MAX = WINDOW_BYTES_MAX // 4
-"""An old message can return to the window only together with its matching tool calls and results.
-This is how many bytes of history are searched for those, before and after the message."""
+"""How many bytes of history to search on each side of a message for its matching tool calls and
+results. They are needed when an old message is put back into the window, as by pinning."""
 
 
 REPLAYED_HERE_MAX = 50
-"""Rebuilding a window replays its messages one by one, compacting as needed. With more messages
-than this, the replay runs in a thread instead of on the event loop."""
+"""A window that is rebuilt from more than this many messages is built in a thread, so as not to
+block the event loop."""
 
 Recounter = Callable[[Sequence[Item], str, str, bytes], Awaitable[tuple[Recount, ...]]]
 """A function that recounts the tokens of a window's messages and summaries. Its arguments are those
@@ -68,7 +66,8 @@ entries, a tokenizer's name, a model's name, and the tool definitions as JSON.""
 
 
 class WindowLoader:
-    """Loads old messages from a chat's history so that they can return to its window.
+    """Loads the stored messages needed to rebuild a chat's window, for example after a switch to
+    another branch.
 
     Unless noted otherwise, methods raise `ArchiveUnavailable` if the archive is needed but down,
     and `ContextNotFound` if the context is erased during the read.
@@ -82,8 +81,8 @@ class WindowLoader:
     async def newest(
         self, replica: Replica, context: Context, branch: Branch
     ) -> list[StoredMessage]:
-        """Load the newest of the messages whose seqs are in `branch`, enough to fill the context's
-        window. Returns them oldest first."""
+        """Load enough of the newest messages in `branch` to fill the context's window. Returns them
+        oldest first."""
         messages: list[StoredMessage] = []
         tokens = size = 0
         end = branch.head + 1
@@ -104,8 +103,9 @@ class WindowLoader:
     async def unit(
         self, replica: Replica, context: Context, branch: Branch, seq: int, call_id: str = ""
     ) -> tuple[StoredMessage, ...]:
-        """Load message `seq` together with its matching tool calls or results on `branch`. They
-        enter a window only together, because providers reject one without the other."""
+        """Load message `seq` and its matching tool calls or results from one branch of the chat. A
+        window needs them together, because providers reject a tool call without its result, and
+        vice versa."""
         near = Branch(branch.around(seq, UNIT_REACH))
         around: list[StoredMessage] = []
         for is_before in (True, False):
@@ -123,8 +123,8 @@ class WindowLoader:
         return tuple(await self._counted(replica, context, find_unit(around, seq, call_id)))
 
     async def with_results(self, replica: Replica, context: Context, seq: int) -> list[int]:
-        """Return `seq`, followed by the seqs of the messages that hold the results of that
-        message's tool calls. Messages that also contain anything else are left out."""
+        """Return the seqs of a message and of the results of its tool calls, so that they can be
+        hidden together. A result is skipped if its message also has other content."""
         meta = context.meta
         (row,) = await self.histories.stored_messages(replica, context, [(seq, seq)])
         if not (ids := {each.call_id for each in recent_info(row.info).parts if opens_call(each)}):
@@ -138,12 +138,11 @@ class WindowLoader:
         ]
 
     async def with_late_answers(self, replica: Replica, context: Context, seq: int) -> int:
-        """Return the last message to keep when a chat is rewound to message `seq`. That is usually
-        `seq` itself.
+        """Return the seq of the last message to keep when a chat is rewound to message `seq`.
 
-        However, a user may have sent message `seq` while the previous question was still being
-        answered. That answer was then stored after `seq`, although it belongs before it. In this
-        case, the seq of the answer's last message is returned.
+        This is usually `seq` itself, but an answer to an earlier question is kept even if it was
+        stored late. For example, a user sends questions 1 and 2 in quick succession, and the answer
+        to 1 is stored as message 3. Rewinding to 2 then returns 3.
         """
         meta, last = context.meta, seq
         while 0 < last < meta.last_seq and meta.tree.parent(last + 1) == last:
@@ -273,8 +272,8 @@ class WindowLoader:
     async def recounts(
         self, meta: ContextMeta, tools: bytes, items: Iterable[Item]
     ) -> tuple[Recount, ...]:
-        """Return new token counts for those messages and summaries in `items` that may have been
-        counted for a model that the context no longer uses."""
+        """Recount the tokens of those `items` (messages and summaries) whose counts may be out of
+        date because the context has changed models. Returns the new counts."""
         old = [
             item
             for item in items
@@ -296,9 +295,8 @@ class WindowLoader:
 
 
 def _as_stored(items: Iterable[Item], branch: Branch) -> dict[int, StoredMessage]:
-    """Convert the messages in a window (`items`) back to their stored form, keyed by seq, to save
-    reading them from disk. Only messages whose full text is in memory and whose seq is in `branch`
-    are included."""
+    """Rebuild stored messages from a window's in-memory `items`, to avoid reading them from disk.
+    Returns them by seq. Skips those that are incomplete or not on this `branch` of the chat."""
     return {
         at: StoredMessage(at, body, encode_info(info))
         for at, (body, info) in whole_messages(items).items()
@@ -307,8 +305,8 @@ def _as_stored(items: Iterable[Item], branch: Branch) -> dict[int, StoredMessage
 
 
 async def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]) -> list[Item]:
-    """Turn a window's stored form (`extents`), which refers to messages by seq, into a list of its
-    actual messages and summaries. `rows` supplies the messages."""
+    """Rebuild a window's messages and summaries from storage. `extents` lists the window's
+    contents, with messages given only by seq. `rows` maps those seqs to the messages."""
 
     def restore() -> list[Item]:
         messages = {seq: (row.body, recent_info(row.info)) for seq, row in rows.items()}
@@ -320,12 +318,11 @@ async def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]
 def _replayed(
     items: list[Item], rows: Mapping[int, StoredMessage], plan: Plan
 ) -> tuple[list[Extent], list[Range], list[Range]] | None:
-    """Compact a rebuilt window as if its messages (`items`) had been appended in order under the
-    policy `plan`.
+    """Fit `items` into a window by simulating their original appends under the policy `plan`.
 
-    Returns None if no compaction is needed. Otherwise returns three things: the new window in its
-    stored form, the seq ranges of all removed messages, and the ranges of those that the policy's
-    rules skipped.
+    Returns None if nothing changes, or else `(window contents, removed, skipped)`. `removed` holds
+    the seq ranges of all messages left out. `skipped` holds those that a rule of the policy
+    filtered out.
     """
     # Messages with the same version were appended as one batch, with no compaction between them.
     versions = [(seq, recent_info(rows[seq].info).first_version) for seq in sorted(rows)]

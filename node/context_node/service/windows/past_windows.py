@@ -98,8 +98,8 @@ class WindowAtMessage(NamedTuple):
     """The token budget and other limits that this window was compacted to fit. None if no message
     has been removed or shortened."""
     is_refill: bool = False
-    """Whether old messages were brought back into this window because the context's settings have
-    changed. If so, the window may exceed the budget, and the caller must compact it."""
+    """Whether previously dropped messages were put back into this window, for example after a
+    change of the context's settings. The caller must then trim the window to its token budget."""
     too_old: tuple[Range, ...] = ()
     hidden: tuple[Range, ...] = ()
     """The seq ranges of the messages that were left out of this window because a client has hidden
@@ -107,20 +107,20 @@ class WindowAtMessage(NamedTuple):
 
 
 class _Changes(NamedTuple):
-    """The updates that an earlier window needs before a chat can go back to it. For example, some
-    of its messages may have been hidden or summarized since."""
+    """The changes that bring a saved window up to date so that it can be reused. For example, some
+    of its messages may have been hidden or summarized since it was saved."""
 
     revised: Sequence[int]
-    """The seqs of the messages that an earlier window holds in an outdated form, because they were
-    still streaming when that window was stored."""
+    """The seqs of the messages to reload when reusing a saved window. They were still streaming
+    when it was saved, and have changed since."""
     returning: Sequence[Range]
-    """The seq ranges of messages to add back to an earlier window that is being reused, for example
-    because the summary that replaced them has been removed."""
+    """The seq ranges of messages to put back into the window, for example because their summary has
+    been removed."""
     hidden: Branch
     summaries: Sequence[Summary]
     covered: Branch
-    """The seqs of the messages to drop from an earlier window that is being reused, because newer
-    summaries replace them."""
+    """The seqs of the messages that have been summarized since an earlier window was saved. They
+    must be left out when the chat goes back to that window."""
 
 
 class PastWindows:
@@ -203,17 +203,17 @@ class PastWindows:
         present: Sequence[Extent] = (),
         wanted: Wanted | None = None,
     ) -> WindowAtMessage:
-        """Reconstruct the window as it was when the chat ended at message `seq`. Messages that are
-        now hidden from the model are left out.
+        """Reconstruct the window from the time when `seq` was the chat's last message. Messages
+        that are now hidden from the model are left out.
 
-        If that window is no longer stored, as after a restore, a new one is built from the opening
-        system messages and as many recent messages as fit.
+        If no record of that window remains, a new one is built from the opening system messages and
+        as many recent messages as fit.
 
         Args:
             known: Messages that are already in memory, by seq.
-            present: The current window, whose summaries are reused where they apply.
-            wanted: The settings to build for. If the earlier window was compacted under other
-                settings, the messages that it lost are brought back (see `refills`).
+            present: The current window's layout, so that its summaries can be reused.
+            wanted: The settings to build for. With a larger budget, for example, messages that
+                were dropped at the time may be included again.
         """
         if not seq:
             return WindowAtMessage(0, 0, [], ())
@@ -330,8 +330,8 @@ class PastWindows:
         return max(0 if found is None else found.version, own - is_within)
 
     async def prompt_seq(self, head: int) -> int:
-        """Return the seq at which the opening system messages end, in the conversation that leads
-        up to message `head`. Returns 0 if there are none."""
+        """Return the seq of the system prompt's last message, or 0 if there is no system prompt.
+        `head` selects a branch of the chat by its newest message."""
         meta, branch = self._context.meta, self._context.meta.tree.branch(head)
         prompt_seq = branch.shared_seq(meta.branch)
         if prompt_seq > meta.history.prompt_seq:
@@ -359,9 +359,12 @@ class PastWindows:
         return info_decoder.decode(row.info).version
 
     def _extents(self, rewrite: RewriteRecord) -> list[Extent]:
-        """Return the contents of the window snapshot `rewrite`, with the text of its summaries
-        filled in. To save space, each summary's text is stored only in the first snapshot that
-        contains it."""
+        """Return the contents of a saved past window (`rewrite`), including the text of its
+        summaries.
+
+        A summary's text is saved only with the first window that contains it, so this also reads
+        earlier windows.
+        """
         others = [
             read_rewrite(record)
             for at in (0, *needed_versions(rewrite))
@@ -372,13 +375,14 @@ class PastWindows:
     async def _base(
         self, meta: ContextMeta, branch: Branch, newest: NewestMessages, wanted: Wanted | None
     ) -> tuple[Rewritten, list[Rewritten], list[int]]:
-        """Choose the stored window snapshot to start from when rebuilding the window for the
-        messages in `branch`. A snapshot made under the `wanted` settings is preferred.
+        """Choose a saved window as the starting point for rebuilding the window of a chat's
+        `branch`. Prefer one that was saved under the `wanted` settings.
 
         Returns:
-            - The chosen snapshot.
-            - The newer snapshots that were made under other settings, newest first.
-            - For each snapshot that was lost or outdated, the first seq that it affects.
+            - The chosen window.
+            - The newer windows that were passed over for their settings, newest first.
+            - The seqs from which the rebuilt window may differ from the original, because a saved
+              window was lost or outdated.
         """
         undone = Branch(list(meta.history.hiding.undone if meta.history.hiding else ()))
         passed, skipped = list[Rewritten](), list[int]()
@@ -411,9 +415,11 @@ class PastWindows:
         return passed[position], passed[:position], skipped
 
     async def _rewrites_on(self, meta: ContextMeta, branch: Branch) -> AsyncIterator[Rewritten]:
-        """Yield the stored window snapshots that belong to one branch of a chat, newest first. If
-        older snapshots were lost in a restore, the last one yielded is a placeholder with a
-        negative `last_seq`."""
+        """Yield the saved earlier versions of a chat's window on `branch`, newest first.
+
+        A restore can lose the oldest versions. The last item then marks the gap by having a
+        negative `last_seq`.
+        """
         seq = branch.head
         # It stopped being the head when a message followed it, or with a switch.
         newest = max([seq, *meta.tree.children(seq, meta.last_seq)])
@@ -438,26 +444,25 @@ class PastWindows:
 
 
 def _serves(record: RewriteRecord, wanted: Wanted) -> bool:
-    """Return whether the window snapshot `record` can be reused under the `wanted` settings. It can
-    if it was never compacted, or was compacted under matching limits."""
+    """Return whether a saved window (`record`) is a suitable starting point for building one with
+    the `wanted` settings. It is unsuitable if it was shortened to fit different limits."""
     return not record.is_trimmed or wanted.limits.match(record.limits)
 
 
 def _uncut(extent: Extent) -> Extent:
-    """Undo the shortening of a message in a stored window, by returning a reference to the full
-    message. Any other kind of entry is returned unchanged. If the message was pinned, the caller
-    must pin it again."""
+    """If a window entry is a shortened message, return an entry for the full message, without any
+    pin. Return other entries unchanged."""
     return Unchanged(extent.seq, extent.seq) if type(extent) is Edited else extent
 
 
 async def _staying(
     meta: ContextMeta, plan: Plan, newest: NewestMessages
 ) -> Callable[[Summary], bool]:
-    """Return a function that says whether to keep a summary when a window is rebuilt for new
+    """Return a predicate that picks the summaries to keep when a window is rebuilt for new
     settings.
 
-    A summary written by a client is always kept. An automatic one is kept only if the messages that
-    it replaces would still not fit.
+    Summaries that a client wrote are always kept. Automatic ones are dropped if the original
+    messages now fit.
     """
     start = 0
     if plan.strategy.compactor is not None:
@@ -468,11 +473,13 @@ async def _staying(
 def _newer_summaries(
     present: Sequence[Extent], earlier: Sequence[Extent], base_version: int, shared_seq: int
 ) -> list[Summary]:
-    """Return the summaries in the current window (`present`) that remain valid when the chat goes
-    back to an `earlier` window, as after an edit.
+    """Return the summaries that can be kept when a chat is rewound, for example to edit a question.
 
-    `base_version` is the earlier window's version, and `shared_seq` is the last message that both
-    conversations have in common.
+    Args:
+        present: The contents of the current window, from which the summaries are taken.
+        earlier: The contents of the past window that the chat returns to.
+        base_version: That past window's version. Only newer summaries are returned.
+        shared_seq: The last message that the rewind leaves in place.
     """
     own = [each for each in earlier if type(each) is Summary]
     # A summary must be newer than the earlier window, cover only shared messages, and neither
@@ -498,9 +505,12 @@ def _with_later(
     rows: Mapping[int, StoredMessage],
     changes: _Changes,
 ) -> list[Extent]:
-    """Bring a stored past window (`extents`) up to date: append the messages in the seq ranges
-    `later`, and apply `changes` such as newly hidden messages. Returns the result in the same
-    stored form."""
+    """Return an earlier window, updated with what has happened in the chat since.
+
+    `extents` describes the earlier window's contents. `later` has the seq ranges of the messages to
+    append, and `changes` has the other updates, such as hidden messages. `rows` supplies the
+    messages by seq.
+    """
     revised, returning, hidden, summaries, covered = changes
     infos = {seq: recent_info(row.info) for seq, row in rows.items()}
     is_changed = revised or returning or hidden.ranges or summaries

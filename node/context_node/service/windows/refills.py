@@ -1,9 +1,10 @@
-"""Helpers for rebuilding a window from the history after the context's settings have changed. This
-is called a *refill*.
+"""Helpers that rebuild ("refill") a window from the chat's history after its settings have changed.
 
-Suppose that a chat switches from model A to B and back. The refill starts from the last window that
-was stored for A, and appends the later messages as if A had been used throughout. The main logic is
-in `PastWindows.at_message`. See "A window follows its settings" in docs/design/windows.md.
+For example, a chat switches from model A to B and back. Its window is then rebuilt from the last
+one stored for A, plus the messages appended since.
+
+The main logic is in `PastWindows.at_message`. See "A window follows its settings" in
+docs/design/windows.md.
 """
 
 from bisect import bisect_right
@@ -23,21 +24,24 @@ from context_windows.window.extents import Extent, Listed, Summary, held_ranges
 from context_windows.window.ranges import Range, without
 
 REACH_BUDGETS, REACH_TOKENS_MIN = 2, 100_000
-"""These limit how far back in the history the node looks when it rebuilds a window for new
-settings. The limit in tokens is `max(REACH_BUDGETS * token budget, REACH_TOKENS_MIN)`."""
+"""How much history is read to rebuild a window after its settings change: `REACH_BUDGETS` times the
+token budget, but at least `REACH_TOKENS_MIN` tokens."""
 
 MESSAGES_PER_READ = 16
 
 
 class Wanted(NamedTuple):
-    """The compaction settings that a rebuilt window must satisfy."""
+    """The token budget and trimming rules to use when a window is rebuilt from the chat's
+    history."""
 
     plan: Plan
     limits: Limits
     is_change: bool = False
-    """Whether the window is rebuilt because the context's settings are changing. The rebuild then
-    prefers to start from a past window that had the same settings, which may still be in the
-    provider's prompt cache."""
+    """Whether the window is being rebuilt because the context's settings have changed.
+
+    If the context has used the new settings before, the rebuild tries to reuse the window from that
+    time. The provider may still have it in its prompt cache.
+    """
 
     @property
     def reach_tokens(self) -> int:
@@ -53,8 +57,7 @@ class Rewritten(NamedTuple):
 
 
 class Replacement(NamedTuple):
-    """The summaries that stand for one stretch of a chat, and the seq ranges of the messages that
-    they have replaced in the window."""
+    """Summaries in a window, with the seq ranges of the messages that they replace (`covered`)."""
 
     summaries: Sequence[Summary]
     covered: Sequence[Range]
@@ -88,11 +91,10 @@ class NewestMessages:
         self._size_bytes = 0
 
     async def start(self, tokens: int, down_to: int = 0) -> int:
-        """Find how far back in the chat a budget of `tokens` reaches. Counting from the newest
-        message, return the seq of the first one that no longer fits.
+        """Read the chat backwards until the messages exceed `tokens`, and return the seq reached.
 
-        Reading stops at about the seq `down_to`. If all messages read fit, the oldest one's seq is
-        returned.
+        Reading also stops near the seq `down_to`, at the start of the chat, or at the limit on how
+        much may be read.
         """
         first = self.rows[-1].seq if self.rows else self._head + 1
         total = self._sums[-1] if self._sums else 0
@@ -114,8 +116,11 @@ class NewestMessages:
 
 
 def replacements_in(summaries: Iterable[Summary], window: Iterable[Extent]) -> list[Replacement]:
-    """Work out which messages each of a window's `summaries` has replaced: those in its seq range
-    that are no longer in the `window`. Summaries of the same range share one result."""
+    """Return a window's summaries, each with the seqs of the messages that it has replaced.
+
+    For example, if a summary covers messages 1 to 10 but 10 is still in the window, it has replaced
+    1 to 9. Summaries of the same range are grouped together.
+    """
     held = held_ranges(window)
     return [
         Replacement([*group], without([covers], held) if covers[1] else [])
@@ -129,13 +134,13 @@ def replacements_since(
     stays: Callable[[Summary], bool],
     present: Iterable[Replacement],
 ) -> list[Replacement]:
-    """When a window is rebuilt from an older snapshot (`base`), collect the summaries written since
-    that snapshot, so that they are not lost.
+    """Return the summaries written since an earlier version of a window, so that rebuilding from
+    that version does not lose them.
 
     Args:
-        later: The snapshots after `base`, oldest first. They may have summaries that the
-            current window has dropped.
-        stays: Says whether a summary should be kept.
+        base: The contents of the earlier version.
+        later: The versions saved after it, oldest first.
+        stays: Returns whether to keep a summary.
         present: The current window's summaries.
     """
     own, found = [each for each in base if type(each) is Summary], list[Replacement]()
@@ -153,11 +158,15 @@ def replacements_since(
 def without_replaced_entries(
     extents: Iterable[Extent], replacements: Iterable[Replacement], by_hand: Sequence[Range]
 ) -> list[Extent]:
-    """Remove outdated notes from a rebuilt window (`extents`).
+    """Keep a rebuilt window from bringing back notes that a client has discarded.
 
-    A policy can keep notes and identifiers from messages that have left the window. If a client has
-    since replaced the whole window with its own summary, those must not come back. `replacements`
-    holds the window's summaries, and `by_hand` the seq ranges that clients have replaced.
+    A policy can keep notes about messages that have left the window. A client discards them when it
+    replaces the whole window with its own summary.
+
+    Args:
+        extents: The rebuilt window's contents, of which a filtered copy is returned.
+        replacements: The window's summaries.
+        by_hand: The seq ranges that clients have replaced.
     """
     ranges = [(at.first, at.last) for each in replacements for at in each.summaries]
     whole = [last for first, last in ranges if first == 1 and not without([(1, last)], by_hand)]
@@ -171,9 +180,10 @@ def without_replaced_entries(
 
 
 def _made_in(rewrites: Iterable[Rewritten]) -> Iterator[tuple[Replacement, bool]]:
-    """Yield `(summary, is_copy)` for each summary whose text is stored in one of the window
-    snapshots `rewrites`. `is_copy` is False for a newly written summary, and True for one carried
-    over from another window."""
+    """Yield `(summary, is_copy)` for the summaries introduced by these past versions of a window.
+
+    `is_copy` is True if the summary was taken from another window rather than newly written.
+    """
     for version, record in rewrites:
         made = [at for at in record.extents if type(at) is Summary and at.origin[0] == version]
         for replacement in replacements_in(made, record.extents):

@@ -1,18 +1,16 @@
-"""Renders a window as JSON for one format and model, without repeating work from earlier reads.
+"""Renders a window as JSON, without repeating the work of earlier reads.
 
-    position = rendered.resume(epoch, metadata)
-    if not await rendered.render(metadata, preamble, bodies_from(position), sealed_count):
-        ...    # once more: the position is now 0
-    pieces, is_patch = rendered.document.render(base)
-    # {"messages": [what follows], …, "keep": {"messages": 412, "tools": true}, "base": "…"}
+On the node, `RenderedWindow` caches the JSON that can no longer change (the *finalized* output).
+Each read then converts only the newest messages.
 
-A `RenderedWindow` caches the JSON that later messages will not change (the *finalized* output), so
-each read converts only the newest messages.
+The response can also be a *patch*, which omits what the client already has. This one tells it to
+keep its first 412 messages and its tools:
 
-The response can also be a *patch*, which leaves out what the client has from its previous read. For
-this, the client sends back a token from that read, `base`, which holds hashes of the content. Only
-content with a matching hash is left out. So a patch is never wrong, any node can produce one, and
-nodes keep no state about clients.
+    {"messages": [newer ones], "keep": {"messages": 412, "tools": true}, "base": "…"}
+
+`base` holds hashes of the window's content, and the client sends it back with its next read. Only
+content with a matching hash is omitted. So any node can make a correct patch without keeping state
+about clients.
 """
 
 from array import array as packed_array
@@ -49,8 +47,8 @@ THREAD_ABOVE_BYTES = 8 * SLICE_BYTES
 they do not block the event loop."""
 
 UNSENT_MAX = 1000
-"""A window response lists, under `omitted`, the messages that cannot be sent to a model because
-they are blank or are tool results without a call. This is the maximum number listed."""
+"""The maximum number of unsendable messages that a window response lists under `omitted`. A message
+is unsendable if it is blank, or is a tool result without a call."""
 
 DIGEST_BYTES = 12
 
@@ -83,14 +81,13 @@ class Variant(NamedTuple):
 
     format: str
     model: str | None = None
-    """The name of the model that the client wants the window for, or None for the context's own
-    model. It may be an alias, such as a deployment name, in which case `model_family` holds the
-    real name."""
+    """The model to render the window for, or None for the context's own. If this is an alias, such
+    as a deployment name, `model_family` has the real name."""
     model_family: str | None = None
     is_fitted: bool = False
     references_to: str | None = None
-    """Controls how attached files appear in the window. If None, their contents are embedded. If
-    set to the context's id, they appear as references to that context's files."""
+    """Set this to the context's id to render attached files as references. If None, the files'
+    contents are embedded in the window."""
     has_segments: bool = True
     has_cache_marks: bool = True
 
@@ -107,8 +104,8 @@ class Variant(NamedTuple):
         return self.other_model(metadata) or metadata.model_family or own, self.model or own
 
     def begin(self, metadata: WindowMetadata, preamble: Preamble) -> formats.Writer:
-        """Create the converter that turns a window's messages into this format, for this model.
-        `preamble` holds the instructions and tools."""
+        """Create the writer that converts a window's messages to the requested SDK format.
+        `preamble` holds the system instructions and tool definitions."""
         model, alias = self.model_names(metadata)
         settings = {name: _decode(json) for name, json in preamble_settings(preamble).items()}
         settings |= {"alias": alias, "cache_marks": self.has_cache_marks}
@@ -128,8 +125,9 @@ class Variant(NamedTuple):
         return _encode(body)[:-1] + b"," + self.encode(metadata, step)[1:]
 
     def encode(self, metadata: WindowMetadata, step: formats.Step) -> bytes:
-        """Encode a window's metadata as JSON. Adds fields from the format conversion (`step`) that
-        say how the conversation ends, such as which tool calls still await results."""
+        """Encode a window's metadata as JSON, adding `waits_for`, `waiting_calls` and `ends_with`
+        from `step`. These tell the client where the conversation stands, for example that a tool
+        call still needs its result."""
         waiting = {"waits_for": step.waits_for, "waiting_calls": step.waiting_calls}
         ending = _encode({**waiting, "ends_with": step.ends_with})
         return ending[:-1] + b"," + _encode(metadata)[1:]
@@ -144,8 +142,8 @@ class JsonField(NamedTuple):
 
 
 def json_field(name: str, json: bytes) -> JsonField:
-    """Wrap the JSON of a top-level response field, such as `tools`, with a hash that is used to
-    tell whether the client already has it."""
+    """Pair a response field's JSON, such as that of `tools`, with its hash. The hash shows whether
+    a client already has this value."""
     return JsonField(json, _chained(_empty_digest(name), json))
 
 
@@ -164,18 +162,18 @@ class Elements:
         self.name = name
         self.count = 0
         self._digests = bytearray(_empty_digest(name))
-        """A hash for every prefix of the cached JSON array (the first 0, 1, 2, … elements),
-        concatenated. They are used to check how much of the array a client already has."""
+        """Running hashes of this array, concatenated: hash number n covers the first n elements.
+        Comparing one with a client's hash shows whether those elements need to be sent again."""
         self._starts = packed_array("I")
-        """The byte offset of each element in the cached JSON array, so that a response can start at
-        any element."""
+        """The byte offset of each element, such as a message, in this JSON array. Used to skip the
+        elements that a client already has."""
         self._chunks: list[bytes] = []
         self._chunk_starts = [0]
         """The byte offset at which each chunk of the cached JSON begins. The last entry is for the
         chunk that is still being filled."""
         self._packed_count = 0
-        """The JSON array is cached as a list of chunks. This many chunks at the start of that list
-        are compressed."""
+        """How many chunks of the window's cached JSON have been compressed, counting from the
+        first."""
         self._chunks_bytes = 0
         self._newest = bytearray()
 
@@ -186,12 +184,13 @@ class Elements:
 
     @property
     def can_pack(self) -> bool:
-        """Whether enough of the cached JSON is uncompressed for compressing it to be worthwhile."""
+        """Whether compressing this part of a cached window would save enough memory to be
+        worthwhile."""
         return self._packed_count < len(self._chunks) or len(self._newest) >= PACKED_BYTES_MIN
 
     def digest(self, count: int) -> bytes:
-        """Return the hash of the array's first `count` elements. `count` must not exceed
-        `self.count`."""
+        """Return the hash of the first `count` elements of this cached JSON array, to check whether
+        a client already has them. `count` must not exceed the array's length."""
         start = count * DIGEST_BYTES
         return bytes(self._digests[start : start + DIGEST_BYTES])
 
@@ -210,7 +209,8 @@ class Elements:
                 self._end_chunk()
 
     def read(self, position: int) -> list[bytes]:
-        """Return the comma-separated JSON of the elements from `position` on, in chunks."""
+        """Return the cached JSON array's items from index `position` on. Joined together, the
+        returned chunks give the items separated by commas."""
         if position >= self.count:
             return []
         start = self._starts[position]
@@ -224,8 +224,8 @@ class Elements:
         return pieces
 
     def pack(self) -> None:
-        """Compress the cached JSON to save memory. Elements added afterwards stay uncompressed
-        until the next call."""
+        """Compress the cached JSON of a window's messages to save memory. Messages added later stay
+        uncompressed until the next call."""
         if len(self._newest) >= PACKED_BYTES_MIN:
             self._end_chunk()
         for number in range(self._packed_count, len(self._chunks)):
@@ -243,9 +243,11 @@ class Elements:
 
 
 class Array:
-    """A JSON array in a window response, such as `messages`. It consists of the cached elements
-    (`finalized`), followed by the newest ones, which may still change (`rest`). It becomes invalid
-    when more elements are added to the cache."""
+    """A JSON array in a window response, such as `messages`.
+
+    It joins the older, cached items (`finalized`) with the newest ones (`rest`). The cache is not
+    copied, so do not use this object after `finalized` has grown.
+    """
 
     def __init__(self, finalized: Elements, rest: Sequence[bytes]) -> None:
         self.name = finalized.name.encode()
@@ -255,26 +257,32 @@ class Array:
         self._digests = list(accumulate(rest, _chained, initial=finalized.digest(finalized.count)))
 
     def digest(self, count: int) -> bytes:
-        """Return the hash of the array's first `count` elements."""
+        """Return a hash of the first `count` elements of this JSON array, such as a window's first
+        `count` messages."""
         later = count - self._finalized.count
         return self._finalized.digest(count) if later < 0 else self._digests[later]
 
     def prefixes(self) -> list[Prefix]:
-        """Return (count, hash) for a few prefixes of this array. The client sends them back with
-        its next read, so that the node can skip the elements that it already has."""
+        """Return fingerprints of this JSON array, as `(n, hash of the first n elements)` for a few
+        values of n.
+
+        A client sends them back when it next reads the window, and then receives only the elements
+        that it lacks.
+        """
         # A new message often changes the last element, but rarely a finalized one.
         counts = {self._finalized.count, max(self._finalized.count, self.count - 1), self.count}
         return [(count, self.digest(count)) for count in sorted(counts) if count]
 
     def kept_count(self, prefixes: Sequence[Prefix]) -> int:
-        """Return how many leading elements of this array the client already has. `prefixes`
-        describes the client's copy, as (count, hash) pairs."""
+        """Return how many leading elements of this JSON array the client has cached, and so need
+        not be sent again. Each of `prefixes` is a pair of n and the hash of the client's first n
+        elements."""
         counts = [at for at, digest in prefixes if at <= self.count and self.digest(at) == digest]
         return max(counts, default=0)
 
     def read(self, position: int) -> list[bytes]:
-        """Return the array's elements from index `position` on, as chunks of comma-separated JSON
-        without the brackets."""
+        """Return the elements of this JSON array from index `position` on, in chunks. For `[1,2,3]`
+        and position 1, the chunks join to `2,3`."""
         pieces = self._finalized.read(position)
         if rest := self._rest[max(0, position - self._finalized.count) :]:
             pieces.append(b",".join([b"", *rest] if pieces else rest))
@@ -347,24 +355,24 @@ class _Encoded(NamedTuple):
 
 
 class RenderedWindow:
-    """The cached JSON of a window in one format, which is extended as messages are appended.
+    """The cached JSON of a window in one format. It grows as messages are appended.
 
-    Only one caller may render at a time. If it is cancelled, the next continues where it stopped.
+    Calls to `render` must not overlap. If one is cancelled, the next call continues its work.
     """
 
     def __init__(self, variant: Variant) -> None:
         self.variant = variant
         self.document: Document | None = None
-        """The window's complete JSON, ready for a response, except that large files are still
-        placeholders. None until `render` has succeeded."""
+        """The window as JSON, with placeholders instead of large attachments. None until `render`
+        has succeeded."""
         self.file_bytes = 0
         """How many bytes of base64 the window's attached files will add when the response is
         sent."""
         self._origin: object = None
         self._given_count = 0
-        """How many of the window's messages have been converted to the provider's format so far. A
-        new message can force the conversion to restart, and this many are then converted in one
-        batch to avoid restarting forever."""
+        """The most messages of this window that any attempt to convert it to the provider's format
+        has reached. If the conversion must start over, it takes this many in one batch, so that it
+        cannot keep restarting at the same message."""
         self._begin_again()
 
     def _begin_again(self) -> None:
@@ -377,9 +385,11 @@ class RenderedWindow:
         self._omitted = Elements("omitted")
         self._rest_bytes = 0
         self.file_keys: frozenset[str] = frozenset()
-        """Attached files appear in the cached JSON as placeholders, each marked with a secret key
-        to tell it from ordinary text. These are the valid keys, used to insert the files' contents
-        when a response is sent."""
+        """The secret markers that identify attachment placeholders in this window's cached JSON.
+
+        The placeholders are replaced with the files' contents when a response is sent. The markers
+        keep ordinary text from being mistaken for a placeholder.
+        """
         self._finalized_keys: frozenset[str] = frozenset()
         self._finalized_file_bytes = 0
 
@@ -409,11 +419,11 @@ class RenderedWindow:
         self._omitted.pack()
 
     def resume(self, epoch: object, metadata: WindowMetadata) -> int:
-        """Prepare for a call to `render`, and return the index of the first message in the window
-        whose JSON is not cached yet.
+        """Return the index of the window's first message whose JSON is not cached yet. Call this
+        before `render`.
 
-        `epoch` is a value that changes whenever the window is modified other than by appending. If
-        it differs from last time, the cached JSON is discarded.
+        The cached JSON is discarded if `epoch` differs from the previous call's. Pass the same
+        object for as long as the window has only been appended to.
         """
         self.document = None
         # Cached output is valid only for the same writer arguments. `prefix_hash` covers the
@@ -432,13 +442,12 @@ class RenderedWindow:
         bodies: Sequence[bytes],
         sealed_count: int,
     ) -> bool:
-        """Convert a window's new messages (`bodies`) to the output format, and store the whole
-        window's JSON in `self.document`. Call `resume` first, to learn at which message `bodies`
-        must start.
+        """Update the window's JSON in `self.document` with new messages.
 
-        Only the window's first `sealed_count` messages are cached, because later ones may still be
-        streaming. Returns True on success. Returns False if the new messages invalidate the cached
-        JSON, and the caller must start again with `resume`.
+        Call `resume` first to learn how many messages are cached, and pass the rest as `bodies`.
+        Messages beyond the window's first `sealed_count` may still change, and are not cached.
+
+        Returns False if the cache proved outdated. The caller must then start again from `resume`.
         """
         self.file_keys = self._finalized_keys
         if self.variant.format == formats.PARTS:
@@ -486,7 +495,11 @@ class RenderedWindow:
         bodies: Sequence[bytes],
         sealed_count: int,
     ) -> None:
-        """Render the store's own format, `parts`, in which stored messages need no conversion."""
+        """Render a window in the store's native message format, which is called `parts`.
+
+        Only the window's first `sealed_count` messages are cached, because later ones may still be
+        streaming.
+        """
         if not self._position:
             self._writer = formats.begin(formats.PARTS)
             settings = preamble_settings(preamble).items()
@@ -536,8 +549,11 @@ class RenderedWindow:
 
 
 def never_joined(metadata: WindowMetadata) -> list[dict[str, Any]]:
-    """List the recent messages that never entered the window, because they are blank or are tool
-    results without a call. The result goes into the response's `omitted` field."""
+    """List the recent messages that were left out of the window as unusable, for the response's
+    `omitted` field.
+
+    These are blank messages, and tool results that have no matching tool call.
+    """
     seqs: list[int] = []
     rewritten_seq = metadata.stable_through_seq if metadata.rewritten_version else 0
     for segment in reversed(metadata.segments):
@@ -555,9 +571,9 @@ def may_block(messages: bytes) -> bool:
 
 
 def _slice_end(bodies: Sequence[bytes], start: int, end: int) -> int:
-    """Choose the next batch of messages to convert to a provider's format, and return its end index
-    in `bodies`. The batch consists of `bodies[start:end]`, which is left over from the previous
-    batch, plus some new messages."""
+    """Return the end index of the next batch of messages to convert to a provider's format. The
+    batch repeats `bodies[start:end]`, whose output could not be cached yet, and adds some new
+    messages."""
     # The leftovers could not be cached, and are rendered again. Adding at least as many new bytes
     # keeps the total work linear.
     wanted = max(SLICE_BYTES, sum(map(len, bodies[start:end])))
@@ -594,9 +610,11 @@ def _empty_digest(name: str) -> bytes:
 
 
 def _read_base(base: str) -> list[Prefix]:
-    """Decode the token by which a client says how much of a window it already has. Returns `(number
-    of elements, hash)` pairs. A malformed token gives an empty list, so the client gets the whole
-    window."""
+    """Decode the token that says which parts of a window the client has cached.
+
+    Returns `(n, hash)` pairs, each for the first n items of an array such as `messages`. A
+    malformed token gives [], so the client gets the whole window.
+    """
     # Nodes of 0.2 append a dot and their rendering state, which this release does not use.
     prefixes = base.partition(".")[0]
     try:

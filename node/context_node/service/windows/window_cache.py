@@ -27,23 +27,22 @@ maximum size."""
 
 
 def items_bytes(window: Window) -> int:
-    """Estimate the bytes of memory used by a window's messages and summaries. They count towards
-    the size of any cache entry that refers to them, because the entry keeps them from being
-    freed."""
+    """Estimate how many bytes of memory a window's messages and summaries use, for the cache's size
+    limit."""
     return window.size_bytes + window.original_bytes + ITEM_BYTES * window.count
 
 
 class Fitted(NamedTuple):
-    """A cached, further compacted copy of a context's window. Reads use such a copy when the stored
-    window may not fit, for example because the client has asked for a smaller budget."""
+    """A cached copy of a context's window, shortened for a read. It is used when the stored window
+    may be too large, for example because the client asks for a smaller token budget."""
 
     fitting: Fitting | None = None
     size_bytes: int = 0
 
 
 class Recounted(NamedTuple):
-    """A cached copy of a window for clients that request it for a different model than the
-    context's. It has that model's token counts, and is compacted if it would not fit that model."""
+    """A cached copy of a window, adapted to another model that a client has asked for. Its tokens
+    are recounted for that model, and it is shortened if it no longer fits."""
 
     model: str = ""
     digest: bytes = b""
@@ -51,8 +50,8 @@ class Recounted(NamedTuple):
     changes, they must be counted again."""
     sizes: Sizes = Sizes()
     items: Mapping[Item, Item] = {}
-    """Maps each message or summary in the window to a copy with its tokens counted for the model
-    that the client has requested."""
+    """The window's entries with their tokens recounted for the model that a client asked for, as
+    {original entry: recounted copy}."""
     fitting: Fitting | None = None
     size_bytes: int = 0
 
@@ -65,8 +64,8 @@ class OtherCount:
     epoch: object = None
     position: int = 0
     tokens: int = 0
-    """The running token total of the window's messages, as counted for the model that the client
-    has requested. Each read adds the messages finished since the last one."""
+    """The tokens counted so far in the window's finished messages, using the tokenizer of the model
+    that the client asked for."""
     has_exceeded: bool = False
     digest: bytes = b""
     """A hash of the context's instructions and tools when their tokens were last counted. If it
@@ -74,9 +73,11 @@ class OtherCount:
     sizes: Sizes = field(default_factory=Sizes)
 
     def exceeds(self, epoch: object) -> bool:
-        """Return True if the window was too large for the requested model at the last read, and has
-        only grown since. `epoch` is a value that changes whenever the window is modified other than
-        by appending."""
+        """Return whether the window is already known to be too large for the requested model.
+
+        An earlier finding still holds if messages have only been appended since. Any other change
+        gives the window a new `epoch`.
+        """
         return self.has_exceeded and epoch == self.epoch
 
 
@@ -89,11 +90,11 @@ class Entry:
     context_id: str
     rendered: RenderedWindow
     stamp: object = None
-    """Identifies the context revision, policy and budget for which the cached JSON was rendered. If
-    a read finds them all unchanged, it reuses the JSON as it is."""
+    """A value that tells whether the cached JSON is still current. Each read computes it from the
+    context's state, policy and budget, and reuses the JSON if it matches."""
     epoch: object = None
-    """Used to detect whether the window has changed since the last read other than by appends, for
-    example by compaction. If it still equals `context.epoch`, only new messages need rendering."""
+    """The value of `context.epoch` when this window was cached. If the two are still equal, the
+    window has only been appended to, so only the new messages need rendering."""
     other_count: OtherCount = field(default_factory=OtherCount)
     fitted: Fitted = field(default_factory=Fitted)
     recounted: Recounted = field(default_factory=Recounted)
@@ -118,15 +119,15 @@ class WindowCounts:
 
 
 class WindowCache:
-    """An in-memory cache of windows rendered as JSON, limited to `bytes_max`. An entry survives
-    when its context is unloaded from memory.
+    """An in-memory cache of windows rendered as JSON.
 
-        entry = cache.entry(shard, context_id, variant)
-        ...    # render `entry.rendered`, under `entry.lock`
-        cache.account(entry)
+        entry = cache.entry(shard, context_id, output_options)
+        async with entry.lock:
+            ...  # Update `entry.rendered`.
+        cache.account(entry)  # Record the entry's new size.
 
-    A full cache first compresses its entries, the least recently used first. Only then does it
-    evict any.
+    To stay within `bytes_max`, the cache first compresses entries, least recently used first, and
+    only then evicts any. Unloading a context from memory does not remove its entries.
     """
 
     def __init__(self, bytes_max: int) -> None:
@@ -136,7 +137,8 @@ class WindowCache:
         self._by_context: dict[str, dict[Variant, Entry]] = {}
         self._entries: list[Entry] = []
         self._unpacked: OrderedDict[Entry, None] = OrderedDict()
-        """The entries that can still be compressed, least recently used first."""
+        """The cached windows that are not compressed yet, least recently used first. A full cache
+        compresses these before it evicts anything."""
         self._uses = 0
         self._random = Random(0)
 
@@ -154,8 +156,8 @@ class WindowCache:
         return entry
 
     def account(self, entry: Entry) -> None:
-        """Update an entry's recorded size, and compress or evict entries until the cache fits its
-        limit."""
+        """Measure a cached window again after it has changed. If the cache is now too large,
+        compress or evict entries until it fits."""
         if entry.position is None:
             return
         self._measure(entry)
@@ -192,8 +194,11 @@ class WindowCache:
             self._drop(entry)
 
     def _victim(self) -> Entry:
-        """Choose the less recently used of two random entries for eviction. Strict LRU would never
-        hit if contexts are read in rotation and slightly too many are active."""
+        """Choose an entry to evict: pick two at random, and take the less recently used.
+
+        If clients cycle through more chats than the cache holds, strict LRU would evict each one
+        just before it is needed again.
+        """
         return min(self._random.choices(self._entries, k=2), key=lambda each: each.used_at)
 
     def _measure(self, entry: Entry) -> None:

@@ -1,11 +1,9 @@
 """Reads a context's current or past window, in the format that the client asks for.
 
-A read first collects the window and its settings in a `WindowView`. `rendering` then converts the
-messages to JSON. The `WindowCache` keeps that JSON, so the next read converts only the messages
-appended since.
+The resulting JSON is cached, so the next read has to convert only the messages appended since.
 
-A read may name another budget or model than the context's. If the window is too large for that, a
-copy is compacted for the read, which is called fitting. The stored window does not change.
+A client may ask for a different token budget or model. If the window is then too large, the client
+gets a shortened copy. The stored window does not change.
 """
 
 import dataclasses
@@ -81,13 +79,13 @@ from context_windows.window.synthetic_items import MarkerItem
 from context_windows.window.window import Window
 
 FITTED_HERE_MAX = 500
-"""A read may have to compact a copy of the window, for example for a smaller budget. If the window
-has more messages than this, that is done in a thread, because it can take up to 0.3 s."""
+"""Maximum number of messages that a read fits to a token budget on the event loop. Larger windows
+are fitted in a thread, because that can take up to 0.3 s."""
 
 # Text can take up to 3 times as many tokens, and a PDF page up to 12 times.
 GROWTH_MAX = 16
-"""An upper bound on how many times more tokens one model may count than another for the same
-window. If a window would fit a requested model even at this factor, it need not be recounted."""
+"""The largest factor by which two models' token counts for the same window are assumed to differ.
+It saves recounting a window that is far below another model's limit."""
 
 
 WINDOW_FILE_BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
@@ -101,8 +99,11 @@ most this many compactions and other changes. For messages that left earlier, it
 
 
 class WindowView(msgspec.Struct):
-    """A window together with the settings and counters needed to build a response from it.
-    Concurrent writes to the context may change it, so call `copy` before any `await`."""
+    """A window, with the settings and counters needed to build a response from it.
+
+    This view shares data with the live context. Call `copy` before any `await`, or a concurrent
+    write may change the view.
+    """
 
     meta: ContextMeta
     preamble: Preamble
@@ -119,7 +120,8 @@ class WindowView(msgspec.Struct):
     and changes when finished messages are modified or removed, as by compaction."""
     sealed_count: int
     format: str = "parts"
-    """The requested output format, which can affect the token cost of the tools."""
+    """The format in which the client wants the window, such as "openai". Tool definitions can take
+    more tokens in one format than in another."""
     has_segments: bool = True
     model: str | None = None
     """The model that the client wants the window for, with any alias resolved; None if it named no
@@ -133,7 +135,7 @@ class WindowView(msgspec.Struct):
         return replace(self, meta=self.meta.copy(), window=window, stored=stored)
 
     def metadata(self) -> WindowMetadata:
-        """Compute the response's fields other than the messages, such as its version and token
+        """Return the metadata that clients get with this window, such as its version and token
         count."""
         return window_metadata(
             _after_adoption(self.meta, self.window),
@@ -223,8 +225,8 @@ class WindowReads(Operations):
     async def _render(
         self, replica: Replica, context_id: str, request: ReadWindow, entry: Entry
     ) -> int:
-        """Render the requested window into the cache `entry`, reusing the JSON that is already
-        there. Returns the window's version."""
+        """Render the requested window as JSON into a cache entry, and return the window's version.
+        Output from earlier reads is reused where possible."""
         model = request.model_family or request.model or ""
         # To see whether the window fits another model, counting its new items is usually enough.
         # Past and explained windows have all their items in memory anyway.
@@ -270,9 +272,12 @@ class WindowReads(Operations):
         metadata: WindowMetadata,
         items: Sequence[Item],
     ) -> bool:
-        """Convert a window's new messages (`items`) to JSON, add them to the cached output
-        `rendered`, and update the cache's metrics. Returns False if they invalidate that output, so
-        that the whole window must be rendered again."""
+        """Add new messages (`items`) to a window's cached JSON (`rendered`), and count the cache
+        hit or miss.
+
+        Returns False if the JSON cannot simply be extended. The caller must then render the whole
+        window again.
+        """
         is_hit = rendered.is_begun
         bodies = [item.body for item in with_hints(items, view.preamble.tools)]
         if not await rendered.render(metadata, view.preamble, bodies, view.sealed_count):
@@ -284,9 +289,11 @@ class WindowReads(Operations):
     async def _view(
         self, replica: Replica, context: Context, request: ReadWindow, entry: Entry
     ) -> WindowView:
-        """Return the window that `request` asks for, ready for rendering: either the current one or
-        an earlier version. If the request has its own budget, or the policy has changed, this is a
-        copy compacted to fit."""
+        """Return the current or past window that `request` asks for, ready for rendering.
+
+        If the request sets its own budget, or the policy has changed, the result is a copy
+        shortened to fit. That work is cached in `entry`.
+        """
         rules, budget_tokens = self.rules, request.budget_tokens
         has_new_default = replica.machine.has_new_default(context)
         if request.at_version is not None:
@@ -374,11 +381,11 @@ def present_view(replica: Replica, context: Context, rules: Rules) -> WindowView
 async def _with_new_default(
     view: WindowView, replica: Replica, own: Preamble, rules: Rules
 ) -> WindowView:
-    """Apply the cluster's new default policy to a window that is being read. This is needed because
-    a context adopts a new default only on its next write.
+    """Return `view` updated for the cluster's new default policy.
 
-    `own` holds the instructions and tools set on the context itself. `view` is modified, so pass a
-    copy.
+    A context only adopts a new default on its next write, so until then each read must apply it.
+    `own` holds the context's own instructions and tools, which override the policy's. `view` is
+    modified, so pass a copy.
     """
     machine, meta = replica.machine, view.meta
     meta.config = config = followed_config(meta.config, machine.policies)
@@ -450,9 +457,12 @@ async def fitted(
 
 
 def _after_adoption(meta: ContextMeta, window: Window) -> Window:
-    """Return the window, marked as completely changed if its policy has got new instructions or
-    tools since the context's last write. These come first in the prompt, so changing them
-    invalidates the provider's whole prompt cache. `window` itself is not modified."""
+    """Return the window, accounting for a change of its policy's instructions or tools since the
+    context's last write.
+
+    Such a change invalidates the provider's whole prompt cache. The result is then a copy that is
+    marked as rewritten from the start.
+    """
     if meta.window.preamble.version is not None:
         return window
     window = window.copy()
@@ -543,8 +553,11 @@ async def _recounted(
 
 
 def _with_model(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMeta:
-    """Return a copy of a context's settings and counters, with the budget and tokenizer of another
-    model (`wanted`). `sizes` holds that model's token counts for the instructions and tools."""
+    """Return a copy of a context's state `meta`, adjusted for a different model.
+
+    `wanted` gives that model's token budget and tokenizer. `sizes` gives its token counts for the
+    system prompt and the tool definitions.
+    """
     config = replace(
         meta.config,
         token_budget=wanted.token_budget,
@@ -565,9 +578,11 @@ def _with_sizes(meta: ContextMeta, sizes: Sizes) -> ContextMeta:
 
 
 def _whole_window_bytes(entry: Entry, context: Context, request: ReadWindow) -> int:
-    """Return how many bytes of memory to reserve before reading a window. This is 0 if the window
-    is small, or if probably only its newest messages need to be rendered and sent. Otherwise it is
-    the window's size."""
+    """Return how many bytes of memory to reserve for a read of the window.
+
+    This is normally the window's size. It is 0 for a cheap read, where the window is small or the
+    client needs only the newest messages.
+    """
     size, document = window_bytes(context), entry.rendered.document
     if size < LARGE_WORK_BYTES:
         return 0
@@ -578,8 +593,8 @@ def _whole_window_bytes(entry: Entry, context: Context, request: ReadWindow) -> 
 
 
 def _needs_items(entry: Entry, context: Context, request: ReadWindow) -> bool:
-    """Return whether a read will probably need all of the current window's messages in memory,
-    because it cannot rely on cached output."""
+    """Predict whether a read must load all messages of the current window. It must if the cached
+    JSON (`entry`) is outdated, or if the client asks why each message was kept or dropped."""
     return request.at_version is None and (entry.epoch != context.epoch or request.explain)
 
 
@@ -612,8 +627,8 @@ def _check_files(size: int) -> None:
 
 
 def _stamp(replica: Replica, context: Context, budget_tokens: int | None) -> object:
-    """Return a cache key that changes whenever the context, its named policy or the requested
-    budget does."""
+    """Return a value for checking whether a cached window is still current. The value changes
+    whenever the context, its policy or the requested budget does."""
     meta, policies = context.meta, replica.machine.policies
     name = followed_spec(meta.config, policies).ref or ""
     generation = policies[name].record.generation if name in policies else 0
@@ -694,9 +709,11 @@ class _Authorship(msgspec.Struct):
 
 
 def _stale_seqs(items: Sequence[Item], rewrites: Sequence[Rewrite]) -> list[int]:
-    """Return the seqs of the assistant messages in a window whose preceding messages have changed
-    since the model wrote them. For some Anthropic models, that invalidates their thinking
-    blocks."""
+    """Return the seqs of the assistant messages whose reasoning is out of date.
+
+    Some Claude models accept a thinking block only if the messages before it have not changed since
+    it was written. `rewrites` lists the changes to the window.
+    """
     messages = (msgspec.json.decode(item.body, type=_Authorship) for item in items)
     return [
         each.seq

@@ -1,13 +1,15 @@
-"""Removes quotes of deleted or hidden messages from other chats.
+"""When a message is deleted or hidden, removes the quotes of it from the user's other chats.
 
-A chat's window can quote messages from the same user's other chats. When such a message is deleted
-or hidden, its quotes must go too (promise H8 in docs/promises.md). This is called a *withdrawal*.
+Those chats can be in any shard. So the leader of the message's shard asks every shard to remove its
+quotes, and retries until all have done so. If the message was erased, the shards also erase
+messages that were derived from it.
+
+The code calls this cleanup a *withdrawal*. To wait for it, wrap the deletion like this:
 
     async with withdrawals.awaited(replica, [context_id]):
-        await replica.propose(purge)      # Records a `Withdrawal` if others may quote it.
+        await replica.propose(purge)
 
-The leader of the original chat's shard asks every shard to remove the quotes, and retries until all
-have done so. The shards also erase any messages that name an erased message as their source.
+See promise H8 in docs/promises.md.
 """
 
 import asyncio
@@ -42,8 +44,8 @@ for example because a shard is down, it is retried at this interval."""
 
 # These calls do not queue with clients' requests.
 SHARDS_AT_ONCE = 2
-"""How many shards a background task asks at once to remove quotes of deleted messages from their
-windows. It is low so that this work does not crowd out client requests."""
+"""How many shards are cleaned in parallel when deleted text is removed from other chats' windows in
+the background. The limit is low to leave capacity for client requests."""
 
 WITHDRAWALS_AT_ONCE, CONTEXTS_AT_ONCE = 200, 16
 
@@ -58,18 +60,24 @@ LEFT = (
 
 @dataclass(kw_only=True, eq=False)
 class Withdrawals(Operations):
-    """The operations that remove quotes from other chats' windows when the quoted messages are
-    deleted or hidden."""
+    """The operations that remove quotes of deleted or hidden messages.
+
+    A window can quote messages from the user's other chats. When such a message is deleted or
+    hidden, its quotes must go too.
+    """
 
     tenants: Tenants
     erase_derived: Callable[[str, Erased], Awaitable[object]]
-    """A callback that erases the messages in a context that name an erased message as their source,
-    such as facts extracted from it. It takes the context's id and the erased messages."""
+    """A callback that erases whatever was derived from erased messages, such as facts extracted
+    from them. Its arguments are the id of the context to clean, and the erased messages."""
 
     @asynccontextmanager
     async def awaited(self, replica: Replica, context_ids: Collection[str]) -> AsyncIterator[None]:
-        """Wrap a write that may delete or hide messages in these contexts. On exit, wait until no
-        other chat's window quotes those messages, or raise `OutcomeUnknown` if that fails."""
+        """A context manager for deleting or hiding messages that other chats may have quoted.
+
+        On exit, it waits until those quotes have been removed. Raises `OutcomeUnknown` if that
+        cannot be confirmed.
+        """
         try:
             yield
         except ApiError:
@@ -88,12 +96,11 @@ class Withdrawals(Operations):
             raise OutcomeUnknown(LEFT, retry_after_s=1) from error
 
     async def confine(self, replica: Replica, context_id: str) -> Context:
-        """Make sure that a context's window quotes no other tenant's chats, and return the context.
-        Call this before showing a window. Raises `ContextNotFound`.
+        """Remove any quotes of other tenants' chats from a context's window, and return the
+        context. Call this before showing a window. Raises `ContextNotFound`.
 
-        Such quotes can exist because tenants are defined by the id prefixes of API keys. A new key
-        can put two chats into different tenants after one has quoted the other. See promise S6 in
-        docs/promises.md.
+        Adding an API key can split one tenant into two. A quote that was allowed when it was made
+        may then cross tenants, which promise S6 in docs/promises.md forbids.
         """
         while (context := require_context(replica, context_id)).meta.sharing.received_in:
             own, quoted = self.tenants.of(context_id), _quoted(context.window_extents())
@@ -112,9 +119,8 @@ class Withdrawals(Operations):
         )
 
     async def keep_finishing(self) -> None:
-        """Keep retrying failed attempts to remove quotes of deleted messages from other chats'
-        windows. Each node handles the deletions made in the shards that it leads. Runs until
-        cancelled."""
+        """Periodically retry unfinished cleanups in the shards that this node leads, until
+        cancelled. A cleanup removes quotes of an erased message from other chats."""
         while True:
             await asyncio.sleep(FINISH_S)
             for replica in [one for one in self.shards.all() if one.machine.withdrawals]:
@@ -137,8 +143,11 @@ class Withdrawals(Operations):
 
     @write(On.SHARD_LEADER)
     async def withdraw_in_shard(self, shard: int, withdrawals: list[Withdrawal]) -> None:
-        """Remove quotes of deleted or hidden messages from all windows in one shard. `withdrawals`
-        lists the chats in which messages were deleted or hidden."""
+        """Remove quotes of deleted or hidden messages from one shard's windows.
+
+        A window can quote messages from the same user's other chats. `withdrawals` names the chats
+        that have lost messages.
+        """
         replica = self.shards.replica(shard)
         sources: defaultdict[RecallScope, dict[str, list[int]]] = defaultdict(dict)
         for each in withdrawals:

@@ -1,12 +1,11 @@
 """Types for a model's answer while it is being streamed.
 
-The app saves the answer repeatedly as it grows. Until the final save it is a *draft*: a message
-with `"unfinished": true` in its metadata. The final save replaces that field with an `ending`, such
-as `completed`. Because this is ordinary metadata, every format, the archive and backups preserve
-it.
+The app saves the answer repeatedly as it grows, with `"unfinished": true` in its metadata. The
+final save replaces that field with an `ending`, such as `completed`. Both are ordinary metadata, so
+they survive format conversion, archiving and backups.
 
-Meanwhile the app's worker holds a *lease*, which it renews to show that it is alive. Between saves,
-it can send new text straight to readers. Leases and unsaved text exist only in memory.
+Between saves, the app can send new text straight to readers. It also renews a lease to show that it
+is still alive. Leases and unsaved text exist only in memory.
 """
 
 from collections.abc import Mapping
@@ -27,21 +26,20 @@ Interruption = Literal["stopped", "failed", "abandoned"]
 """The reasons why a streamed answer can end before the model has finished it."""
 
 LEASE_LEVEL: Final = 3
-"""The cluster protocol version that introduced heartbeats from the writers of live answers (leases)
-and the streaming of unsaved text. These features are used only once all nodes support this
-version."""
+"""The protocol version that all nodes must support before an app may send heartbeats for a live
+answer, or stream text without saving it."""
 
 LEASE_S: Final = 12
 """How many seconds an app that is streaming an answer may go without a save or a heartbeat. After
 that it is presumed dead, and loses its right to write the answer."""
 
 RENEW_S: Final = LEASE_S // 2
-"""The interval, in seconds, at which an app sends heartbeats while it is streaming an answer.
-Heartbeats are long polls, so this is also the longest that the server holds one open."""
+"""The seconds between an app's heartbeat requests while it streams an answer. This is also the
+longest that the server may hold such a request open before replying."""
 
 PIECE_CHARS_MAX: Final = 8192
-"""The maximum number of characters that a live answer may stream to its readers between two saves.
-Readers get any further text with the next save."""
+"""The maximum number of unsaved characters of a streaming answer that are relayed to its readers.
+Further text reaches them when the app next saves the answer."""
 
 
 class Piece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -74,9 +72,8 @@ class Renewal(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False)
     followed: bool = False
     draft_seq: Count = 0
     seq: Count = 0
-    """The seq of the newest message in the exchange that the app is answering. Each heartbeat
-    repeats it, because the server keeps it only in memory and would lose it when the leader
-    changes."""
+    """The seq of the question being answered, or of the answer's latest message. The app repeats it
+    in each heartbeat, because a newly elected leader would not know it."""
 
 
 LeaseStatus = Literal["held", "stopped", "lost"]

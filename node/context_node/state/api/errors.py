@@ -77,7 +77,7 @@ class VersionGone(ApiError):
 
 
 class ContextExists(ApiError):
-    """A fork or a restored context cannot have the id of an existing context."""
+    """A context cannot be copied or restored, because the target id is already in use."""
 
     code = "context_exists"
 
@@ -156,12 +156,13 @@ BY_CODE: Mapping[str, type[ApiError]] = {
 
 
 class Stale(Unavailable):
-    """A write was rejected because its context changed while the write was passing through the Raft
-    log. Nothing was done.
+    """A write had no effect, because its context changed after the write was prepared.
 
-    The leader normally rebuilds the write from the current state and tries again. Otherwise the
-    client sees `Unavailable`. If the next attempt must first bring tool calls back into the window,
-    `details["calls"]` lists them.
+    The leader normally prepares the write again and retries. Otherwise the client sees
+    `Unavailable`.
+
+    If the write holds results of tool calls that have left the window, `details["calls"]` lists
+    those calls.
     """
 
 

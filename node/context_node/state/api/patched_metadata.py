@@ -14,8 +14,8 @@ PATCHED_BYTES_MAX: Final = 4 << 20
 appending them. It is limited because a fork or a backup copies all of it at once."""
 
 ROW_BYTES: Final = 64
-"""The storage overhead, in bytes, that is charged for each message whose metadata has been edited.
-It counts towards a context's size limit for such edits."""
+"""The overhead, in bytes, of storing one message's edited metadata. It counts towards the
+per-context limit `PATCHED_BYTES_MAX`."""
 
 NO_MEMBERS: Final = b"{}"
 
@@ -33,8 +33,8 @@ class PatchedRow(NamedTuple):
 
 
 def row_bytes(members: bytes) -> int:
-    """Return how many bytes one message's metadata edits use of the context's size limit for such
-    edits. `members` is the JSON of the edited fields."""
+    """Return the size of one message's metadata edits, as counted against the per-context limit.
+    That is the JSON of the edited fields (`members`) plus a fixed overhead."""
     return ROW_BYTES + len(members)
 
 
@@ -47,11 +47,11 @@ def overlaid(appended: Mapping[str, Any], members: bytes) -> dict[str, Any]:
 
 
 def with_patch(appended: Mapping[str, Any], members: bytes, patch: Mapping[str, Any]) -> bytes:
-    """Add a JSON merge patch to the earlier edits of a message's metadata, and return the combined
-    edits.
+    """Apply a JSON merge patch to a message's metadata, and return all fields edited so far as a
+    JSON object.
 
-    `appended` is the message's original metadata. `members` holds the earlier edits. Like the
-    result, it is a JSON object of the changed fields.
+    `appended` is the original metadata. `members` is the JSON object of the fields edited before
+    this patch.
     """
     present, patched = overlaid(appended, members), msgspec.json.decode(members)
     for name, value in patch.items():

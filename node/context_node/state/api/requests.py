@@ -29,8 +29,8 @@ creates a branch in a chat, so there are several choices:
 """
 
 FOLLOW_POLICY = 0
-"""A client sends this value as `token_budget` to reset a context's budget and compaction thresholds
-to those of its policy."""
+"""A special value of `token_budget` that means "use the policy's budget". It also resets the
+thresholds for shrinking the window to those of the policy."""
 
 
 class Append(msgspec.Struct, frozen=True, gc=False):
@@ -65,9 +65,8 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     payer: Payer | None = None
     """The tenant and API key to which the messages' token usage is attributed."""
     lease: str | None = None
-    """A worker that streams an answer into a chat holds a lease, which is its right to write that
-    answer. This is the lease's id, sent with each save. The append is refused if the lease was
-    revoked."""
+    """The id of the lease (the right to write a streaming answer) that the sender holds, if any.
+    The append is refused if the lease was revoked."""
 
 
 class ChooseBranch(msgspec.Struct, frozen=True):
@@ -89,7 +88,7 @@ class ChooseBranch(msgspec.Struct, frozen=True):
 
 
 class ReadWindow(msgspec.Struct, frozen=True, gc=False):
-    """Read a window."""
+    """The parameters of a request to read a context's window."""
 
     format: str = "parts"
     """The message format of the response, such as `openai`; see `formats.FORMATS`."""
@@ -113,8 +112,8 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     oldest version of the context that the client accepts, so 0 accepts any. None reads from the
     leader."""
     nearest: Literal["earlier", "later"] | None = None
-    """If the client asks for a past version of the window that is no longer available, whether to
-    return the nearest earlier or later version instead."""
+    """Which way to look for a substitute if the requested version of the window is no longer
+    available. None allows no substitute."""
     has_references: bool = False
     """Whether files are returned as URL paths instead of inline content."""
     has_segments: bool = True
@@ -187,10 +186,10 @@ class PutContext(msgspec.Struct, frozen=True):
 
 class CallSettings(msgspec.Struct, frozen=True):
     """Settings, such as the model and budget, that a client sends along with an append or a read.
-    They override the context's permanent settings until another request sends different ones.
 
-    If the request creates the context, they become its permanent settings. `retention` and
-    `default_metadata` are always stored permanently.
+    A new context takes them as its permanent settings. For an existing context, they apply only
+    until another request sends different ones. The exceptions are `retention` and
+    `default_metadata`, which are always permanent.
     """
 
     given: PutContext | None = None
@@ -209,7 +208,8 @@ class PatchMetadata(msgspec.Struct, frozen=True):
 
 
 class Usage(msgspec.Struct, frozen=True):
-    """Reports how many input tokens a provider counted for a window, in [0, 10_000_000]."""
+    """A client's report of how many input tokens the LLM provider counted for a window. The count
+    must be between 0 and 10,000,000."""
 
     input_tokens: int
     used_tokens: int | None = None
@@ -225,11 +225,11 @@ class Compact(msgspec.Struct, frozen=True):
     """A client's request to replace messages in the window, usually with a summary
     (docs/using/windows.md, "Summaries").
 
-    By default, `replacement` replaces the whole window. To replace less, give an inclusive range of
-    seqs in `covers`, or only the last seq in `through_seq`.
+    By default, `replacement` replaces the whole window. `covers=(3, 9)` replaces only messages 3 to
+    9, and `through_seq=9` replaces those up to 9.
 
-    Alternatively, `rebuild` builds the window afresh from the history. It can be combined only with
-    `if_version`.
+    Alternatively, set `rebuild` to build the window afresh from the history. The only other option
+    allowed then is `if_version`.
     """
 
     replacement: Sequence[NewMessage] = ()
@@ -238,14 +238,15 @@ class Compact(msgspec.Struct, frozen=True):
     if_version: int | None = None
     rebuild: bool = False
     replace_system: bool = False
-    """Whether system messages in `replacement` become the window's new system prompt. If false,
-    they are turned into user messages. This matters only when the start of the window is being
-    replaced."""
+    """Whether a compaction that replaces the start of the window may also replace the system
+    prompt. If false, system messages in `replacement` become user messages."""
     key: str | None = None
     if_incarnation: int | None = None
-    """Guards against changing the wrong chat if a context was purged and its id reused. A recreated
-    context gets a new `incarnation` number, and the request fails unless the current number equals
-    this value. None skips the check."""
+    """Fail unless the context's `incarnation` has this value. None skips the check.
+
+    The incarnation is a number that tells a context apart from a permanently deleted one that had
+    the same id.
+    """
 
 
 FORKED_FROM, FORKED_AT_SEQ = "forked_from", "forked_at_seq"
@@ -273,8 +274,8 @@ class PreviewPolicy(msgspec.Struct, frozen=True):
     settings: PutContext
     messages: Sequence[NewMessage] = ()
     has_window: bool = False
-    """Whether the preview also returns the resulting windows themselves: one for the current
-    settings and one for the proposed settings."""
+    """Whether to include two full windows in the response: one under the current settings, and one
+    under the proposed settings."""
     format: str | None = None
 
 

@@ -1,4 +1,4 @@
-"""The results that applying a command can return. Their fields are named as in the HTTP API.
+"""The results of writes, such as appending a message. Their fields are named as in the HTTP API.
 
 A result is stored under the request's idempotency key, so that a retry gets the same result.
 """
@@ -13,9 +13,8 @@ from context_node.state.api.searches import RecallResult
 class Appended(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=1):
     """The result of an append: the seqs of the new messages, and the context's new version.
 
-    Some policies leave it to the client to shorten the window. `forced` is true if the store
-    nevertheless had to drop messages from the window to stay within the token budget (promise W1 in
-    docs/promises.md).
+    `forced` is true if the policy expects the client to shorten the window, but the store had to
+    drop messages itself to meet the token budget.
 
     `budget` is the context's (token budget, tokenizer). It is set only for requests with
     `create=true`.
@@ -71,9 +70,8 @@ class NodeNumber(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class Begun(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """The result of recording that a summarizer or webhook is about to be called to shorten a
-    window. `number` identifies that call, and `version` is the version of the window that it works
-    on."""
+    """Confirms that an attempt to summarize a window has been registered. `number` identifies the
+    attempt, and `version` is the window's version at its start."""
 
     number: int
     version: int

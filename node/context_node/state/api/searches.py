@@ -1,5 +1,5 @@
-"""Types for searching messages, and for recall, which quotes relevant older messages in the window
-when a user asks a question."""
+"""Types for message search and for recall. Recall is an automatic search that adds old messages to
+the window when they are relevant to the user's question."""
 
 from collections.abc import Iterable, Mapping
 from typing import Annotated, Literal, get_args
@@ -19,9 +19,11 @@ Coverage = Literal["off", "complete", "partial", "unavailable"]
 
 
 def least_coverage(parts: Iterable[Coverage]) -> Coverage:
-    """Return the worst of several statuses that say how fully a search could use embeddings. For
-    example, `complete` and `partial` give `partial`. This is used when the results of several
-    searches are merged."""
+    """Return the worst coverage among several searches whose results are being merged.
+
+    Coverage says how fully a search could use embeddings. For example, `complete` and `partial`
+    give `partial`.
+    """
     return max(parts, key=get_args(Coverage).index, default="off")
 
 
@@ -90,9 +92,9 @@ class Source(msgspec.Struct, frozen=True):
 class ProfileEntry(msgspec.Struct, frozen=True):
     """A fact that is remembered about a user across chats.
 
-    `sources` lists the conversations in which the fact was learned or corrected, each as a context
-    id and its last seq at the time. If any message up to that point is erased or purged, the fact
-    is erased too.
+    `sources` says where the fact was learned or corrected. Each source is a context id and that
+    context's last seq at the time. Erasing or purging any of its messages up to that seq also
+    erases the fact.
     """
 
     id: Seq
@@ -138,17 +140,17 @@ limited because the quotes are stored with the context."""
 
 
 class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Settings for recall: when a user writes, the store searches the messages that have left the
-    window, and quotes the best matches before the user's message.
+    """Settings for recall, which reminds the model of messages that have left the window. When a
+    user writes, the store searches those messages and quotes the best matches before the user's
+    message.
 
-    `tokens` limits the quotes, and by default follows the budget. `when` is `always`, `asked` (only
-    for an append with `recall=true`) or `auto`, the default. `auto` recalls if the best match
-    outside the window scores more than `ratio` times the best match inside. `ratio` defaults to
-    1.5, or to 1 for budgets of 8,000 and more.
-
-    `scope` names a metadata field, such as `user`. Contexts with the same value in that field are
-    searched too, and a chat's first question also gets the facts remembered about that user. A
-    context opts out with the metadata `"memory": false`.
+    - `when` is `always`, `asked` (only for an append with `recall=true`) or `auto`, the default.
+    - `tokens` limits the size of the quotes. The default depends on the token budget.
+    - `ratio` is the threshold for `auto`: the best match outside the window must score more than
+      this many times the best match inside. The default is 1.5, or 1 for budgets of 8,000 and more.
+    - `scope` names a metadata field, such as `user`. Chats with the same value in it are searched
+      too. A chat's first question then also gets the facts remembered about that user. A chat opts
+      out with the metadata `"memory": false`.
     """
 
     when: When | None = None
@@ -179,6 +181,6 @@ class RecallResult(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def skipped(reason: Skipped) -> RecallResult:
-    """Return a result that says that no older messages were quoted in the window for a user's
-    question, and why."""
+    """Build the result for a question for which no old messages were brought back into the window.
+    `reason` says why, such as "no_match"."""
     return RecallResult((), 0, reason)

@@ -58,8 +58,8 @@ class PolicyView(msgspec.Struct, frozen=True):
 
 
 class CompactionView(msgspec.Struct, frozen=True):
-    """A policy can call a summarizer or a webhook to shorten the window. This is the status of the
-    latest such call for a context.
+    """The status of the latest call to the summarizer or webhook that a context's policy uses to
+    shorten the window.
 
     A `running` call times out at `until`. `failures` counts the failed calls since the last
     success, and `retry_at` is the earliest time of the next attempt.
@@ -204,12 +204,12 @@ class Segment(msgspec.Struct, frozen=True):
 class Explained(msgspec.Struct, frozen=True):
     """Explains why a range of messages is in the window, or missing from it.
 
-    `state` says what happened to the messages, and `version` in which version of the window.
-    `reason` names the limit or the request that caused it.
-
-    If the messages were quoted to help answer a later question, `question_seq` is that question. If
-    they were dropped or shortened, `identifiers` and `notes` list the details that the window still
-    keeps. `saved_tokens` is the number of tokens saved by compressing them.
+    - `state`: what happened to the messages.
+    - `version`: the window version in which it happened.
+    - `reason`: the limit or request that caused it.
+    - `question_seq`: for quoted messages, the later question that they help to answer.
+    - `identifiers`, `notes`: for dropped or shortened messages, the details that the window keeps.
+    - `saved_tokens`: for compressed messages, the number of tokens saved.
     """
 
     from_seq: Seq
@@ -243,9 +243,9 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     """The most recent version in which existing content of the window changed, for example because
     old messages were dropped. It is 0 if messages have only ever been appended."""
     rewrites: tuple[Rewrite, ...] | UnsetType = UNSET
-    """Some providers reject a model's earlier reasoning if the messages before it have since
-    changed. This lists the ranges of messages that may be affected, each as [first seq, last seq,
-    window version of the change]."""
+    """The ranges of messages whose preceding text may have changed since they were written, for
+    example through a summary. Some providers reject the model's reasoning in such messages. Each
+    entry is [first seq, last seq, window version of the change]."""
     over_budget_reason: str | UnsetType | None = UNSET
     forced: bool | UnsetType = UNSET
     model: str | UnsetType = UNSET
@@ -254,9 +254,9 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     warnings: list[str] | UnsetType = UNSET
     explanation: list[Explained] | UnsetType = UNSET
     stale_thinking: list[Seq] | UnsetType = UNSET
-    """The seqs of the messages whose reasoning the model would reject, because the messages before
-    them have changed. That reasoning is omitted automatically unless you read with `format=parts`.
-    Present only if you read with `explain`."""
+    """The seqs of messages whose reasoning is no longer valid, because earlier messages have
+    changed. The model would reject that reasoning, so every format except `parts` omits it. This
+    field is present only if you read with `explain`."""
     cache_breakpoints: str | UnsetType = UNSET
     """Which provider's style of prompt cache breakpoints the model accepts, such as `anthropic`.
     Present only if you read with `explain`."""
@@ -281,9 +281,9 @@ class WindowJson(msgspec.Struct, frozen=True, array_like=True):
     etag: str
     version: int
     file_keys: frozenset[str] = frozenset()
-    """The window's JSON has placeholders where the content of attached files belongs. A genuine
-    placeholder contains one of these keys, which tells it apart from user text that only looks like
-    one. See `file_stubs`."""
+    """The marker strings that identify placeholders for attached files in the window's JSON. They
+    keep user text that looks like a placeholder from being replaced with a file. See
+    `file_stubs`."""
 
     @property
     def body(self) -> bytes | None:
@@ -300,8 +300,7 @@ class TrialResult(msgspec.Struct, frozen=True):
     over_budget: bool
     leaves: Ranges
     summarized: list[tuple[int, int]]
-    """The messages that have left the window but are covered by a summary or another
-    replacement."""
+    """The seq ranges of the messages that were replaced in the window, for example by a summary."""
     rewrites: Annotated[int, Meta(ge=0)]
     """The number of times that the simulated window changed other than by an append, for example by
     dropping old messages."""
@@ -323,11 +322,10 @@ class PolicyPreview(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """One server-sent event for a client that is watching a context. `event` is its type, and
-    `data` is its JSON payload.
+    """One server-sent event for a client that is watching a context.
 
-    The types `message`, `delta` and `branch` have a `seq`. The types `context`, `compaction`,
-    `tombstoned`, `purged` and `gap` do not.
+    `event` is its type, and `data` is its JSON payload. `seq` is the message that it concerns, or
+    None for events about the whole context, such as a compaction.
     """
 
     event: str

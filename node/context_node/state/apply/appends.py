@@ -1,9 +1,8 @@
 """Appends messages to a chat's history and its window, and compacts the window if necessary.
 
-A streaming answer is saved by appending it again and again under the same id. This works while the
-message is *open*, meaning that the client sent it with the `open` flag or with unfinished AI SDK
-content. Updating the window's last message is as cheap as an append. Updating an earlier one has to
-process the whole window.
+An append can also update an unfinished message that has the same id. This is how a streaming answer
+is saved as it grows. Such an update is cheap for the window's last message, but processes the whole
+window for an earlier one.
 """
 
 import re
@@ -84,8 +83,8 @@ from context_windows.window.window import Window
 
 # Replicas must agree on this value, which is part of revision 1 of the state machine.
 QUESTIONS_MAX = 8
-"""A context remembers the arrival of this many of its latest user messages. If a user sends a
-second question before the first is answered, that lets the answer be placed after the right one."""
+"""How many recent user messages a context tracks in order to match answers to questions. This
+matters when a user asks again before the previous answer has arrived."""
 
 PREVIEW_CHARS_MAX = 100
 _PREVIEW_READ_CHARS_MAX = 4_096
@@ -95,40 +94,38 @@ _BLANKS = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
 
 
 class Growth(NamedTuple):
-    """Describes an append that includes a streaming message which is already stored. A client sends
-    such an append to update that message, or to add new messages after it."""
+    """Describes an append in which a client resends a stored message that is still streaming,
+    either to update it or to add messages after it."""
 
     rows: list[IdRow]
-    """An append may repeat messages that are already stored, as when it updates a streaming answer.
-    This holds the stored seq, version and content hash of each repeated message."""
+    """The seq, version and content hash of each message in this append that is already stored."""
     position: int | None
-    """The index, among an append's messages, of the streaming message whose content is being
-    updated. None if the append changes no stored message and only adds new ones."""
+    """An append can update an answer that is still streaming. This is that answer's index in the
+    append's list of messages, or None if nothing is updated."""
 
 
 class Thinking(NamedTuple):
-    """Tracks how much of the reasoning in an unfinished answer is out of date.
+    """Tracks how much of the reasoning in an unfinished answer is out of date ("overtaken").
 
-    An agent's answer can span several model calls, and the window may be compacted between them.
-    Claude refuses reasoning that was written before such a change. The code calls the content from
-    before the change *overtaken*.
+    An agent's answer can span several model calls. If the window is shortened between two of them,
+    Claude rejects the reasoning from the earlier calls.
     """
 
     window_version: int
     """The version of the most recent window that the model was given while it wrote this answer."""
     overtaken_call: str | None = ""
-    """Marks where the outdated reasoning in an unfinished answer ends.
+    """The id of the tool call that an agent's answer had reached when the window was compacted. The
+    model's reasoning up to that call is no longer valid.
 
-    If the window is compacted midway through an agent's answer, the reasoning written so far
-    becomes invalid. This is the id of the tool call at that point. It is "" if nothing is outdated.
-    It is None if there was no tool call at that point, and then the whole answer counts as
-    outdated.
+    "" means that all of the answer's reasoning is valid, and None that none of it is.
     """
 
     def overtaken_in(self, message: PreparedMessage) -> int:
-        """Return how many of an answer's content parts (reasoning, text, tool calls) were written
-        before the window was last compacted or edited. The reasoning in those parts is no longer
-        valid."""
+        """Return how many of an answer's leading content blocks predate the window's last
+        compaction or edit.
+
+        This matters because Claude rejects reasoning that it wrote before the prompt was changed.
+        """
         if self.overtaken_call == "":
             return 0
         # Find the boundary by tool call id, not by position, because an app may omit reasoning
@@ -232,7 +229,8 @@ def _branch_off(state: ShardState, context: Context, command: AppendMessages) ->
 def _revise(
     state: ShardState, context: Context, command: AppendMessages, growth: Growth
 ) -> CommandOutcome:
-    """Update an unfinished message, and append any new messages that follow it in the command."""
+    """Apply an append that updates an unfinished message, such as an answer that is still
+    streaming. Any new messages in the command are appended after it."""
     check_active(context)
     meta, window, (rows, position) = context.meta, context.window, growth
     check_guards(command, meta.version, meta.last_seq)
@@ -275,8 +273,11 @@ def _revise(
 
 
 def _prepare_revision(context: Context, row: IdRow) -> tuple["FormerRevision", Window]:
-    """Prepare to update the streaming message that `row` identifies. Return the message's current
-    state, and the window into which the new content should go."""
+    """Prepare to update the streaming message that `row` identifies.
+
+    Returns `(the message's state before the update, the window to update)`. If the message was last
+    in the window, it is left out, so that its new version can be appended.
+    """
     meta, window, seq = context.meta, context.window, row.seq
     opened, (_, body, encoded) = meta.open_message(seq), context.recent_row(seq)
     assert opened is not None
@@ -313,19 +314,21 @@ def _prepare_revision(context: Context, row: IdRow) -> tuple["FormerRevision", W
 
 
 def _check_found(command: AppendMessages, missing: list[str]) -> None:
-    """Check that an append carries the old tool calls that its tool results answer.
+    """Raise `Stale` if an append has results for old tool calls that have not been looked up yet.
 
-    `missing` has the ids of the calls that are not in the window. If the leader has not looked them
-    all up in the chat's history, raise `Stale`, which makes it do so and try again.
+    `missing` has the ids of the calls that are not in the window. The error makes the leader search
+    the chat's history for them and retry.
     """
     if not {found.call_id for found in command.found}.issuperset(missing):
         raise Stale("A tool call has left the window.", calls=missing)
 
 
 def _return_calls(context: Context, command: AppendMessages, missing: list[str]) -> list[int]:
-    """Put evicted tool calls back into the window, because `command` appends their results.
-    `missing` has the ids of the calls. Return the seqs of the messages in which they were
-    restored."""
+    """Put dropped tool calls back into the window when their results arrive.
+
+    `missing` lists the ids of those calls. Returns the seqs of the messages that contain the
+    restored calls.
+    """
     if not missing:
         return []
     units = {found.call_id: found.unit for found in command.found}
@@ -343,7 +346,8 @@ def _return_calls(context: Context, command: AppendMessages, missing: list[str])
 
 
 class FormerRevision(NamedTuple):
-    """The state of an unfinished message before a command updates it."""
+    """What an unfinished message, such as a streaming answer, looked like just before an append
+    replaces its content."""
 
     row: IdRow
     opened: OpenMessage
@@ -352,26 +356,25 @@ class FormerRevision(NamedTuple):
     thinking: Thinking
     is_pinned: bool
     is_at_end: bool
-    """Whether the message being updated was last in the window. In that case the update removes the
-    old content and appends the new."""
+    """Whether the streaming message being updated is the last one in the window. If so, it can
+    simply be removed and appended again with its new content."""
     is_in_window: bool
-    """Whether the streaming message should be in the window once it has been updated. It should not
-    if, for example, compaction has already evicted it."""
+    """Whether a streaming message belongs in the window after an update to its content. False if,
+    for example, it was already dropped to make room."""
     is_rewritten: bool
-    """Whether updating this streaming message changes earlier content of the window, rather than
-    only its end."""
+    """Whether this update of a streaming message counts as an edit of the window rather than an
+    append. It does, for example, if newer messages already follow it in the window."""
     items: int
-    """To update a streaming message at the end of the window, its old content is removed first.
-    This is the number of window entries that were removed."""
+    """How many entries were removed from the window's end to make way for a streaming message's new
+    content."""
     shortened: MessageItem | None
-    """The streaming message as it appeared in the window, if compaction had shortened it, and
-    otherwise None. It is used to shorten the updated message in the same way."""
+    """The window's shortened copy of the message that is being updated, or None if it was not
+    shortened. The message's new version gets the same cuts."""
 
 
 class Resent(NamedTuple):
-    """Describes the messages in an append that were already stored, such as a streaming answer that
-    is saved again. It has their seq range, and the token count of those whose content is
-    unchanged."""
+    """The range of already stored messages that an append has sent again, for example to update a
+    streaming answer. `tokens` counts only the unchanged ones."""
 
     first_seq: int
     last_seq: int
@@ -386,13 +389,12 @@ def _carry_out_append(
     former: FormerRevision | None = None,
     resent: Resent | None = None,
 ) -> CommandOutcome:
-    """Perform an append that has passed all checks: store its messages, and compact the window if
-    necessary.
+    """Store the messages of a validated append, and compact the window if necessary.
 
     Args:
         late: The seqs of old tool calls that were put back into the window for this append.
-        former: The previous state of the streaming message that the append updates, if any.
-        resent: The messages in the request that were already stored, if any.
+        former: If the append updates a streaming message, that message's previous state.
+        resent: Any messages that the client has sent again although they are already stored.
     """
     meta, window = context.meta, context.window
     has_left_scope = meta.sharing.received_in is not None and state.leave_scope(context)
@@ -448,11 +450,12 @@ def _compact_after_append(
     former: FormerRevision | None,
     earlier_ms: int,
 ) -> tuple[Outcome, RecallResult | None]:
-    """Compact the window after an append. If the command asks for it, also quote older messages
-    that are relevant to the user's new question.
+    """Fit the window to its budget after `items` were appended. If requested, also quote older
+    messages that are relevant to the new question.
 
-    `items` are the appended messages, and `earlier_ms` is the time of the message before them (0 if
-    none). Returns what compaction did, and a report on the quoting or None.
+    `earlier_ms` is the time of the previous message, or 0.
+
+    Returns `(how the window was shortened, what was quoted or None)`.
     """
     position = None if command.recall is None else question_position(command.messages)
     # The last revision of an open message has its place in the window already.
@@ -475,11 +478,12 @@ def _add_messages(
     former: FormerRevision | None,
     late: list[int],
 ) -> list[MessageItem]:
-    """Add an append's messages to the history and the window, and return them as window entries.
+    """Add the command's messages to the chat's history and window, and return their window entries.
 
-    `former` is the previous state of the streaming message being updated, if any. `late` is an
-    output list. If a message is inserted before the window's end, as a delayed tool result is, the
-    affected seqs are added to it.
+    If the command updates a streaming message, `former` is that message's previous state.
+
+    Some messages, such as delayed tool results, go into the middle of the window. The seqs that
+    this affects are appended to `late`.
     """
     meta, window, items = context.meta, context.window, []
     first_seq, replaced = meta.last_seq + 1, former
@@ -529,10 +533,11 @@ def _charge(
     message: PreparedMessage,
     former: FormerRevision | None,
 ) -> None:
-    """Add the tokens that a provider billed for a message to the usage statistics.
+    """Add the tokens that the provider billed for an answer to the usage statistics. `former` is
+    the previous save of a streaming answer, whose tokens are not counted twice.
 
-    Call this before adding the message to the window. The statistics include the tokens saved by
-    compaction, and that estimate needs the window as the model saw it.
+    Call this before adding the answer to the window, because it also measures the window that the
+    model saw.
     """
     usage = message.usage
     assert usage is not None
@@ -546,11 +551,11 @@ def _charge(
 
 
 def _saved_tokens(context: Context, billed: int, own: int) -> int:
-    """Estimate how many input tokens a model call saved by getting the window instead of the whole
-    chat.
+    """Estimate how many input tokens were saved by sending the model the window instead of the
+    whole chat.
 
-    `billed` is the provider's count of input tokens. If some of the call's answer has already been
-    stored, `own` is its token count, which is excluded because it was not input.
+    `billed` is the provider's count of input tokens. `own` is how many tokens of the model's answer
+    are already stored, and must not be counted as input.
     """
     meta, preamble = context.meta, extra_tokens(context.meta)
     window = whole = context.window.tokens - own
@@ -572,11 +577,13 @@ def _note_provider_summary(context: Context, item: Item) -> None:
 def _mark_changes(
     state: ShardState, context: Context, former: FormerRevision | None, late: list[int]
 ) -> None:
-    """Record which existing messages an append has changed, so that a summary of their old content
-    is refused. Also mark abandoned streaming messages as final.
+    """Record which earlier messages an append has changed, so that an outdated summary cannot
+    replace them later.
 
-    `former` describes the streaming message that was updated, if any. `late` has the seqs of other
-    affected messages, such as a tool call whose result came late.
+    `former` is the streaming message that the append updated, if any. `late` has the seqs of other
+    changed messages, such as a tool call that has only now got its result.
+
+    Also marks abandoned streaming messages as final.
     """
     meta = context.meta
     if meta.opened and meta.opened[0].seq < meta.last_seq:
@@ -600,10 +607,12 @@ def _note_extension(
     former: FormerRevision | None,
     needs_record: bool,
 ) -> None:
-    """Update what is stored about a window after an append that only added messages at its end.
+    """Update a window's bookkeeping after the messages `added` were appended to its end.
 
-    `items_before` is the window's length before `added` joined it. Set `needs_record` to force a
-    snapshot of the window, which an ordinary append does not need.
+    Args:
+        items_before: The window's length without them.
+        former: The previous state of a streaming message, if the append updated one.
+        needs_record: Whether to force a snapshot, from which this window can be rebuilt later.
     """
     meta, window, first_seq = context.meta, context.window, added[0].seq
     context.note_joined(items_before, 0 if former is None else former.items)
@@ -629,10 +638,10 @@ def _record_message(
     former: FormerRevision | None,
     precedes: int,
 ) -> MessageItem:
-    """Store a new or updated message in the chat's history, and return it as a window entry.
+    """Store a message in the chat's history, and return it as a window entry.
 
-    `former` is its previous state, if it is being updated. If the user wrote again while this
-    answer was being generated, `precedes` is the seq of that user message. Otherwise it is 0.
+    When updating an existing message, pass its previous state as `former`. `precedes` is normally
+    0. For an answer that was overtaken by a newer user message, it is that message's seq.
     """
     meta, history = context.meta, context.meta.history
     fields, digest, pinned = message.fields, message.digest, message.pinned
@@ -751,12 +760,16 @@ def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
 def _window_version_fields(
     version: int, message: PreparedMessage, former: FormerRevision | None
 ) -> bytes:
-    """Return the extra JSON fields to store with an answer, so that we can tell later whether its
-    reasoning is still valid. `version` is the context's version after the append.
+    """Return JSON fields that record which window a model's answer was based on.
 
-    There are up to two fields. `window_version` says which version of the window the model was
-    given. `overtaken` says how many of the answer's content parts were written before the window
-    changed, which invalidates their reasoning.
+    A model's reasoning blocks become invalid when the window before them changes. Two optional
+    fields are stored with the answer to detect that:
+
+    - `window_version`: the version of the window that the model was given.
+    - `overtaken`: how many of the answer's content blocks were written before such a change.
+
+    `version` is the context's version after this append. `former` is the previous save of a
+    streamed answer, if any.
     """
     thinking = None if former is None else former.thinking
     answered, fields = message.window_version, b""
@@ -778,11 +791,11 @@ def _window_version_fields(
 def find_growth(
     meta: ContextMeta, messages: Sequence[PreparedMessage], rows: Mapping[str, IdRow], now_ms: int
 ) -> Growth | None:
-    """Check whether an append continues a message that is still streaming, and if so describe how.
-    Otherwise return None.
+    """Check whether an append continues a streaming message. If so, return the stored messages that
+    it repeats and which of them changed. Otherwise return None.
 
-    Such an append repeats the message's id, either with new content or followed by new messages.
-    `rows` holds what is stored for those ids in `messages` that the context already knows.
+    A client continues a message by sending its id again, with new content or followed by new
+    messages. `rows` maps the repeated ids to their stored records.
     """
     known = [rows[each.id] for each in messages[: len(rows)] if each.id in rows and each.id]
     # The known messages must come first in the append, and be consecutive on their branch.
@@ -798,8 +811,8 @@ def find_growth(
 
 
 class _Revision(msgspec.Struct):
-    """A partial schema for decoding a stored answer. It has only the fields that tell whether the
-    window has changed since the model wrote the answer."""
+    """The fields of a stored answer that tell whether the window has changed since the model wrote
+    that answer."""
 
     window_version: int = 0
     overtaken: int = 0
@@ -809,8 +822,8 @@ _revisions = msgspec.json.Decoder(_Revision)
 
 
 def read_thinking(window: Window, own: Sequence[MessageItem], row: IdRow) -> Thinking:
-    """Work out how much of a streaming answer's reasoning is outdated, because the window was
-    compacted or edited after the model wrote it.
+    """Work out how much of a streaming answer's reasoning was written before the window was last
+    compacted or edited. Claude rejects such reasoning if it is sent back.
 
     `row` identifies the answer, and `own` holds its entries in the window.
     """
@@ -824,12 +837,12 @@ def read_thinking(window: Window, own: Sequence[MessageItem], row: IdRow) -> Thi
 
 
 def without_message(window: Window, seq: int) -> tuple[Window, bool]:
-    """Return a copy of the window without its newest message, `seq`, so that an updated version can
-    be appended instead. Also return whether this changed earlier entries, as when a tool call loses
-    its result.
+    """Copy a window without its newest message, `seq`, so that an updated version can be appended.
 
-    The caller must first call `window.unload_closed(seq)`, so that the message is in
-    `window.recent`, where this function looks for it.
+    Returns `(copy, whether earlier entries changed too)`. They change, for example, when a tool
+    call loses its result.
+
+    Call `window.unload_closed(seq)` first, or the message may not be found.
     """
     items, unloaded = window.recent, window.unloaded.totals.count
     before = window.count_before(seq) - unloaded

@@ -1,9 +1,8 @@
-"""Tracks how much of each chat has been copied to the archive, and deletes archived messages from
-the nodes' disks. Clients do not notice either.
+"""Tracks how much of each chat is in the Postgres archive, and deletes the nodes' copies of
+archived messages.
 
-A message is deleted only after the archive has confirmed that it has it (promise H6 in
-docs/promises.md). Messages in a window always stay on the nodes. If a deleted message returns to a
-window, it is stored there again.
+A copy is deleted only after Postgres has confirmed the write, so clients can still read the whole
+chat. Messages in a window are always stored on the nodes.
 """
 
 from collections.abc import Iterable

@@ -31,8 +31,8 @@ from context_windows.window.window import Window
 
 # Replicas must agree on this value, which is part of revision 1 of the state machine.
 WAITING_CALLS_MAX = 1_000
-"""The maximum number of tool calls in a context that may wait for their results. Such calls cannot
-be evicted, so they need a limit of their own."""
+"""The maximum number of unanswered tool calls in a context. A call stays in the window until its
+result arrives, so they could otherwise pile up without bound."""
 
 
 def check_active(context: Context) -> None:
@@ -111,11 +111,11 @@ def conflict(context: Context, message: str) -> VersionConflict:
 
 
 def check_unevictable(window: Window, command: AppendMessages, *, is_beginning: bool) -> None:
-    """Raise `Unprocessable` if an append would put too much into the window that cannot be evicted:
-    the system prompt, pinned messages, or tool calls without results.
+    """Raise `Unprocessable` if an append would overfill the window with content that cannot be
+    dropped. Such content is the system prompt, pinned messages, and tool calls that await results.
 
-    Pass `is_beginning=True` if the chat has only system messages so far, since new ones then extend
-    the system prompt.
+    `is_beginning` means that the chat has only system messages so far. New system messages then
+    count as part of the system prompt.
     """
     messages = command.messages
     parts = 0
@@ -152,15 +152,19 @@ def check_unevictable(window: Window, command: AppendMessages, *, is_beginning: 
 
 
 def model_basis(config: Config) -> Basis:
-    """Return a precondition that makes a command fail if the context changes its model or tokenizer
-    first. Commands with new messages need it, because their tokens are counted in advance."""
+    """Return the model and tokenizer in `config`, to record in a command how its tokens were
+    counted. The command is rejected if the context has switched to others by the time it is
+    applied."""
     return Basis(config.tokenizer, config.model)
 
 
 def window_basis(context: Context) -> Basis:
-    """Return a precondition for a command that puts old messages back into a window. The command
-    will be refused if the window is compacted or edited before it is applied, or if the model
-    changes. Plain appends in between are allowed."""
+    """Return a fingerprint of a context's state, with which a prepared window change can be refused
+    if it has become stale.
+
+    The fingerprint changes if the window is compacted or edited, or the model is switched. Plain
+    appends do not affect it.
+    """
     meta = context.meta
     return Basis(
         meta.config.tokenizer, meta.config.model, len(meta.history.erasures), context.epoch
@@ -168,14 +172,18 @@ def window_basis(context: Context) -> Basis:
 
 
 def version_basis(context: Context) -> Basis:
-    """Return a precondition that makes a command fail if the window changes at all before it is
-    applied, even by an append. It is used when the leader has recounted the tokens of the whole
-    window."""
+    """Return a precondition that rejects a command if the window has changed in any way since this
+    call.
+
+    Commands with new token counts for the whole window need this, because even an append makes
+    those counts incomplete.
+    """
     return replace(window_basis(context), version=context.meta.version)
 
 
 def check_basis(context: Context, basis: Basis) -> None:
-    """Raise `Stale` if the context has changed since the leader prepared the command."""
+    """Raise `Stale` if the context no longer matches `basis`, the state that the leader saw when it
+    built a Raft command."""
     meta = context.meta
     if (
         basis.tokenizer != meta.config.tokenizer

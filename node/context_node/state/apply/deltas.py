@@ -1,11 +1,9 @@
-"""Applies deltas: updates of a streaming message that carry only the new text.
+"""Applies the Raft commands that add text to a streaming message without resending all of it.
 
-Only leaders running release 0.2 write these commands, so this module can go when support for 0.2
-ends.
+Only release 0.2 writes these commands, so this module can go when support for 0.2 ends.
 
-A delta has the same effect as sending the whole message, with one exception. For compaction, each
-message stores how many tokens it would have if truncated. A delta may give only upper bounds for
-those numbers, which `count_cuts` corrects later.
+The commands may overestimate how many tokens the message would have if it were truncated.
+`count_cuts` corrects that later.
 """
 
 from msgspec.structs import replace
@@ -28,11 +26,13 @@ from context_windows.window.items import message_items
 def check_base(
     context: Context, row: IdRow | None, base_version: int, delta_digest: bytes, now_ms: int
 ) -> Appended | None:
-    """Validate a request that adds text to a streaming message. Return None if it may proceed, or
-    its original result if it is a retry. `delta_digest` is the request's hash.
+    """Check a request to add text to a streaming message.
 
-    Raises `ApiError` if the message does not exist, is already final, or was not last saved at
-    `base_version`.
+    Returns None if the request may proceed. If its hash (`delta_digest`) shows that it is a retry,
+    returns the original result.
+
+    Raises `ApiError` if the message is missing or finished, or if the client's version of it
+    (`base_version`) is not the latest.
     """
     if row is None:
         raise MessageNotFound("No message of this context has this id; append it first.")
@@ -88,10 +88,10 @@ def grow(state: ShardState, index: int, command: GrowMessage, found: Found) -> C
 
 
 def count_cuts(state: ShardState, command: CountCuts) -> None:
-    """Replace a streaming message's estimated token counts with the exact ones in the command.
+    """Store the exact number of tokens that a streaming message would have if it were truncated.
 
-    The counts say how large the message would be if compaction truncated it. Saves that sent only
-    the new text had stored just upper bounds for them.
+    Compaction uses these counts to shorten long messages. While text is added piece by piece, they
+    are only estimated.
     """
     context = state.existing(command)
     meta, window = context.meta, context.window

@@ -1,11 +1,11 @@
 """Erases one message of a context, and every summary or quote that was made from it.
 
-Such summaries are removed from the current window and from the snapshots of earlier windows. The
-freed room is refilled as far as the budget allows: first with older summaries that do not cover the
-message, then with the original messages, newest first.
+This covers both the current window and the snapshots of earlier ones. Removing a summary leaves a
+gap, which is refilled as far as the budget allows. Older summaries that do not cover the erased
+message go in first, then the original messages, newest first.
 
-An erasure reads and changes stored rows, so the caller must write all pending changes to the
-database before and directly after it. docs/design/erasure.md has the reasons.
+An erasure works on database rows, so the caller must write out all pending changes both before and
+directly after it. See docs/design/erasure.md.
 """
 
 from collections.abc import Iterator, Sequence
@@ -57,8 +57,8 @@ from context_windows.window.synthetic_items import MarkerItem, SummaryItem
 from context_windows.window.window import joined
 
 RETURNING_BYTES_MAX = 16 << 20
-"""The maximum bytes of old messages that are read to refill a window after an erasure or a restore,
-however large its token budget is."""
+"""The most bytes of history to read when rebuilding a window after an erasure or a restore. It
+applies even if the token budget has room for more."""
 
 ROWS_PER_READ = 16
 
@@ -69,19 +69,22 @@ class Derived(Protocol):
 
     @property
     def made_from(self) -> Sequence[Range]:
-        """The seq ranges of the messages from which this summary, quote or preview may have been
-        made."""
+        """The seq ranges of the messages that this derived text, such as a summary or a quote, may
+        be based on."""
         ...
 
 
 class ErasureScope(NamedTuple):
-    """The messages that must change when message `seq` is erased. Besides that message, these are
-    any later answers in which the model provider embedded a summary of the chat."""
+    """The messages affected by erasing message `seq`.
+
+    Some model providers embed a summary of the chat in their answers. Such a summary may repeat the
+    erased text, so those answers are affected too.
+    """
 
     seq: int
     provider_summaries: tuple[int, ...]
-    """Some model providers embed a summary of the chat in an answer. These are the sorted seqs of
-    the answers whose summary covers the message being erased, and so must be erased too."""
+    """The sorted seqs of answers in which the model provider embedded a summary that covers the
+    erased message. Those summaries must be erased too."""
 
     @classmethod
     def of(cls, context: Context, seq: int) -> "ErasureScope":
@@ -95,7 +98,8 @@ class ErasureScope(NamedTuple):
 
     @property
     def seqs(self) -> tuple[int, ...]:
-        """The seqs of all messages that the erasure changes."""
+        """The seq of the message being erased, followed by the seqs of any answers that contain a
+        summary of it."""
         return self.seq, *[at for at in self.provider_summaries if at != self.seq]
 
     def on(self, branch: Branch) -> "ErasureScope | None":
@@ -121,10 +125,10 @@ class ErasureScope(NamedTuple):
 
 
 def redacted_extents(extents: Sequence[Extent], scope: ErasureScope) -> list[Extent]:
-    """Return a window's stored layout (`extents`) without any summary, quote or note of the message
-    being erased.
+    """Return a stored window's entries (`extents`) without anything derived from the message being
+    erased, such as summaries and quotes.
 
-    The erased message itself stays listed. It is empty, so it is skipped when the window is read.
+    The message's own entry stays, because reads skip erased messages anyway.
     """
     return _without_derived(extents, scope, _holds_any(extents, scope.provider_summaries))
 
@@ -132,12 +136,11 @@ def redacted_extents(extents: Sequence[Extent], scope: ErasureScope) -> list[Ext
 def _without_derived(
     extents: Sequence[Extent], scope: ErasureScope, is_discounted: bool
 ) -> list[Extent]:
-    """Return a window's stored layout without the summaries, quotes and notes that were made from
-    an erased message.
+    """Return a window's entries (`extents`) without the summaries, quotes and notes made from an
+    erased message.
 
-    Some model providers summarize the chat themselves, and the messages before such a summary then
-    count as zero tokens. Pass `is_discounted=True` if the erasure removes such a summary, so that
-    those messages count in full again.
+    Set `is_discounted` if a summary written by the model provider is being erased. The messages
+    that it covered were counted as zero tokens, and must now count in full.
     """
     kept: list[Extent] = []
     for extent in extents:
@@ -162,9 +165,11 @@ def _without_derived(
 
 
 def uncovered(extents: Sequence[Extent], scope: ErasureScope) -> list[Range]:
-    """Erasing a message also removes the summaries that include it. Return the sorted seq ranges
-    that those summaries covered, except for what the window still has in another form. `extents` is
-    the window's layout before the erasure."""
+    """Return the sorted seq ranges that a window loses when an erasure removes its summaries.
+
+    For example, erasing message 5 removes a summary of messages 1 to 20, which leaves that range
+    uncovered. `extents` is the window's content before the erasure.
+    """
     new = redacted_extents(extents, scope)
     kept = {each.origin: (each.first, each.last) for each in new if type(each) is Summary}
     lost = [(at.first, at.last) for at in extents if type(at) is Summary and at.origin not in kept]
@@ -173,9 +178,11 @@ def uncovered(extents: Sequence[Extent], scope: ErasureScope) -> list[Range]:
 
 
 def returning_ranges(context: Context, scope: ErasureScope) -> list[Range]:
-    """Return the sorted seq ranges of the old messages that may return to the window after an
-    erasure. These are mainly the messages whose summary is removed because it included the erased
-    one."""
+    """Return the sorted seq ranges of the messages that could refill a window after an erasure.
+
+    For example, erasing message 5 also removes a summary of messages 1 to 10, so the others may be
+    shown again.
+    """
     extents, branch = context.window_extents(), context.meta.visible()
     ranges = uncovered(extents, scope)
     if _holds_any(extents, [scope.seq]) and not any(
@@ -196,11 +203,10 @@ def redacted_window(
     rows: StoredRows,
     archived: Sequence[StoredMessage],
 ) -> list[Item]:
-    """Return the contents of a context's window after a message and all summaries of it have been
-    erased.
+    """Return a context's window without an erased message and without any summary that covers it.
 
-    The freed space is filled with older messages, from the database (`rows`) or from `archived`. If
-    the context has changed models since they were stored, the caller must recount their tokens.
+    Older messages from the database (`rows`) or the archive (`archived`) fill the freed space. The
+    caller must recount their tokens if the context's model has changed.
     """
     history = _History(context, scope, rows, archived)
     old = context.window.items
@@ -230,9 +236,11 @@ def redacted_window(
 
 
 def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
-    """An erasure can bring old messages and summaries back into a window. Given the new window's
-    `items`, return those whose tokens must be recounted because the context may have used a
-    different model when they were stored."""
+    """Return the messages and summaries in `items` whose tokens must be counted again.
+
+    `items` is the window as rebuilt after a message was erased. It may include older content that
+    was last counted for a different model.
+    """
     recounted_seq = context.meta.history.recounted_seq
     if not recounted_seq:
         return []
@@ -246,17 +254,19 @@ def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
 
 
 def _count_key(item: Item) -> tuple[object, ...]:
-    """Return a key that identifies a message or summary together with its token count."""
+    """Return a key for checking whether a message or summary is already in the window with the same
+    token count."""
     return type(item), item.seq, item.tokens, item.origin if type(item) is SummaryItem else None
 
 
 def past_records(
     context: Context, rows: StoredRows, first: int = 0, last: int | None = None
 ) -> Iterator[tuple[int, int, RewriteRecord]]:
-    """Yield the saved snapshots of a context's window from version `first` through `last`, newest
-    first. At most `REWRITES_MAX` are read.
+    """Yield up to `REWRITES_MAX` saved snapshots of a context's window, newest first. `first` and
+    `last` are inclusive bounds on their versions.
 
-    Each result is (version, seq of the last message on the branch that was then active, snapshot).
+    Each result is `(version, seq, snapshot)`, where `seq` is the message with which the
+    conversation ended at that version.
     """
     head, last = 0, context.meta.version if last is None else last
     for version, encoded in reversed(rows.rewrites(context.ordinal, first, last)):
@@ -267,17 +277,17 @@ def past_records(
 
 
 def own_summaries(record: RewriteRecord) -> list[Summary]:
-    """Return the summaries that first appeared in this snapshot of a window. Only these have their
-    text stored in it."""
+    """Return the summaries whose text is stored in this window snapshot. Summaries carried over
+    from earlier snapshots are only references, and are skipped."""
     return [each for each in record.extents if type(each) is Summary and each.body is not None]
 
 
 @dataclass(frozen=True, slots=True)
 class _History:
-    """Reads old messages to fill the space that an erasure frees in a window, with the erased
-    content already removed.
+    """Reads a chat's older messages, to refill its window after an erasure. Erased content is never
+    returned.
 
-    It cannot query the archive, so any messages that are needed from there must be passed in as
+    It queries only the local database. Messages from the Postgres archive must be passed in as
     `archived`.
     """
 
@@ -287,8 +297,8 @@ class _History:
     archived: Sequence[StoredMessage]
 
     def read(self, ranges: list[Range]) -> list[StoredMessage]:
-        """Return the messages in these seq ranges, oldest first. Messages that exist only in the
-        archive are skipped, unless the leader fetched them in advance."""
+        """Return the messages in these seq ranges, oldest first. Messages that are neither in the
+        local database nor in `self.archived` are skipped."""
         stored = self.rows.messages(self.context.ordinal, ranges)
         found = {row[0]: self.scope.redacted(StoredMessage(*row)) for row in stored}
         for each in self.archived:
@@ -309,8 +319,8 @@ class _History:
 
 
 def _earlier_summaries(context: Context, scope: ErasureScope, rows: StoredRows) -> list[Item]:
-    """When an erasure removes summaries from the window, find older summaries to use instead, which
-    do not include the erased message. If two overlap, the newer one wins."""
+    """Find replacements for the window's summaries that cover an erased message. They are taken
+    from earlier versions of the window, preferring the newest, and never cover that message."""
     lost = [
         each for each in context.window_extents() if type(each) is Summary and scope.reaches(each)
     ]
@@ -342,11 +352,11 @@ def _has_system_summary(items: Sequence[Item]) -> bool:
 
 
 def _fitting(items: Iterator[Item], room: int, plan: Plan, needs_one: bool) -> list[Item]:
-    """Return as many messages from the start of `items` as fit into `room` tokens and the limits on
-    a window's size.
+    """Take messages from `items` until `room` tokens, or another limit on the window's size, would
+    be exceeded.
 
-    If `needs_one` is true, go past those limits until the result has a message that can be sent to
-    a model by itself.
+    With `needs_one`, the limits are ignored until one usable message has been taken. Blank messages
+    and bare tool results do not count as usable.
     """
     taken: list[Item] = []
     size = 0
@@ -435,11 +445,10 @@ def _erase_past(
     scope: ErasureScope,
     rows: StoredRows,
 ) -> None:
-    """Remove the summaries and quotes of an erased message from the saved snapshots of earlier
-    windows.
+    """Remove summaries and quotes of an erased message from the snapshots of earlier windows.
 
-    Also wipe the hashes, kept to detect retries, of the requests that contained its text. Someone
-    could otherwise use them to confirm a guess at that text.
+    Also wipe the stored hashes of requests that contained its text, because a hash would let
+    someone confirm a guess at the text.
     """
     versions: set[int] = set()  # of the rewrites that gave an erased summary
     records = past_records(context, rows, command.first_version, command.last_version)
@@ -461,12 +470,14 @@ def _erase_past(
 def _had_text(
     result: CommandResult, scope: ErasureScope, versions: set[int], *, was_patched: bool
 ) -> bool:
-    """Judge from a past request's stored `result` whether the request may have contained text that
-    is being erased. If so, the request's stored hash must be wiped too.
+    """Return whether an earlier request may have contained text that is now being erased. If so,
+    the hash kept to recognise its retries must be wiped too.
 
     Args:
-        versions: The context versions at which summaries of the erased message were added.
-        was_patched: Whether the erased message's metadata was ever edited.
+        result: What that request returned.
+        scope: The messages being erased.
+        versions: The context versions at which they were summarized.
+        was_patched: Whether their metadata was ever edited.
     """
     match result:
         case Appended(first_seq, last_seq):
@@ -510,10 +521,10 @@ def _rewrite_window(
 
 
 def _counted(context: Context, items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
-    """Return a window's entries with token counts that are valid for the context's current model.
+    """Return a window's entries with token counts for the context's current model.
 
-    An erasure can bring back old messages that were counted for a previous model. `recounts` holds
-    the leader's new counts for them.
+    Entries that were counted for an earlier model get their new count from `recounts`, or an upper
+    bound if it has none.
     """
     known = by_item(recounts)
     # If the leader sent no count, use an upper bound, so that the erasure need not be retried.

@@ -38,8 +38,8 @@ def apply_file_command(state: ShardState, command: FileCommand) -> CommandOutcom
 
 
 def end_upload(state: ShardState, name: bytes) -> Event | None:
-    """End the upload with this name, and delete whatever it has stored that no context uses. Return
-    a `discarded` event if there was any such data."""
+    """End an upload, and delete any of its data that no context uses. Returns a `discarded` event
+    if there was data to delete, otherwise None."""
     upload = state.uploads.pop(name, None)
     if upload is None:
         return None
@@ -52,9 +52,8 @@ def end_upload(state: ShardState, name: bytes) -> Event | None:
 
 
 def check_files(state: ShardState, context_id: str, files: Iterable[FileRef]) -> None:
-    """Check that the files attached to a new message are available. Raise `Unavailable` for a file
-    that the context does not already have, unless it has been completely uploaded for this
-    context."""
+    """Raise `Unavailable` if a file attached to a new message is missing. Each file must either be
+    stored in the context already, or have been fully uploaded for it."""
     context = state.contexts.get(context_id)
     for file in files:
         if context is not None and file.digest in context.files:
@@ -103,8 +102,8 @@ def _store_chunk(state: ShardState, command: StoreChunk) -> None:
 def _hold(
     state: ShardState, context: Context, digest: bytes, held: HeldFile, seqs: tuple[int, ...]
 ) -> None:
-    """Record that the file with this hash is attached to exactly the messages in `seqs`. If there
-    are none, remove the file from the context."""
+    """Set which messages (`seqs`) a file is attached to. If there are none, remove the file from
+    the context. `digest` is the file's hash, and `held` gives its size and media type."""
     changes, key = state.changes.files, (context.ordinal, digest)
     context.meta.rows.file_changes += bool(seqs) != (digest in context.files)
     if seqs:

@@ -13,8 +13,11 @@ from context_windows.window.synthetic_items import MarkerItem
 
 
 def unread_question(meta: ContextMeta, window_version: int) -> int:
-    """Return the seq of the first user message that a model has not seen, given that it read the
-    window at `window_version`. Return 0 if there is none on the chat's active branch."""
+    """Return the seq of the first user message that arrived after the model's window was read, or 0
+    if there is none.
+
+    `window_version` is the context's version at that read. Only the chat's active branch counts.
+    """
     for seq, version in meta.history.questions:
         if version > window_version and seq in meta.branch:
             return seq
@@ -22,12 +25,11 @@ def unread_question(meta: ContextMeta, window_version: int) -> int:
 
 
 def later_question(context: Context, window_version: int, first_seq: int) -> int:
-    """Decide where to insert an answer, in case the user wrote again while the model was working.
-    Return the seq of the user message that the answer should precede, or 0 to put it at the
-    window's end.
+    """Return the seq of a user message that arrived while the model was still answering, or 0 if
+    there is none. The answer belongs before that message in the window.
 
     `window_version` is the version of the window that the model was given. `first_seq` is the seq
-    of the first message being appended.
+    of the first message now being appended.
     """
     meta, window = context.meta, context.window
     seq = unread_question(meta, window_version)

@@ -1,13 +1,14 @@
 """Copies whole contexts into a shard: from a backup, from the archive, or from another context (a
 fork).
 
-The database rows arrive in numbered parts, one per Raft log entry. Each part is applied once and in
-order, and a refused command changes nothing. A replica must flush the rows before it applies a
-command that reads them, or replicas could diverge (promise W5 in docs/promises.md).
+The database rows arrive in numbered batches, one per Raft log entry. These rules hold:
 
-Clients never see an incomplete copy, or erased messages that the copy brought back. While a backup
-is restored, the whole shard is closed to them. Any other copy stays invisible until the
-`FinishLoad` command completes it.
+- Each batch is applied once and in order. A refused command changes nothing.
+- A replica writes the rows to its database before it applies a command that reads them. Otherwise
+  replicas could diverge (promise W5 in docs/promises.md).
+- Clients never see an incomplete copy. While a backup is restored, the shard refuses their
+  requests. Other copies stay invisible until the `FinishLoad` command.
+- Clients never see an erased message, even if the copy's source still contained it.
 """
 
 import dataclasses
@@ -93,12 +94,11 @@ def load_rows(state: ShardState, command: LoadRows) -> None:
 
 
 def waiting_load(state: ShardState, part: LoadPart, start: Upload | None) -> Upload | None:
-    """Return the progress tracker of the restore or fork to which a batch of rows (`part`) belongs.
-    For the first batch, a new tracker is made from `start`. Return None if the batch is a
-    duplicate.
+    """Return the upload that `part` belongs to, or None if that part was already received.
 
-    Raises `Stale` if the copy is no longer running, and `Unprocessable` if an earlier batch is
-    missing.
+    A restored or copied context arrives in numbered parts. Part 1 begins a new upload, with `start`
+    as its initial state. Raises `Stale` if the upload was interrupted, and `Unprocessable` if a
+    part was skipped.
     """
     load = state.uploads.get(part.name.encode())
     if load is None:
@@ -170,8 +170,11 @@ def _check_policy(state: ShardState, config: Config) -> None:
 
 
 def _hand_over(state: ShardState, load: Upload, end: ContextEnd, config: Config) -> None:
-    """Make a fully copied context the owner of its rows and files, so that they are not cleaned up
-    when the restore or fork ends. The progress tracker, `load`, is reset for the next context."""
+    """Make a context's rows and files permanent once a restore or fork has copied them all.
+
+    Until now they belonged to the running transfer (`load`), and would have been deleted when it
+    ended. `load` is then ready for the next context.
+    """
     files = state.changes.files
     for digest, file in end.files:
         files.held[load.ordinal, digest] = file
@@ -203,8 +206,8 @@ def _finish_restored(
 ) -> Event | None:
     """Finish restoring a context from the archive, and save a first snapshot of its window.
 
-    The archived copy may contain messages that were erased later, so those are erased again.
-    Returns the event that tells subscribers about the last such erasure, or None.
+    Messages that were erased after being archived are erased again. Returns the last erasure's
+    event, to send to subscribers, or None if nothing was erased.
     """
     meta, event = context.meta, None
     for opened in meta.opened:

@@ -1,6 +1,5 @@
-"""Detects the Raft commands that would take too long to apply on the event loop. These either
-process a long window, or carry large system instructions or tool definitions. See promise S1 in
-docs/promises.md."""
+"""Detects Raft commands that would block the event loop for too long, because they process a long
+window, a large system prompt or large tool definitions."""
 
 from collections.abc import Sequence
 
@@ -52,8 +51,8 @@ WindowCommand = (
 apply."""
 
 LONG_PARTS = 4
-"""If copying a context for a fork or a restore took more than this many log entries, its window is
-assumed to be too long to process on the event loop."""
+"""A copied or restored context counts as large if it arrived in more than this many Raft log
+entries. Its window is then processed off the event loop."""
 
 LARGE_PREAMBLE_BYTES = 128 << 10
 

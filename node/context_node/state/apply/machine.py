@@ -1,12 +1,13 @@
 """The Raft state machine of a shard, which applies commands in log order.
 
-Before each command, the caller loads the contexts that it affects, and looks up its idempotency key
-and message ids in the database. Afterwards, the caller saves the writes that are queued in
-`Machine.changes`.
+The caller handles storage. Before a command, it loads the contexts, idempotency key and message ids
+that the command refers to. Afterwards, it saves `Machine.changes`.
 
-Applying is deterministic: the same log gives the same stored bytes on every replica. An invalid
-command returns an error as its result instead of raising. A command increments a context's version
-at most once, or twice if it is an append that also switches the chat's branch.
+The state machine guarantees that:
+
+- The same log produces the same stored bytes on every replica.
+- An invalid command returns an error instead of raising one.
+- A command adds at most 1 to a context's version, or 2 if it both switches branches and appends.
 """
 
 from collections.abc import Sequence
@@ -359,8 +360,8 @@ class Machine(ShardState):
         return result
 
     def _refill(self, context: Context, head: NewHead, window: Window, rules: Rules) -> Event:
-        """Replace a context's window after a change of settings, such as a larger budget that lets
-        evicted messages return. The leader has built the new `window`."""
+        """Replace a context's window with one rebuilt for new settings, such as a larger budget
+        with room for more old messages. Returns the event to send to subscribers."""
         if self.leave_scope(context):
             window.replace_items([item for item in window.items if not source_ids(item)])
         carry_out_switch(self, context, compacted_switch(self, context, head, window, rules), rules)

@@ -71,8 +71,8 @@ def put_rows(state: ShardState, context: Context, rows: Iterable[PatchedRow]) ->
 
 
 def clear_row(state: ShardState, context: Context, row: PatchedRow) -> None:
-    """Wipe the metadata edits of a message that is being erased. Their row is emptied rather than
-    deleted, so that the change is copied to the archive."""
+    """Wipe the stored edits to a message's metadata when the message is erased. `row` is emptied
+    rather than deleted, so that the archive's copy is overwritten too."""
     context.meta.rows.patched_bytes -= row_bytes(row.members) - row_bytes(NO_MEMBERS)
     _store(state, context, row.seq, NO_MEMBERS)
 

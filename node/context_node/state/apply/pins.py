@@ -1,8 +1,7 @@
-"""Pins messages so that they stay in the window, and puts evicted messages back into it.
+"""Pins messages so that they stay in the window, and brings dropped messages back into it.
 
-An evicted message returns when it is pinned, or when the result of its tool call finally arrives.
-It always returns together with its related tool calls and results, a group that the code calls a
-*unit*. The leader looks the unit up with `find_unit`, and sends it with the command.
+A dropped message comes back if it is pinned, or if it made a tool call whose result arrives late.
+Tool calls and their results always come back together, as a *unit*.
 """
 
 from collections.abc import Container, Iterable, Sequence
@@ -97,11 +96,11 @@ def _has_parts(message: StoredMessage) -> bool:
 
 
 def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> list[StoredMessage]:
-    """Pick message `seq` out of `rows`, together with the tool calls and results that must
-    accompany it in a window.
+    """Return message `seq` from `rows`, with the tool calls and results that must accompany it in a
+    window. With `call_id`, only that tool call is followed.
 
-    If the message cannot be sent to a model at all, it is returned alone, with all of its content
-    marked as skipped.
+    A message that cannot be sent to a model is returned alone, with its content marked to be left
+    out.
     """
     by_seq = {row.seq: row for row in rows}
     members = unit_items(map(restored_item, rows), seq, call_id)

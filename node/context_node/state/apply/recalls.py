@@ -1,9 +1,8 @@
-"""Implements *recall*: when a user asks a question, relevant older messages are quoted in the
-window just before it.
+"""Quotes relevant old messages in the window when a user asks a question. This is called *recall*.
 
-The leader searches for such messages, and sends the matches with the append command. The choice
-among them is made here, because it depends on which messages that append evicts. Adding quotes
-never triggers a compaction that would remove them again.
+The shard's leader searches the history first, and attaches the matches to the append command. This
+module picks which of them to quote. That cannot be done earlier, because it depends on which
+messages the append pushes out of the window.
 """
 
 from collections.abc import Sequence, Set
@@ -35,13 +34,12 @@ BLOCK_SHARE_MAX = 0.75
 relevant to a new question. The rest is kept for the most recent messages."""
 
 PROFILE_DIVISOR = 3
-"""Limits the space that the facts remembered about a user may take in a window. A value of 3 allows
-them a third of the available tokens."""
+"""The facts remembered about a user may take at most `1 / PROFILE_DIVISOR` of a window's available
+tokens."""
 
 SURE_DIVISOR = 4
-"""Sets how much of a window is guaranteed for quoting older messages that are relevant to a new
-question. A value of 4 allows a quarter of the available tokens, even if recent messages must be
-evicted for it. Quotes get more only if there is space to spare."""
+"""Old messages that are quoted to help answer a question may take `1 / SURE_DIVISOR` of a window's
+available tokens, even if that evicts recent messages. Beyond that, they get only unused space."""
 
 
 def question_position(messages: Sequence[PreparedMessage]) -> int | None:
@@ -65,8 +63,9 @@ def question_position(messages: Sequence[PreparedMessage]) -> int | None:
 
 
 def is_worth_a_block(best_outside: float, best_inside: float, ratio: float) -> bool:
-    """Return whether it is worth quoting older messages for a question: the best search score
-    outside the window must exceed `ratio` times the best score inside."""
+    """Return whether messages that have left the window match a question well enough to be quoted.
+    Their best search score must exceed `ratio` times the best score of the messages still in the
+    window."""
     return best_outside > ratio * best_inside
 
 
@@ -183,10 +182,11 @@ class _Choice:
         self.failure = skipped("no_match")
 
     def block(self, items: Sequence[Item], tokens_max: int) -> RecalledItem | None:
-        """Build a window entry of at most `tokens_max` tokens that quotes the old messages most
-        relevant to the user's question. Messages already in the window (`items`) are skipped.
+        """Build a block of excerpts from old messages, to help the model answer the user's
+        question.
 
-        Return None if nothing is worth quoting, or nothing fits.
+        The block has at most `tokens_max` tokens, and repeats nothing from the current window
+        (`items`). Return None if no excerpt is relevant enough, or none fits.
         """
         candidates, shown = self._candidates, _shown_places(items)
         outside = [quote for quote in self._quotes if quote.place not in shown]
@@ -219,8 +219,8 @@ def _shown_places(items: Sequence[Item]) -> Set[Place]:
 
 
 def _fitting(quotes: Sequence[Quote], room: int) -> list[Quote]:
-    """Select as many quotes of older messages as fit into `room` tokens. `quotes` must be sorted
-    with the most relevant first."""
+    """Choose which excerpts of older messages to show to the model, using at most `room` tokens.
+    `quotes` must have the most relevant first."""
     taken, days = [], set()
     for quote in quotes:
         # Quotes from the same day share a date heading, so only the first of them pays for it.

@@ -1,5 +1,5 @@
-"""Updates the token counts in a window after its context has changed to another model. The leader
-counts the tokens, and sends the numbers with the command."""
+"""Updates a window's token counts when its context switches to another model. Only the leader runs
+the tokenizer. The replicas get the new counts through the Raft log."""
 
 from collections.abc import Sequence
 
@@ -31,8 +31,10 @@ def recounted_items(
 
 
 def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]:
-    """Group new token counts by the message or summary that they are for, keyed by (kind of window
-    entry, seq). Each group keeps its original order."""
+    """Group updated token counts by the window entry that they belong to, preserving their order.
+
+    The keys are `(kind, seq)`, where `kind` tells a message from a summary, for example.
+    """
     found: dict[tuple[int, int], list[Recount]] = {}
     for recount in recounts:
         found.setdefault((recount.kind, recount.seq), []).append(recount)
@@ -40,11 +42,10 @@ def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]
 
 
 def recounted_item(item: Item, recounts: list[Recount]) -> Item:
-    """Return a message or summary with new token counts, taken from the first element of
-    `recounts`.
+    """Return a message or summary from the window, updated with the token counts in `recounts[0]`.
 
-    For anything but a message, that element is also removed from the list. Several summaries can
-    have the same seq, and so take their counts from one list in turn.
+    `recounts` holds the new counts for everything at the item's seq. Several summaries can share a
+    seq, so each removes the entry that it has used.
     """
     if recounts and type(item) is ListItem:
         return list_item(recounted_entries(item.entries, recounts.pop(0).counts))
@@ -69,11 +70,11 @@ def upper_bound(item: Item) -> Recount:
 
 
 def recounted_entries(entries: Sequence[ListEntry], counts: Sequence[int]) -> tuple[ListEntry, ...]:
-    """A window can keep key-value notes, such as order ids, from messages that were evicted. Return
-    these notes with new token counts.
+    """Return `entries` with new token counts. Each entry is a key-value detail, such as an order
+    id, that the window has kept from a dropped message.
 
-    `counts` has two numbers per note, for its key and its value. If its length does not match,
-    upper bounds are used instead.
+    `counts` alternates between key and value counts. If it has the wrong length, upper bounds are
+    used instead.
     """
     if len(counts) != 2 * len(entries):
         counts = [cost for each in entries for cost in count_pair(each.key, each.value)]

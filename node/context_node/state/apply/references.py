@@ -29,8 +29,8 @@ from context_node.state.shard.commands import (
 from context_node.state.shard.context import Context, Rows, RowsGone
 
 CARRIED_BYTES_MAX = 1 << 20
-"""Some commands carry old messages to put back into a window. If those messages exceed this many
-bytes, the command lists only their seqs, and each replica reads them from its own database."""
+"""The maximum bytes of old messages to embed in a Raft command that puts them back into a window.
+Above this, the command lists only their seqs, and each replica reads them from its own database."""
 
 Returning = AppendMessages | PutConfig | RebuildWindow | SwitchBranch
 AnyReturning = TypeVar("AnyReturning", bound=Returning)
@@ -41,9 +41,11 @@ def has_references(command: Command) -> bool:
 
 
 def by_reference(command: AnyReturning, context: Context | None) -> AnyReturning:
-    """Shrink a large command by leaving out the bodies of old messages, which each replica can read
-    from its own database. Messages that are only in the archive, or may still change, keep their
-    bodies."""
+    """Shrink a large Raft command that brings old messages back into a window, by naming the
+    messages instead of including them. Each replica then reads them from its own database.
+
+    Messages that are only in the archive, or may still change, are included in full.
+    """
     messages = returning(command)
     if sum([len(message.body) for message in messages]) <= CARRIED_BYTES_MAX:
         return command
@@ -62,11 +64,11 @@ def by_reference(command: AnyReturning, context: Context | None) -> AnyReturning
 
 
 def referred(command: Returning, context: Context, rows: Rows) -> Iterator[StoredMessage]:
-    """Yield the old messages that a command puts back into a window, complete with their bodies.
+    """Yield the old messages that a Raft command puts back into a window, or nothing if the command
+    is out of date.
 
-    A large command omits the bodies, so they are read through `rows`. All earlier writes must have
-    been flushed to the database. Raises `RowsGone` if a message is missing there. Yields nothing if
-    the command is stale, since it will be refused anyway.
+    Message bodies that the command does not carry are read from the database through `rows`, so
+    flush all earlier writes first. Raises `RowsGone` if one is missing.
     """
     assert command.basis is not None
     try:
@@ -83,8 +85,8 @@ def referred(command: Returning, context: Context, rows: Rows) -> Iterator[Store
 
 
 def with_messages(command: AnyReturning, messages: Sequence[StoredMessage]) -> AnyReturning:
-    """Some commands, such as a branch switch, carry old messages to put back into the window.
-    Return a copy of such a command that carries `messages` instead."""
+    """Return a copy of a Raft command, such as a branch switch, with `messages` as the old messages
+    that it puts back into the window."""
     if isinstance(command, RebuildWindow):
         return replace(command, messages=tuple(messages))
     if isinstance(command, SwitchBranch | PutConfig):

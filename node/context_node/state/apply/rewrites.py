@@ -1,12 +1,11 @@
-"""Applies explicit edits to a window: replacing messages with a summary, or rebuilding the window
-from the chat's history. It also records when a call to a summarizer begins or fails.
+"""Applies the commands that rewrite a window, either by replacing messages with a summary or by
+rebuilding it from the chat's history. Also records when a call to a summarizer begins or fails.
 
-An edit never changes the history, and never separates a tool call from its result. The system
-prompt, pinned messages and unanswered tool calls stay in the window. A refused edit raises
-`ApiError` before anything has changed.
+A rewrite never changes the history, and never separates a tool call from its result. The system
+prompt, pinned messages and unanswered tool calls stay in the window. An invalid rewrite raises
+`ApiError` and changes nothing.
 
-See "Rewriting" in docs/design/windows.md for details, and promises W2, W3 and W6 in
-docs/promises.md.
+See "Rewriting" in docs/design/windows.md.
 """
 
 from collections.abc import Sequence
@@ -138,11 +137,11 @@ def rebuild(state: ShardState, context: Context, command: RebuildWindow) -> Comm
 def finish_rewrite(
     state: ShardState, context: Context, outcome: Outcome, reason: str, *, is_trimmed: bool = False
 ) -> CommandOutcome:
-    """Finish a command that has edited a window: increment the context's version and save a
-    snapshot of the window. Return the client's result and the event for subscribers.
+    """Record an edited window as a new version of its context. Return the response for the client
+    and the event for subscribers.
 
-    `reason` labels the edit, such as "pin". `is_trimmed` says that the command left out messages
-    for lack of room.
+    `reason` names the edit, such as "pin". Set `is_trimmed` if messages were left out for lack of
+    room.
     """
     context.meta.version += 1
     state.note_rewrite(context, outcome, reason, is_trimmed=is_trimmed)
@@ -187,8 +186,11 @@ _decode = msgspec.json.Decoder(dict[str, Any]).decode
 def _replaced_range(
     context: Context, command: RewriteWindow, covers: tuple[int, int], version: int
 ) -> list[Item]:
-    """Return the window's entries with the messages in the inclusive seq range `covers` replaced by
-    `command.replacement`, which is usually a summary."""
+    """Return the window's entries with a range of messages replaced, usually by a summary.
+
+    `covers` is the range's first and last seq. `version` is the context version to record in the
+    summary.
+    """
     first, last = covers
     items, if_version = context.window.items, command.if_version
     spans = Spans.of(items, _links(context), context.meta.head_seq)
@@ -249,11 +251,8 @@ def _summaries(
 
 
 def _check_self_contained(items: Sequence[Item], *, may_wait: bool) -> None:
-    """Check the messages that a client wants to put into a window in place of others. Raise
-    `Unprocessable` if they have a tool result without its call, or a call without its result.
-
-    If `may_wait` is true, calls at the very end need no result yet.
-    """
+    """Raise `Unprocessable` unless every tool call in `items` has its result, and every result has
+    its call. With `may_wait`, calls at the very end need no result yet."""
     scratch = joined(items)
     is_marked = any(
         call.marker is not None for calls in scratch.open_calls.values() for call in calls
@@ -317,12 +316,11 @@ def _replaced_whole(
 
 
 def _waiting_units(context: Context, links: Links, summaries: Sequence[Item]) -> set[int]:
-    """Find the unfinished messages that must survive when a client replaces the whole window with
-    `summaries`. These are a streaming answer and any unanswered tool calls, unless the replacement
-    repeats them.
+    """Find what must stay when a client replaces the whole window with `summaries`: a streaming
+    answer, and tool calls that still await results. Calls that `summaries` repeats need not stay.
 
-    `links` groups each message with its related tool calls and results. The return value holds the
-    Python `id()` of each group to keep.
+    Messages are kept in whole groups, such as a tool call with its results. Returns the `id()` of
+    each group in `links` to keep.
     """
     items = context.window.items
     given = {part.call_id for item in summaries for part in item.parts if opens_call(part)}
@@ -364,10 +362,10 @@ def _without_present(
 def _with_new_prefix(
     items: Sequence[Item], links: Links, covered: set[int], summaries: Sequence[Item], through: int
 ) -> list[Item]:
-    """Return a window's entries with those at the positions in `covered` replaced by `summaries`.
+    """Return a copy of the window `items` with its older part replaced by `summaries`.
 
-    Any system messages among `summaries` replace the old system prompt. The others are inserted
-    where the first removed entry was.
+    That part ends at the seq `through`, and `covered` holds the indexes of the items to remove. Any
+    system messages in `summaries` replace the old system prompt.
     """
     systems = [item for item in summaries if item.role in SYSTEM_ROLES]
     rest = [item for item in summaries if item.role not in SYSTEM_ROLES]
@@ -399,8 +397,8 @@ def _with_new_prefix(
 
 
 def _check_undisturbed(old: Sequence[Item], new: Sequence[Item]) -> None:
-    """Raise `Unprocessable` if messages that a client puts into a window reuse the id of a tool
-    call that stays there, so that calls and results would be paired wrongly."""
+    """Raise `Unprocessable` if changing a window from `old` to `new` would pair tool results with
+    the wrong calls. This happens when an inserted message reuses the id of an existing call."""
     if not is_undisturbed(old, new):
         raise Unprocessable(
             "replacement uses the id of a tool call outside it; give the calls of the replacement"
@@ -410,11 +408,11 @@ def _check_undisturbed(old: Sequence[Item], new: Sequence[Item]) -> None:
 
 
 def check_result(context: Context, items: Sequence[Item], *, may_evict: bool = False) -> None:
-    """Check that `items` would make a valid window for the context after an edit, and raise
-    `Unprocessable` if not.
+    """Raise `Unprocessable` if an edit would leave a context with an invalid window (`items`).
 
-    The window must keep more than system messages, or providers would refuse it. It must also fit
-    the budget, unless `may_evict` says that compaction will follow.
+    The edit must not remove the last non-system message, or providers would refuse the window. The
+    result must also fit the budget. Pass `may_evict=True` to skip the budget check if compaction
+    will follow.
     """
     _check_provider_summary(context.window.items, items)
     items = without_stale_blocks(items)
@@ -439,10 +437,10 @@ def check_result(context: Context, items: Sequence[Item], *, may_evict: bool = F
 
 def _check_provider_summary(before: Sequence[Item], after: Sequence[Item]) -> None:
     """Raise `Unprocessable` if an edit of a window removes a summary that the model provider wrote,
-    but keeps the messages that it summarizes.
+    but keeps the summarized messages.
 
-    Those messages count as zero tokens because of that summary. Without it, the window could exceed
-    its budget (promise W1 in docs/promises.md).
+    We count those messages as zero tokens, since the summary stands in for them. Without it they
+    would take up room again, and the window could exceed its budget.
     """
     found = find_provider_summary(before)
     if found is None or find_provider_summary(after) is not None:
@@ -458,7 +456,7 @@ def _check_provider_summary(before: Sequence[Item], after: Sequence[Item]) -> No
 
 
 def restored_item(restored: StoredMessage, *, pinned: bool = False) -> MessageItem:
-    """Convert a stored message into a window item, so that it can be put back into a window."""
+    """Convert a message from its database form to the form in which a window holds it."""
     item = live_item(restored.seq, restored.body, info_decoder.decode(restored.info), pinned)
     if restored.recount is None:
         return item
@@ -471,11 +469,10 @@ def rebuilt(
     through_seq: int,
     plan: Plan,
 ) -> Window:
-    """Build a context's window afresh from `messages`, its history up to `through_seq`, and fit it
-    to the budget.
+    """Rebuild a context's window from its history, and fit it to the budget.
 
-    Newer messages are taken from the current window, as is everything that must not be evicted,
-    such as the system prompt, pinned messages and unanswered tool calls.
+    `messages` is the history up to `through_seq`. Later messages are carried over from the current
+    window. So is anything that must always stay, such as the system prompt and pinned messages.
     """
     items = without_blocks(context.window.items)
     fresh = {restored.seq for restored in messages}

@@ -1,11 +1,11 @@
-"""Switches a chat between its branches, which arise when a message is edited or regenerated.
+"""Applies the Raft command that switches a chat to another branch. Branches arise when a message is
+edited or regenerated.
 
-A window may contain only messages of the active branch. So the leader reconstructs the window that
-the other branch last had, and sends it with the command. Every switch saves a snapshot of the new
-window.
+A window may contain only messages of the active branch, so the command carries a replacement
+window, prepared by the shard's leader. Each switch saves a snapshot of that window.
 
-The same code also replaces the window without changing branches, after messages are hidden or
-unhidden, or the context's settings change.
+This code also replaces the window after messages are hidden or unhidden, or the context's settings
+change.
 """
 
 import dataclasses
@@ -69,11 +69,11 @@ def switch_branch(state: ShardState, context: Context, command: SwitchBranch) ->
 def prepare_switch(
     state: ShardState, context: Context, head: NewHead, rules: Rules, hiding: Hiding | None = None
 ) -> Switch | None:
-    """Compute the window that a chat would get by switching to the branch described by `head`. The
-    context is not modified. Pass `hiding` to also change which messages are hidden from the model.
+    """Compute the window that a chat would have on another branch, without modifying the context.
+    Returns None if nothing would change.
 
-    Returns None if there is nothing to change. Raises `Stale` if `head` lacks messages that the new
-    window needs.
+    `head` names the branch and supplies the old messages for its window. Raises `Stale` if some are
+    missing. Pass `hiding` to also change which messages are hidden from the model.
     """
     if head.seq == context.meta.head_seq and hiding is None:
         return None
@@ -83,13 +83,15 @@ def prepare_switch(
 def head_window(
     context: Context, head: NewHead, hiding: Hiding | None = None, *, is_recounted: bool = False
 ) -> Window:
-    """Assemble the window for the branch that a chat is switching to. Its messages are taken from
-    `head` and from the current window, and `Stale` is raised if one is in neither.
+    """Build the window for the branch that a chat is switching to.
 
     Args:
-        hiding: The messages to hide from the model, if the command changes them.
-        is_recounted: Whether the context also changes models. If so, text quoted from the user's
-            other chats is not carried over.
+        head: The new window's layout, and the messages that the current window lacks.
+        hiding: Which messages to hide from the model, or None for no change.
+        is_recounted: Whether the model changes too. If so, quotes from other chats are dropped.
+
+    Raises:
+        Stale: A required message is neither in `head` nor in the current window.
     """
     messages = whole_messages(context.window.items)
     messages.update((each.seq, (each.body, recent_info(each.info))) for each in head.messages)
@@ -117,8 +119,11 @@ def compacted_switch(
     rules: Rules,
     hiding: Hiding | None = None,
 ) -> Switch:
-    """Fit the window of the branch that a chat switches to into the current budget. The context is
-    unchanged until the result is passed to `carry_out_switch`."""
+    """Prepare to switch a chat to another branch, by shrinking that branch's `window` to the
+    current budget.
+
+    This does not change the context. Pass the result to `carry_out_switch` to do so.
+    """
     plan = state.live_plan(context, rules)
     outcome = compact(window, plan)
     if head.evicted:
@@ -135,8 +140,11 @@ def compacted_switch(
 
 
 def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules: Rules) -> None:
-    """Make a chat continue on another branch: install the window in `switch`, and increment the
-    context's version. The caller must then call `state.touch`, so that the context is saved."""
+    """Switch a chat to the branch and window prepared in `switch`, and increment the context's
+    version.
+
+    Call `state.touch` afterwards, so that the context is saved.
+    """
     meta, head, before = context.meta, switch.head, context.meta.branch
     outcome, was_visible, stays = switch.outcome, meta.visible(), head.seq == meta.head_seq
     told = merged([*told_ranges(context.window.items), *meta.window.unsummarized]) if stays else []
@@ -204,12 +212,12 @@ def told_ranges(items: Iterable[Item]) -> list[Range]:
 
 
 def _with_own_summaries(extents: Iterable[Extent], base_version: int, version: int) -> list[Extent]:
-    """Make sure that summaries carried over from another branch of a chat are saved with the new
-    branch's window.
+    """Return a window's entries, with each summary newer than `base_version` marked as created at
+    `version`.
 
-    A summary's text is stored only in the window snapshot of the version that created it. A fork of
-    the new branch would lack the other branch's snapshots. So this returns the window's layout with
-    every summary newer than `base_version` relabelled as created at `version`.
+    This is for switching a chat to another branch. A summary's text is saved only with the window
+    version that created it. Marking it as new saves the text again, so that a fork of just this
+    branch still has it.
     """
     positions = count()
     return [

@@ -1,9 +1,8 @@
-"""Removes quotes of a chat from the same user's other chats, once the quoted text is erased or
-hidden.
+"""Removes erased or hidden text from the other chats that quote it.
 
-A chat is flagged before others may quote it. Any command that removes content from a flagged chat
-also stores a cleanup task, a `Withdrawal`. Both happen in one Raft entry, so a crash cannot lose
-the task. `service/windows/withdrawals.py` carries it out.
+A window may quote the same user's other chats, which are first marked as quotable. Removing content
+from a marked chat also stores a cleanup task (`Withdrawal`). The removal and the task share one
+Raft entry, so a crash cannot lose the task. `service/windows/withdrawals.py` runs these tasks.
 """
 
 from typing import NamedTuple
@@ -30,8 +29,11 @@ SCOPES_MAX = 256
 
 
 def share(state: ShardState, command: ShareContext) -> None:
-    """Record that the user's other chats may quote this context, so that a later erasure removes
-    those quotes too. This does not affect the context's change counter or its timestamps."""
+    """Mark a context as one that the user's other chats may quote. If its text is erased later, the
+    mark shows that their quotes must be removed too.
+
+    The context's revision and timestamps do not change.
+    """
     context = state.existing(command)
     sharing = context.meta.sharing
     if command.scope not in sharing.shared_in and command.scope.has(context.meta.metadata):
@@ -40,9 +42,12 @@ def share(state: ShardState, command: ShareContext) -> None:
 
 
 def withhold(state: ShardState, command: WithholdMessages) -> None:
-    """Stop the user's other chats from quoting this context's messages up to `command.through_seq`,
-    for example because they mention a fact that should be forgotten. This does not postpone the
-    context's expiry."""
+    """Stop the user's other chats from quoting this context's messages, up to
+    `command.through_seq`.
+
+    This is used when the messages mention a fact that should be forgotten. Unlike a normal write,
+    it does not restart the context's retention period.
+    """
     context = state.existing(command)
     meta = context.meta
     has_grown = meta.last_seq > command.last_seq
@@ -55,9 +60,8 @@ def withhold(state: ShardState, command: WithholdMessages) -> None:
 
 
 class SharedState(NamedTuple):
-    """The properties of a context that determine which of its messages other chats may quote. They
-    are compared before and after a command. If they differ, as after an erasure, existing quotes of
-    the context must be removed."""
+    """The properties of a context that decide what other chats may quote from it. Comparing them
+    before and after a write shows whether existing quotes must be removed."""
 
     status: int
     erasures: int
@@ -67,9 +71,11 @@ class SharedState(NamedTuple):
 
 
 def shared_state(context: Context | None) -> SharedState | None:
-    """Return the properties of a context that determine which of its messages other chats may
-    quote, so that the caller can see whether a command changes them. Return None if the context has
-    never been shared with other chats."""
+    """Capture the state that decides what other chats may quote from this context. Callers compare
+    it before and after a command.
+
+    Returns None if the context was never shared with other chats.
+    """
     if context is None or not (scopes := (meta := context.meta).sharing.shared_in):
         return None
     is_in_scopes = tuple([scope.has(meta.metadata) for scope in scopes])
@@ -80,11 +86,11 @@ def shared_state(context: Context | None) -> SharedState | None:
 
 
 def note_withdrawal(state: ShardState, index: int, context: Context, before: SharedState) -> None:
-    """Schedule the removal of this context's text from the chats that quote it, if the command just
-    applied requires that. Erasing or hiding a message does, for example.
+    """Check whether the command just applied has invalidated quotes of this chat in other chats,
+    for example by erasing a message. If so, schedule their removal.
 
-    `before` is the result of `shared_state` before the command, and `index` is the command's Raft
-    log index.
+    `index` is the command's Raft log index. Get `before` by calling `shared_state(context)` before
+    applying the command.
     """
     meta, now = context.meta, shared_state(context)
     assert now is not None
@@ -97,8 +103,11 @@ def note_withdrawal(state: ShardState, index: int, context: Context, before: Sha
 
 
 def begin_withdrawal(state: ShardState, index: int, command: BeginWithdrawal) -> None:
-    """Invalidate the searches across a user's chats that began before log entry `index`, so that
-    they cannot put freshly erased text into a window."""
+    """Keep searches that are still running from bringing erased text back.
+
+    A search of a user's chats may have read the text just before it was erased. This marks searches
+    that began before Raft log entry `index` as outdated, so that their results enter no window.
+    """
     # Recent scopes are tracked separately, so that one user's erasure does not disturb another's
     # recall.
     indexes = state.withdrawn_indexes
@@ -111,11 +120,10 @@ def begin_withdrawal(state: ShardState, index: int, command: BeginWithdrawal) ->
 
 
 def check_not_withdrawn(state: ShardState, context: Context, shared: Shared) -> None:
-    """Check that an append may still use the quotes that the leader found for it in the user's
-    other chats.
+    """Raise `Stale` if the quotes in `shared` may no longer be added to the context's window.
 
-    Raises `Stale` if text in those chats has been erased or hidden in the meantime, or if this
-    context has lost access to them.
+    The quotes come from a search of the user's other chats. Since that search, text in those chats
+    may have been erased or hidden, or this context may have lost access to them.
     """
     index = state.withdrawn_indexes.get(_key(shared.scope), state.withdrawn_index)
     if shared.searched_index < index or not state.recalls_in(context.meta, shared.scope):
@@ -127,8 +135,8 @@ def _key(scope: RecallScope) -> int:
 
 
 def withdraw_quotes(state: ShardState, command: WithdrawQuotes) -> Event | None:
-    """Remove from a context's window all quotes from the chats in `command.sources`, for example
-    after an erasure there. This does not postpone the context's expiry."""
+    """Remove from a window the excerpts that were taken from the other chats in `command.sources`,
+    for example because their text was erased. This does not postpone the context's expiry."""
     context, gone = state.existing(command), set(command.sources)
     items = context.window.items
     kept = [item for item in items if gone.isdisjoint(source_ids(item))]

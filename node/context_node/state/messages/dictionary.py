@@ -1,9 +1,9 @@
 """The Zstandard dictionary for stored messages, which are often too short to compress on their own.
 
-It is written by hand and has no user data. Any content would be correct; good content only saves
-space. The most frequent text comes last, where references to it are shortest.
+It consists of hand-written samples of typical text, and has no user data. The most frequent text
+comes last, where Zstandard can refer to it with the fewest bits.
 
-Invariant: it never changes after a release, because stored rows refer to positions in it.
+Never change a released dictionary: it is needed to decompress the messages already stored.
 """
 
 from typing import Final

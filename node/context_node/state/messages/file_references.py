@@ -1,11 +1,8 @@
-"""Lets clients read and send an attached file as a URL path instead of its content.
+"""Lets clients refer to an attached file by a path, `/v1/contexts/{id}/files/{sha256}`, instead of
+transferring its content.
 
-Files are stored apart from their messages, which keep a placeholder (a *stub*). This module
-converts between stubs and *references*, which are paths like `/v1/contexts/{id}/files/{sha256}`.
-
-A reference must be the whole value of a field that is meant for a file. Ordinary text is therefore
-never mistaken for one, and a message that was read with references can be appended again without
-loss.
+A stored message has a placeholder (a *stub*) for each file. This module converts between those
+placeholders and paths. Paths are recognised only in fields meant for files, never in ordinary text.
 """
 
 import re
@@ -29,12 +26,11 @@ _REFERENCE = re.compile(r"/v1/contexts/[^/\s]{1,768}/files/([0-9a-f]{64})")
 
 
 def for_clients(json: bytes, keys: Container[str], references_to: str | None = None) -> bytes:
-    """Prepare the JSON of stored messages for a client, by removing the internal fields that track
-    attached files.
+    """Remove the secret `file_key` fields from stored messages' JSON before a client sees it.
+    `keys` holds the values of those fields.
 
-    Stored messages have placeholders instead of files, and `keys` identifies the genuine ones. If
-    `references_to` is a context id, attachments become download paths under that context. The
-    caller must replace any remaining placeholders with the files' content.
+    Attached files are stored as placeholders. Pass the context's id as `references_to` to turn them
+    into download paths. The caller must replace any that remain with the files' content.
     """
     json = without_keys(json, keys)
     if references_to is None or not inline_bytes(json, keys):
@@ -48,11 +44,11 @@ def for_clients(json: bytes, keys: Container[str], references_to: str | None = N
 
 
 def find_references(messages: Any) -> list[tuple[FileField, bytes]]:
-    """Find the fields in a client's messages that refer to an already stored file by its URL path.
-    Return (field, the file's SHA-256) pairs.
+    """Find where a client's messages give the download path of a stored file instead of its
+    content. Returns `(field, the file's SHA-256)` pairs.
 
-    Raises `FormatError` if a path is in a field for external links, because the model provider
-    could not download it.
+    Such a path belongs in a field for base64 data. Raises `FormatError` if it is given as a link,
+    which the model provider could not download.
     """
     found = []
     for holder, name in file_fields(messages):

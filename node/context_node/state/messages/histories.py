@@ -25,7 +25,8 @@ class Traced(NamedTuple):
     from."""
 
     origin: Message
-    """The stored message that was converted, or the first of them if several were merged."""
+    """The message as stored, before its conversion to an SDK's format. If the conversion merged
+    several messages, this is the first."""
     message: Any
 
 
@@ -67,8 +68,10 @@ def _tool_names(messages: Sequence[Message]) -> dict[str, str]:
 
 
 def _by_message(turns: Sequence[Turn]) -> Iterator[list[Turn]]:
-    """Group consecutive turns that came from the same stored message. A turn is one step of a
-    conversation, so an answer with several rounds of tool calls consists of several turns."""
+    """Group consecutive `Turn` objects by the stored message that they were parsed from.
+
+    One message can produce several, for example an answer with several rounds of tool calls.
+    """
     group: list[Turn] = []
     for turn in turns:
         if group and _said(group[-1])[-1].message is not _said(turn)[0].message:

@@ -36,9 +36,11 @@ MEDIA_CHARS_MIN: Final = 16 << 10
 and stored as separate files."""
 
 OTHER_CHARS_MIN: Final = 128 << 10
-"""Base64 data of an unknown type is stored as a separate file if it has at least this many
-characters. The threshold is high so that providers' signatures and encrypted reasoning stay in
-their messages."""
+"""The length from which base64 data that is not recognised as media is moved out of its message
+into a file.
+
+It is high so that base64 from model providers, such as encrypted reasoning, stays in the message.
+"""
 
 SLICE_CHARS: Final = 64 << 10
 """How many characters of a base64 file are decoded at a time, so that a large file does not block
@@ -79,18 +81,16 @@ class InlineFile(NamedTuple):
     start: int
     end: int
     beginning: str
-    """The first characters of the file's base64. They stay in the stored message when the rest is
-    moved out, and reveal the file's type."""
+    """The first characters of the file's base64, from which its media type can be detected."""
     spelling: Spelling
     content: list[bytes]
 
 
 def find_files(json: bytes, rest_bytes_max: int) -> Iterator[InlineFile | None]:
-    """Yield the base64 files in a JSON text. Also yield None at intervals, so that the caller can
-    let other tasks run.
+    """Yield the base64-encoded files embedded in a JSON text. An occasional None tells the caller
+    to let other tasks run.
 
-    The scan stops early once it has passed more than `rest_bytes_max` bytes that do not belong to
-    any file.
+    The scan gives up once the text outside the files exceeds `rest_bytes_max` bytes.
     """
     position, file_bytes = 0, 0
     probe = _PROBE_STEP
@@ -111,9 +111,12 @@ def find_files(json: bytes, rest_bytes_max: int) -> Iterator[InlineFile | None]:
 
 
 def split_at_stubs(json: bytes, keys: Container[str] | None = None) -> list[bytes | Stub]:
-    """Split the JSON of stored messages at the placeholders (stubs) that stand for attached files.
-    The result alternates between plain bytes and stubs. If `keys` is given, only stubs that contain
-    one of these keys count."""
+    """Split stored messages' JSON at the placeholders for attached files, giving `[bytes, Stub,
+    bytes, ...]`.
+
+    A real placeholder contains its message's secret `file_key`. Pass those as `keys` to ignore
+    lookalikes in a client's text.
+    """
     pieces: list[bytes | Stub] = []
     end = 0
     for start, stub in find_stubs(json, keys):
@@ -123,8 +126,8 @@ def split_at_stubs(json: bytes, keys: Container[str] | None = None) -> list[byte
 
 
 class Speller:
-    """Encodes a stored file, chunk by chunk, for use inside a JSON string. `spelling` selects the
-    encoding: plain text, or the variant of base64 in which the client sent the file."""
+    """Encodes an attachment, chunk by chunk, to put it back into a message's JSON. `spelling` says
+    how the client originally sent it: as plain text, or in some variant of base64."""
 
     def __init__(self, spelling: Spelling) -> None:
         self._spelling = spelling
@@ -136,8 +139,8 @@ class Speller:
         self._decoder = getincrementaldecoder("utf-8")("replace")
 
     def add(self, piece: bytes) -> Iterator[bytes]:
-        """Take the next chunk of the file, and yield any encoded output that is ready. Leftover
-        bytes are buffered for the next call."""
+        """Encode the next chunk of a file for use in a JSON string, and yield the output. Bytes
+        that do not fill a whole block are kept for the next call."""
         start = self._size - len(self._rest)
         self._rest += piece[:start]
         while len(self._rest) == self._size:
@@ -145,7 +148,7 @@ class Speller:
             self._rest, start = piece[start : start + self._size], start + self._size
 
     def end(self) -> bytes:
-        """Finish encoding the file, and return the output for any bytes that are still buffered."""
+        """Return the last of the file's base64 or text output. Call this after the final `add`."""
         return self._written(self._rest) if self._rest else b""
 
     def _written(self, content: bytes) -> bytes:
@@ -174,10 +177,10 @@ def written(content: Iterable[bytes], spelling: Spelling) -> Iterator[bytes]:
 
 
 def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFile | None]]:
-    """Decode the base64 that begins at offset `start`, and return (end offset, file). The file is
-    None if the base64 is invalid, or too short to be stored separately.
+    """Decode a file that is embedded in `json` as base64, beginning at offset `start`.
 
-    The generator yields at intervals only so that the caller can let other tasks run.
+    Returns `(end offset, file)`. The file is None if the base64 is invalid, or short enough to stay
+    in its message. Yields None at intervals, so that the caller can let other tasks run.
     """
     first_line = _FIRST_LINE.match(json, start)
     line_chars = len(_unescaped(first_line[1])) if first_line else 0
@@ -216,8 +219,8 @@ def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFil
 
 
 def _run(json: bytes, position: int) -> Iterator[tuple[int, bytes]]:
-    """Read base64 without line breaks from `json`, starting at `position`. Yield it in chunks, as
-    (end offset, base64 characters). The `=` padding is not included."""
+    """Yield the base64 text that starts at `position` in `json`, as (end offset, chunk) pairs.
+    Stops at the first other character, including a line break or `=`."""
     start = position
     while True:
         # The slices grow, because a run may be only a word.
@@ -231,8 +234,11 @@ def _run(json: bytes, position: int) -> Iterator[tuple[int, bytes]]:
 
 
 def _lines(json: bytes, position: int, spelling: Spelling) -> Iterator[tuple[int, bytes]]:
-    """Read line-wrapped base64 from `json`, starting at `position`. Yield it in chunks without the
-    line breaks, as (end offset, base64 characters)."""
+    """Read line-wrapped base64 from `json`, starting at `position`. `spelling` gives its line
+    length and line ending.
+
+    Yields chunks as (end offset in `json`, base64 without line breaks).
+    """
     full_lines, last_line = _line_patterns(spelling.line_chars, spelling.has_returns)
     while (end := _end(full_lines, json, position)) > position:
         yield end, _unescaped(json[position:end])

@@ -42,9 +42,11 @@ from context_windows.messages.parts import (
 from context_windows.messages.shapes import Message, Part, as_text, compact
 
 OWN_KINDS: Final = frozenset({TEXT, CALL, RESULT, CALL_AND_RESULT, MEDIA, HOSTED, UNSEEN, OTHER})
-"""The kinds of message content whose text is extracted by default, for example for search.
-Reasoning and summaries written by a provider are excluded, because they may repeat other
-messages."""
+"""The kinds of content block that count as a message's own text, for example in a search.
+
+The model's reasoning and the provider's summaries are left out, because they may repeat text from
+other messages.
+"""
 ALL_KINDS: Final = OWN_KINDS | {REASONING, PROVIDER_SUMMARY}
 
 ENCODED_CHARS_MIN: Final = 200
@@ -161,11 +163,11 @@ def waits_for_approval(part: Mapping[str, Any]) -> bool:
 
 
 def read_as_text(message: Message) -> tuple[set[bytes], set[bytes]]:
-    """Find which of a message's files the model will read as text rather than as media, and return
-    two sets of SHA-256 digests.
+    """Return the SHA-256 digests of a message's files that the model reads as text, as `(inline,
+    attached)`.
 
-    The first set is for long base64 strings inside the message's text, which are stored as files
-    too. The second is for attached text files.
+    `inline` files are long base64 strings that the store moved out of the message's text.
+    `attached` files are ordinary text attachments.
     """
     texts: list[Any] = []
     files: list[str] = []
@@ -242,8 +244,9 @@ def _strings(value: Any, depth: int) -> Iterator[str]:
 
 
 def _unescaped(text: str, depth: int) -> str:
-    """Decode the escape sequences in a text that is itself JSON, so that a search for "München"
-    finds `M\\u00fcnchen`. Other text is returned unchanged."""
+    """If `text` is JSON, decode its escape sequences, so that a search for "München" finds
+    `M\\u00fcnchen`. Other text is returned unchanged. `depth` is the current nesting level, which
+    limits recursion."""
     if "\\" not in text or depth > _DEPTH_MAX or not text.lstrip().startswith(("{", "[", '"')):
         return text
     try:

@@ -1,8 +1,8 @@
-"""The parts of a search that need no storage: words, scores and snippets.
+"""Text processing for search: splits text into words, scores matches and builds snippets.
 
-    found = words.stems(message_text(body))           # what the index has of a message
+    found = words.stems(message_text(body))           # the words to index
     wanted = words.query_words("Which trains?")       # ["which", "train"]
 
-`storage/databases/search_index.py` stores the words, and `service/search/searcher.py` runs a
-search. docs/design/search.md has the reasons.
+The index is in `storage/databases/search_index.py`, and `service/search/searcher.py` runs searches.
+See docs/design/search.md for the design.
 """

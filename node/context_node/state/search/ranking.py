@@ -1,11 +1,7 @@
 """Ranks messages by their relevance to a search query, using BM25 and optionally embeddings.
 
-    weight = word_weight(messages=600, matching=3)
-    own = bm25({seq: sum of the weights of its words}, sizes)
-    scores = for_window(own, neighbour_scores(own, branch), sizes)
-
-`sizes` gives the length of each message in words. Repeating a word in a message does not make it
-count more. The same input gives the same scores on every replica.
+Rare words count more than common ones, but repeating a word in a message does not raise its score.
+Messages next to a match can get a bonus. The same input gives the same scores on every replica.
 """
 
 from bisect import bisect_right
@@ -35,12 +31,12 @@ SHORT_WORDS: Final = 75
 100 tokens) get a lower score, because they use more of the token budget."""
 
 MEANING_WORDS: Final = 3
-"""How much embedding similarity counts in a search score: a perfect match is worth about this many
-matching words that occur in no other message."""
+"""The weight of semantic similarity in a search score, relative to keyword matches. A perfect
+semantic match scores about as much as matching this many very rare words."""
 
 CHANCE_CLOSENESS: Final = 0.1
-"""The embedding similarity that unrelated messages reach by chance; see
-`embeddings.model.closeness`."""
+"""Embedding similarity up to this value adds nothing to a search score, because even unrelated
+messages reach it."""
 
 LISTED_CLOSENESS: Final = 0.2
 """The minimum embedding similarity for a message to appear in search results without containing any
@@ -87,11 +83,13 @@ def with_meanings(
     messages: int,
     closeness_min: float = 0,
 ) -> dict[Key, float]:
-    """Combine each message's keyword score with its embedding similarity to the query
-    (`closeness`), and return the new scores.
+    """Add a bonus for similar meaning to the messages' keyword `scores`, and return the combined
+    scores.
 
-    A message without a keyword match is included only if its similarity is at least
-    `closeness_min`. `messages` is the number of messages searched.
+    Args:
+        closeness: Each message's embedding similarity to the query.
+        messages: The number of messages searched, which scales the bonus.
+        closeness_min: The similarity that a message needs if it matches no keyword.
     """
     weight, joined = MEANING_WORDS * word_weight(messages, 1), dict(scores)
     for key, close in closeness.items():
@@ -129,12 +127,10 @@ def neighbour_scores(own: Mapping[int, float], branch: Branch) -> dict[int, floa
 def for_window(
     own: Mapping[int, float], near: Mapping[int, float], sizes: Mapping[int, int]
 ) -> dict[int, float]:
-    """Score older messages, by seq, to decide which are worth quoting in the window for a user's
-    question.
+    """Score old messages to decide which to quote in the window. All mappings are keyed by seq.
 
-    Each score is the sum of the message's search score (`own`) and its bonus for being close to a
-    match (`near`). It is then reduced if the message is long, according to the word counts in
-    `sizes`.
+    A message gets its search score (`own`), plus a bonus if nearby messages match (`near`). Long
+    messages are penalized, using the word counts in `sizes`.
     """
     return {
         seq: by_length(own.get(seq, 0) + near.get(seq, 0), size)
@@ -150,8 +146,8 @@ def by_length(score: float, size: int) -> float:
 
 
 def for_results(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
-    """Return the final score of each search result, by seq: its `own` score, plus a bonus if a
-    nearby message in the conversation matches too."""
+    """Boost the score of each matching message if a nearby message in the chat matches the search
+    too. `own` maps seqs to their scores before the boost, and the result has the same form."""
     seqs = sorted(own)
     positions = _positions(seqs, branch)
     near = dict.fromkeys(seqs, 0.0)
@@ -165,8 +161,11 @@ def for_results(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
 
 
 def _starts(branch: Branch) -> list[int]:
-    """Return the running total of messages over the seq ranges that make up one branch of a chat.
-    For example, [(1, 2), (5, 7)] gives [0, 2, 5]."""
+    """Return the zero-based position at which each seq range of a chat branch starts, followed by
+    the total number of messages.
+
+    For example, the ranges [(1, 2), (5, 7)] hold 2 and 3 messages, which gives [0, 2, 5].
+    """
     return [*accumulate([last - first + 1 for first, last in branch.ranges], initial=0)]
 
 

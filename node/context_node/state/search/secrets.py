@@ -15,8 +15,8 @@ from typing import Final
 MASK: Final = "[secret]"
 
 _PLACEHOLDER: Final = "\ud800"
-"""Stands in for each password or key while a text is being masked, and finally becomes "[secret]".
-It is a lone surrogate, which no stored text can contain."""
+"""A temporary marker for each secret found in a text, replaced by "[secret]" at the end. This
+character is invalid in stored text, so it cannot clash with real content."""
 
 SECRETS_MAX: Final = 64
 """If a text contains more than this many passwords or keys, the whole text is replaced by
@@ -53,17 +53,19 @@ _ODD: Final = re.compile(r"\d|[a-z][A-Z]|[@#$%^&*_+~]|[!?]\w|\w-\w+-\w")
 """Matches signs that a word is not natural language, such as digits, symbols or mixed case."""
 
 _IN_NAME: Final = re.compile(r"(?<=\b\d)P")
-"""Matches the "P" in "1Password", so that this product name is not taken to announce a password."""
+"""Matches the "P" in "1Password", so that the secret detector does not mistake this product name
+for the word "password"."""
 _TOPIC: Final = re.compile(
     r"(?<=s)\b(?![\"']? ?[:=]| are| were)"
     r"|[ -](?:manager|vault|polic[yi]|hash|generator|rule|field|strength)",
     re.IGNORECASE,
 )
-"""Matches what follows "password" when no particular one is meant, as in "passwords" or "password
-manager"."""
+"""Recognizes general talk about passwords, so that it is not mistaken for a secret. It is matched
+right after the keyword, and accepts phrases such as "password manager" and the plural
+"passwords"."""
 _NAME: Final = re.compile(r"\d?[A-Za-z]+[.!?]?")
-"""Matches words spelled like product names, such as "KeePassXC" or "iCloud". A match is one hint
-that an odd-looking word is not a password."""
+"""Matches words that could be product names, such as "KeePassXC" or "iCloud". It helps the password
+detector avoid false alarms."""
 _BEFORE_PLACE: Final = re.compile(
     r"\b(?:in|into|inside|on|at|of|for|via)(?: (?:an?|the|my|our|his|her|their))? $", re.IGNORECASE
 )
@@ -149,8 +151,11 @@ def _near_label(text: str, start: int, end: int) -> Iterator[str]:
 
 
 def _is_name(word: re.Match[str], is_topic: bool) -> bool:
-    """Return whether an unusual word near "password" is a harmless name, like "iCloud" in "my
-    passwords are in iCloud". `is_topic` says that the text speaks of passwords in general."""
+    """Return whether a word that looks like a password is really a name, and so need not be masked.
+    An example is "iCloud" in "my passwords are in iCloud".
+
+    `is_topic` is true if the text is about passwords in general rather than a particular one.
+    """
     before, after = word.string[: word.start()][-16:], word.string[word.end() :]
     is_spelled = bool(_NAME.fullmatch(word[0]))
     if _BEFORE_VALUE.search(before) or after.startswith(" as "):

@@ -1,14 +1,14 @@
-"""Splits text in any language into words for the search index.
+"""Splits messages and search queries, in any language, into searchable words.
+
+Case and accents are ignored, and words are reduced to their English stems by SQLite's Porter
+stemmer. Text without spaces is split into character pairs, and code identifiers into their parts:
 
     stems("Cafés in 東京")          # ["cafe", "in", "東京", "東", "京"]
     stems("getUser")               # ["getus", "get", "user", "get_user"]
+
+A query can also match the start of a word, which is marked with `*`:
+
     query_terms("Häuser")          # ["hauser", "haus*"]
-
-Messages and queries go through the same steps. First, `folded` normalizes non-ASCII text, and
-splits scripts without spaces into character pairs. Then SQLite's tokenizer applies the Porter
-stemmer for English. Code identifiers are also indexed by their components.
-
-A search *term* is either a word stem, or a prefix that ends in `*`.
 """
 
 import re
@@ -24,7 +24,8 @@ import apsw
 from context_node._native import code_words
 
 TOKENIZER: Final = "porter ascii"
-"""The SQLite tokenizer for search, which treats all non-ASCII characters as letters
+"""The SQLite FTS5 tokenizer that splits text into words for search and reduces them to their
+English stems. It treats all non-ASCII characters as letters
 (https://sqlite.org/fts5.html#tokenizers)."""
 
 QUERY_WORDS_MAX: Final = 64
@@ -42,15 +43,17 @@ _HANGUL: Final = "\uac00-\ud7af"
 UNSPACED: Final = (
     f"{_HAN}{_HANGUL}\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff\u3040-\u30ff\uff66-\uff9f"
 )
-"""The regex character ranges of the scripts that are indexed as character pairs: Han, Hangul, Thai,
-Lao, Myanmar, Khmer and kana."""
+"""Regex character ranges for the scripts that search splits into pairs of characters instead of
+words: Han, Hangul, Thai, Lao, Myanmar, Khmer and kana. Most of them put no spaces between words."""
 
 SINGLE: Final = re.compile(
     f"[{_HAN}]|(?<![{UNSPACED}])(?:[{_HANGUL}]|[{UNSPACED}](?![{UNSPACED}]))"
 )
-"""Chinese, Korean and similar scripts are indexed for search as pairs of characters. This matches
-the characters that are also indexed singly: any Han character, the first syllable of a Korean word,
-and a character that stands alone."""
+"""Matches the characters that the search index treats as words by themselves, in scripts that it
+otherwise indexes in pairs, such as Chinese.
+
+These are all Han characters, the first syllable of a Korean word, and any isolated character.
+"""
 
 _OTHER_THAN_ASCII: Final = re.compile(r"[^\x00-\x7f]+(?: [^\x00-\x7f]+)*")
 _PIECE_CHARS: Final = 256
@@ -82,12 +85,14 @@ Light stemming for Arabic information retrieval, 2007)."""
 _LETTERS: Final = re.compile(r"[a-z\x80-\U0010ffff]{3,}")
 _LAST_WORD: Final = re.compile(r"(?<![0-9a-z\x80-\U0010ffff])[0-9a-z\x80-\U0010ffff]++\Z")
 _SUFFIXES: Final = ("ing", "ation", "ity", "ive", "ous", "ance", "ence", "ment", "ness")
-"""Common English suffixes that the Porter stemmer removes."""
+"""Common English suffixes, used to complete a half-typed search word before stemming it: "shippin"
+becomes "shipping"."""
 _HASH_DIGITS, _TYPED_CHARS_MAX = 7, 200
 _REMEMBERED_MAX: Final = 0x10000
 _TOKENIZED_BYTES: Final = 64 << 10
 _TOKENIZED: Final = re.compile(rb"(?s).{1,%d}[0-9A-Za-z\x80-\xff]*" % _TOKENIZED_BYTES)
-"""Splits a long text at word boundaries into pieces for the tokenizer."""
+"""Splits a long text between words, so that SQLite's full-text tokenizer gets about 64 KiB at a
+time."""
 
 
 def folded(text: str) -> str:
@@ -129,10 +134,10 @@ def query_words(text: str) -> list[str]:
 
 
 def query_terms(text: str, *, is_typed: bool = False) -> list[str]:
-    """Return the distinct terms to look up for a search query. Words give a stem and a prefix:
-    "Häuser" gives ["hauser", "haus*"].
+    """Turn a search query into the distinct terms to look up in the index.
 
-    Set `is_typed` for search as you type, where the last word may be incomplete.
+    Prefixes are added to match other forms of a word: "Häuser" gives ["hauser", "haus*"]. Set
+    `is_typed` if the user is still typing, so the last word may be incomplete.
     """
     terms = [term for stem in query_words(text) for term in (stem, _prefix(stem)) if term]
     last = _LAST_WORD.search(folded(text[-_TYPED_CHARS_MAX:]).lower()) if is_typed else None
@@ -147,9 +152,9 @@ def query_terms(text: str, *, is_typed: bool = False) -> list[str]:
 
 
 def term_share(term: str) -> float:
-    """Return the multiplier for a search term's weight, which keeps a word from counting twice. It
-    is 0.5 for a word that is searched both by stem ("hauser") and by prefix ("haus*"), and
-    otherwise 1."""
+    """Return the factor, 0.5 or 1, by which to multiply a search term's weight. Many words are
+    looked up as two terms, a stem and a prefix. Each then gets half, so that the word does not
+    count twice."""
     return 0.5 if term.endswith("*") or _prefix(term) else 1.0
 
 

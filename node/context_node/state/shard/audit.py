@@ -1,14 +1,11 @@
-"""The entries of the audit log, which says who erased or administered what, and when.
+"""The entries of the audit log, which records who erased data or administered the cluster, and
+when.
 
-An erasure is logged in its shard by the same command that performs it, so neither can exist without
-the other. Audited API calls are logged in the cluster-wide Raft group.
+An erasure and its entry are written atomically. A restore uses the entries to repeat the erasures,
+so that an old backup does not bring the data back (see `backup/erasures.py`).
 
-Restoring a backup repeats the logged erasures, so that erased data stays erased (see
-`backup/erasures.py`). It also imports the old cluster's audit log, but only for display by `GET
-/v1/audit`.
-
-An entry never contains text from a chat. It does not even contain the context's id, only a hash of
-it, because ids often name a person.
+Entries never contain text from a chat. Context ids are stored only as hashes, because they often
+name a person.
 """
 
 from hashlib import sha256
@@ -68,11 +65,11 @@ class AuditEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """When the affected context was created. This tells it apart from other contexts with the same
     id, even after a restore."""
     reached_ms: int = 0
-    """The latest time that the shard's clock had shown before an administrator set it back, in Unix
-    milliseconds.
+    """How far ahead the shard's clock had run before an administrator corrected it, as a Unix time
+    in milliseconds.
 
-    A backup made while the clock ran ahead can look newer than an erasure that really came after
-    it. This value lets a restore put the two in the right order.
+    A restore must repeat the erasures made after the backup. It needs this value to identify them
+    if the backup was dated by the wrong clock.
     """
 
 
@@ -84,7 +81,8 @@ class AuditFilter(msgspec.Struct, frozen=True):
     request_id: str = ""
     subject: str = ""
     prefix: str = ""
-    """Selects the events of API keys whose tenant prefix begins with this string."""
+    """Filters audit events by tenant. An event matches if the API key that caused it is restricted
+    to context ids that begin with this string."""
     since_ms: int = 0
 
 

@@ -23,8 +23,8 @@ BRANCHES_MAX = 10_000
 """The maximum number of branches that edits and regenerated answers may add to one chat. Each takes
 about 7 bytes to store."""
 LEFT_MAX = 1_000
-"""The maximum number of inactive branches for which a chat remembers when they were last active. If
-the user switches back to such a branch, the window from that moment can be found again."""
+"""When a user returns to an earlier branch of a chat, such as the one before an edit, its old
+window can be restored. A chat keeps track of at most this many branches for that purpose."""
 
 _first = itemgetter(0)
 
@@ -53,7 +53,8 @@ class Branch:
         return [(low, high) for low, high in cut if low <= high]
 
     def after(self, seq: int, count: int) -> list[Range]:
-        """Return the next `count` seqs on the branch after `seq`."""
+        """Return the seqs of up to `count` messages that follow `seq` on this branch of the chat,
+        as inclusive `(first, last)` ranges."""
         found = []
         for low, high in self.between(seq + 1, self.head):
             if count <= 0:
@@ -63,7 +64,8 @@ class Branch:
         return found
 
     def before(self, seq: int, count: int) -> list[Range]:
-        """Return the last `count` seqs on the branch before `seq`, in ascending order."""
+        """Return the `count` messages that precede `seq` on this branch of the chat, as ascending
+        (first seq, last seq) ranges."""
         found = []
         for low, high in reversed(self.between(1, seq - 1)):
             if count <= 0:
@@ -73,7 +75,8 @@ class Branch:
         return found[::-1]
 
     def around(self, seq: int, count: int) -> list[Range]:
-        """Return `seq` and up to `count` of the branch's seqs on each side of it."""
+        """Return the seq ranges that cover message `seq` and up to `count` messages on each side of
+        it in this branch."""
         return self.before(seq, count) + self.after(seq - 1, count + 1)
 
     def shared_seq(self, other: "Branch") -> int:
@@ -90,8 +93,8 @@ class Branch:
 
 
 class Tree(msgspec.Struct, frozen=True, array_like=True):
-    """The parent of each message in a chat, and which branch is active. A chat branches when a
-    message is edited or regenerated; until then, all fields have their defaults."""
+    """The branches of a chat, and which one is active. Editing a message or regenerating an answer
+    starts a new branch. A chat that has never branched is just `Tree()`."""
 
     parents: tuple[tuple[int, int], ...] = ()
     """A (seq, parent seq) pair for each message that starts a new branch of the chat, sorted by
@@ -103,12 +106,14 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
     """The context's version just after the chat last switched to another branch, or 0 if it never
     has."""
     left: tuple[tuple[int, int], ...] = ()
-    """The branches of the chat that the user has switched away from. Each is a pair: the seq of its
-    last message, and the context's last version before the switch."""
+    """The branches of the chat that were active earlier, as when a user has since regenerated an
+    answer. Each is (seq of its last message, last context version at which it was active)."""
     pins: tuple[int, ...] = ()
-    """The seqs of pinned messages that cannot be in the window at present, because they are hidden
-    from the model or on an inactive branch. They are listed here so that they are still pinned when
-    they return."""
+    """The seqs of pinned messages that are currently hidden or on an inactive branch of the chat.
+
+    A pin normally keeps a message in the window. This list preserves the pins until the messages
+    can return to it.
+    """
     omitted: tuple[Range, ...] = ()
     """The seq ranges that hold only empty placeholders.
 
@@ -117,8 +122,8 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
     """
 
     def omits(self, seq: int) -> bool:
-        """Return whether message `seq` is only a placeholder, because this context was copied from
-        one branch of another chat and the message was on a different branch."""
+        """Return whether message `seq` was left out when this context was copied from another chat.
+        Only one branch of that chat was copied, and its other messages became placeholders."""
         return bool(self.omitted) and seq in Branch(list(self.omitted))
 
     def parent(self, seq: int) -> int:
@@ -181,14 +186,18 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         return under.head
 
     def with_message(self, seq: int) -> "Tree":
-        """Return the tree that results from appending message `seq` to the active branch."""
+        """Return the chat's tree of branches with message `seq` appended to the active one."""
         if self.head is None:
             return self
         return replace(self, parents=(*self.parents, (seq, self.head)), head=None)
 
     def switched(self, head: int, last_seq: int, version: int) -> "Tree":
-        """Return a copy of the tree whose active branch ends at message `head`. `last_seq` is the
-        chat's newest seq, and `version` is the context's version after the switch."""
+        """Return a copy of this tree of messages, switched to the branch of the chat that ends at
+        message `head`.
+
+        `last_seq` is the newest seq on any branch. `version` is the context's version after the
+        switch.
+        """
         old = last_seq if self.head is None else self.head
         left = [*(each for each in self.left if each[0] != head), (old, version - 1)]
         new_head = None if head == last_seq else head
@@ -197,8 +206,8 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def up_to(self, last_seq: int, head: int, version: int) -> "Tree":
-        """Return a copy of the tree cut back to an earlier point, when the context was at `version`
-        and its newest message was `last_seq`. The copy's active branch ends at message `head`."""
+        """Return the chat's tree of messages as it was at `version`, when `last_seq` was its newest
+        message. The active branch of the result ends at message `head`."""
         left = [(seq, at) for seq, at in self.left if seq <= last_seq and at <= version]
         return Tree(
             self.parents[: bisect_right(self.parents, last_seq, key=_first)],
@@ -209,7 +218,8 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def is_valid(self, last_seq: int, version: int) -> bool:
-        """Return whether the tree is well-formed for a context with this newest seq and version."""
+        """Return whether this record of a chat's branches is consistent. For example, it must not
+        refer to a message after `last_seq`, or to a context version after `version`."""
         seqs = [seq for seq, _ in self.parents]
         named = [*seqs, *self.pins, *[seq for seq, _ in self.left]]
         named += [seq for each in self.omitted for seq in each]

@@ -1,10 +1,8 @@
-"""Connects a shard's in-memory state to its database.
+"""Defines how Raft commands read and write a shard's database.
 
-Applying a Raft command does not write to the database. It queues its writes in `Changes`, and a
-later flush stores them together with the index of the last applied log entry. After a crash,
-replaying the log from that index therefore neither loses nor repeats a write.
-
-`Found` and `StoredRows` supply the rows that a command needs to read.
+Commands read rows through `Found` and `StoredRows`. Their writes are buffered in `Changes`, and
+saved later together with the index of the last applied log entry. After a crash, the log is
+replayed from that index, so no write is lost or repeated.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -42,10 +40,10 @@ CHARGE_BYTES: Final = 256
 """The approximate memory used by the record of one model call's token usage."""
 
 REWRITES_MAX: Final = 1_000
-"""The maximum number of saved snapshots of a context's window that one Raft command may read.
+"""The maximum number of past versions of a window that one Raft command may read.
 
-Erasing a message must remove its traces from such snapshots. If there are more than this, the work
-is split over several commands.
+Erasing a message also removes it from past windows. If a chat has more than this many, the erasure
+takes several commands.
 """
 
 
@@ -71,8 +69,8 @@ class StoredRows(Protocol):
         ...
 
     def keys(self, ordinal: int) -> Sequence[tuple[bytes, CommandResult]]:
-        """Read the idempotency keys of the context whose database key is `ordinal`. Each is paired
-        with the result of the request that used it."""
+        """Return a context's stored (idempotency key, request result) pairs. `ordinal` is the
+        context's internal number."""
         ...
 
     def patched(self, ordinal: int, seq: int) -> PatchedRow | None:
@@ -89,8 +87,8 @@ class Found:
     key: KeyRow | None = None
     ids: Mapping[str, IdRow] = field(default_factory=dict)
     patched: Mapping[int, PatchedRow] = field(default_factory=dict)
-    """For a command that edits a message's metadata, the stored result of previous edits to that
-    message, keyed by its seq."""
+    """Earlier edits to the metadata of the message that is about to be edited again, keyed by its
+    seq."""
     rows: StoredRows | None = None
     """A reader for the shard's database. It is provided only to commands that read rows while they
     are applied, such as the erasure of a message."""
@@ -100,10 +98,10 @@ NOTHING_FOUND = Found()
 
 
 class LoadedBatch(NamedTuple):
-    """A batch of rows, queued for the database, of a context that is being forked or restored.
+    """Rows of a copied or restored chat that are waiting to be written to the database.
 
-    `ordinal` is the new context's database key. `meta` holds its settings and counters, and is set
-    only on the batch that completes the context.
+    `ordinal` is the new context's primary key. `meta` holds its settings and counters in the last
+    batch, and is None before.
     """
 
     ordinal: int
@@ -118,8 +116,8 @@ class Changes:
 
     messages: list[MessageRow] = field(default_factory=list)
     trimmed: dict[int, list[tuple[int, int]]] = field(default_factory=dict)
-    """Messages to delete from the node's disk because the archive now has them. Maps a context's
-    database key to seq ranges. A flush performs these deletions before it inserts messages."""
+    """The seq ranges of archived messages to delete from the node's disk, by the context's database
+    key. They are deleted before any new messages are inserted."""
     never_stored: list[MessageRow] = field(default_factory=list)
     """Messages that moved to the Postgres archive before this node got round to writing them to its
     own database. They no longer need to be written, but must still be added to the search index."""
@@ -132,20 +130,21 @@ class Changes:
     """Snapshots of windows that wait to be written to the database. Each entry is (the context's
     database key, its version, the encoded snapshot)."""
     keys_below: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """Tells the next flush which old idempotency keys to delete. Maps a context's database key to
-    two cutoffs: the lowest serial number to keep, and the earliest time to keep in Unix
-    milliseconds."""
+    """Which old idempotency keys to delete at the next database write.
+
+    Maps a context's row id to (number, Unix milliseconds). Idempotency keys are numbered in order,
+    and those with a lower number or an earlier time are deleted.
+    """
     expired_keys: list[tuple[int, int, int]] = field(default_factory=list)
-    """Queued bulk deletions of expired idempotency keys. An entry `(first, last, cutoff_ms)`
-    deletes those older than `cutoff_ms` in all contexts whose database keys run from `first` to
-    `last`."""
+    """The expired idempotency keys to delete, as `(first, last, cutoff_ms)` tuples. Each selects
+    the keys older than `cutoff_ms` in the contexts numbered `first` to `last`."""
     erased_ids: list[tuple[int, int]] = field(default_factory=list)
-    """The erased messages whose content hash, kept to recognise retries, must still be wiped from
-    the database. Each entry is (the context's database key, seq)."""
+    """The erased messages whose content hashes have yet to be wiped from the database, as
+    (context's primary key, seq) pairs."""
     erased_keys: list[tuple[int, bytes]] = field(default_factory=list)
-    """The idempotency keys of requests that wrote content which has since been erased. The next
-    flush wipes the request hash stored with each. An entry is (the context's database key, the
-    idempotency key as stored)."""
+    """The stored request hashes that must still be wiped from the database, because the requests'
+    content has been erased. Each is identified by (the context's primary key, the request's
+    idempotency key)."""
     purged: list[int] = field(default_factory=list)
     """The database keys of the contexts whose rows the next flush must delete. These contexts were
     either permanently deleted, or left incomplete by an abandoned fork or restore."""
@@ -164,9 +163,8 @@ class Changes:
     then by seq."""
     loaded: list[LoadedBatch] = field(default_factory=list)
     audit: list[tuple[AuditEvent, str]] = field(default_factory=list)
-    """The audit events that wait to be written, as (event, context id) pairs. The id is empty
-    unless the event is an erasure. It is never stored with the event, because it may name a
-    person."""
+    """The audit events not yet written, as (event, context id) pairs. Only erasures have a context
+    id. The id stays out of the stored event, because it could identify a person."""
     restored_events: list[RestoreEvents] = field(default_factory=list)
     charges: list[Charge] = field(default_factory=list)
     files: FileChanges = field(default_factory=FileChanges)

@@ -1,16 +1,15 @@
-"""The state that belongs to the whole cluster, such as its nodes, its replication factor and its
-last backup.
+"""Cluster-wide state, such as the list of nodes, the replication factor and the last backup.
 
-A dedicated Raft group replicates this state. Which nodes hold a shard is not part of it: only that
-shard's own Raft configuration records that.
+A dedicated Raft group replicates this state. It does not say which nodes hold a shard, because each
+shard's own Raft group records that.
 
-These rules always hold:
+Invariants:
 
-- A node's number stays tied to one data directory, so a Raft replica cannot reappear with a
+- A node number always refers to the same data directory, so a replica cannot come back with a
   different disk.
-- The data directory of a removed node cannot join again.
-- Every node supports the protocol version in use (`level`), which never decreases.
-- The fencing token that locks out a superseded operator (`epoch`) never decreases.
+- A removed node cannot rejoin with its old data directory.
+- Every node supports the cluster's protocol version (`level`), which never decreases.
+- The operator's fencing token (`epoch`) never decreases, so a replaced operator stays locked out.
 """
 
 import msgspec
@@ -91,8 +90,8 @@ class SetReplication(msgspec.Struct, frozen=True, array_like=True, tag="replicat
 
 
 class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, tag="level-raise/1"):
-    """A command that lets the cluster use a newer version (`level`) of the Raft command set after
-    an upgrade. It is refused if any node does not support that version yet."""
+    """A command that enables a new release's Raft commands after an upgrade. `level` is the version
+    of the command format to switch to. It is refused unless every node supports that version."""
 
     at_ms: int
     epoch: int
@@ -100,11 +99,11 @@ class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, tag="level-raise/
 
 
 class AdvanceEpoch(msgspec.Struct, frozen=True, array_like=True, tag="epoch-advance/1"):
-    """Raise the cluster's fencing token to `epoch`, so that commands from a superseded operator,
-    which has a lower token, are refused.
+    """A command that keeps a superseded Kubernetes operator from changing the cluster.
 
-    A change in a single shard, such as moving a replica, does not pass through the cluster-wide
-    log. So this command is sent first, to check the token.
+    `epoch` is the sender's fencing token. The cluster remembers the highest token and refuses lower
+    ones. Shards do not check tokens themselves, so this command is sent before a change such as
+    moving a replica.
     """
 
     at_ms: int
@@ -142,8 +141,8 @@ class ClusterState(msgspec.Struct, array_like=True):
     epoch: int = 0
     factor: int = 3
     level: int = 1
-    """The newest version of the log's command set that leaders may use. It can be raised only once
-    all nodes support that version, which keeps rolling upgrades safe."""
+    """The version of the Raft command format that the cluster uses. It is raised only once all
+    nodes support the new version, which keeps rolling upgrades safe."""
     last_backup: BackupRecord | None = None
 
     @property

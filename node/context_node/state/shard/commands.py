@@ -1,14 +1,12 @@
-"""The commands in the Raft log. They are immutable, and are encoded as MessagePack with a versioned
-tag such as "append/1".
+"""The commands that are written to the Raft log to change a shard. Each is encoded as MessagePack,
+with a versioned tag such as "append/1".
 
-Every replica must get the same result from a command (promise W5 in docs/promises.md). So the
-leader puts into it everything that could differ between nodes: times, token counts, hashes,
-defaults and limits.
+Every replica must get the same result from a command. So the leader includes everything that could
+differ between nodes, such as times, token counts and defaults.
 
-That must also hold during an upgrade, when nodes run different releases. Make any change to an
-existing command's effect conditional on `Rules.compaction_revision`, and list any new command type
-in `SINCE`. Leaders use these additions only after the cluster's protocol version (its feature
-level) has been raised. Until then, a node can still be downgraded. CONTRIBUTING.md has the steps.
+Replicas must agree even during an upgrade, when they run different releases. If you add a command,
+list it in `SINCE`. If you change what one does, make the change depend on
+`Rules.compaction_revision`. CONTRIBUTING.md has the steps.
 """
 
 from collections.abc import Mapping, Sequence
@@ -42,8 +40,8 @@ from context_windows.window.ranges import Range
 
 
 class Rules(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Settings that affect how a command is applied. The leader puts them into the command, so that
-    all replicas use the same values."""
+    """Limits and settings that the leader includes with a write in the Raft log. All replicas then
+    apply the write alike, even if their nodes are configured differently."""
 
     window_items_max: int = 10_000
     """The maximum number of entries, such as messages and summaries, in a window."""
@@ -55,8 +53,8 @@ class Rules(msgspec.Struct, frozen=True, gc=False, array_like=True):
     # The default is for log entries of 0.1, which lack this field. New commands start from
     # `NEWEST_RULES`.
     compaction_revision: int = 1
-    """The version of the compaction algorithm with which to apply the command, so that replicas on
-    different releases build the same window."""
+    """The version of the compaction algorithm to use. It is recorded in the Raft log, so that
+    replicas on different releases build the same window."""
 
 
 NEWEST_RULES: Final = Rules(compaction_revision=REVISION)
@@ -116,64 +114,62 @@ class Basis(msgspec.Struct, frozen=True, gc=False, array_like=True):
     tokenizer: str
     model: str
     erasures: int | None = None
-    """How many message erasures the context had seen when the leader prepared the command. The
-    command is refused if there has been another since."""
+    """The context's count of message erasures when the leader prepared a write. The write is
+    refused if the count has changed by the time it is applied."""
     epoch: tuple[int, int] | None = None
-    """Detects that the context was recreated, or its window compacted or edited, after the leader
-    prepared the command. It is a pair: the number that the context got at its creation, and the
-    version of the last such change to its window."""
+    """The value of `Context.epoch` when the leader prepared the command. That value changes when
+    the context is recreated, or its window is compacted or edited. The command is then refused as
+    out of date."""
     version: int | None = None
     trimmed_seq: int | None = None
-    """The seq up to which messages had been moved from the nodes' disks to the archive when the
-    leader prepared the command. The command is refused if more have moved since, because it may
-    need to read them."""
+    """The seq of the last message that had been moved from the nodes' disks to the archive when
+    this command was prepared. If more have moved since, the command is refused, because it may need
+    them."""
 
 
 class Recount(msgspec.Struct, frozen=True, array_like=True):
-    """New token counts for one message or summary in a window, needed when a context changes
-    models.
+    """The token counts of one message or summary, recomputed because its context has switched to
+    another model.
 
-    `kind` and `seq` say which message or summary is meant. Several summaries with the same seq are
-    matched in order. `counts` has a number for each content part (text, tool call and so on), even
-    for parts that the window leaves out.
+    `kind` and `seq` identify it in the window. `counts` has one number for each of its content
+    parts, such as a text or a tool call, including parts that the window omits.
     """
 
     kind: int
     seq: int
     counts: tuple[int, ...]
     cut_tokens: tuple[tuple[int, ...], ...] = ()
-    """Precomputed token counts for truncated forms of the message. Compaction can truncate a
-    content part, such as a long tool result, to one of several fixed lengths. There is one tuple
-    per part, with one count per length."""
+    """How many tokens each part of the message would take if it were truncated to save room.
+    `cut_tokens[i][j]` is the count for part i at the j-th of several fixed lengths."""
     bare_tokens: tuple[int, ...] = ()
     """How many tokens each content part of the message would take with its images and other media
     removed. Empty if the message has no media."""
 
 
 class StoredMessage(msgspec.Struct, frozen=True, array_like=True):
-    """An old message that a command carries in order to put it back into a window.
+    """A message from a chat's history, included in a Raft command so that replicas can put it back
+    into the window.
 
-    `body` is the message's JSON. `info` is the binary description that the database stores next to
-    it, with its role and token counts.
+    `body` is the message's JSON. `info` is its encoded metadata, such as its role and token counts.
     """
 
     seq: int
     body: bytes
     info: bytes
     skipped: tuple[int, ...] = ()
-    """The indexes of the message's content parts (text, tool calls and so on) to leave out when
-    this old message is put back into the window."""
+    """The indexes of the message's content blocks, such as tool calls, that the window should leave
+    out."""
     recount: Recount | None = None
     """The message's token counts for the context's current model. Set only if its stored counts
     were made for a different model."""
 
 
 class FoundCall(msgspec.Struct, frozen=True, array_like=True):
-    """An old tool call that must be put back into the window, because its result arrived after the
-    call had been evicted.
+    """A tool call that has left the window, and must be put back because its result has now
+    arrived.
 
-    `unit` holds the message with the call and the messages that belong with it, in window order. It
-    is empty if the leader did not find the call in the chat's history.
+    `unit` holds the calling message and its related tool calls and results, in window order. It is
+    empty if the call was not found in the chat's history.
     """
 
     call_id: str
@@ -190,9 +186,8 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
 
     seq: int
     extents: list[Extent] | None = None
-    """The layout of the window after a chat switches branches: the ranges of messages and the
-    summaries that it consists of. None if the requested branch was already active, so that no new
-    window was built."""
+    """The message ranges and summaries that make up the window after the chat switches branches.
+    None if the chat is already on the requested branch."""
     messages: tuple[StoredMessage, ...] = ()
     """The messages that must be added to the window when a chat switches branches. Those that can
     be reused from the current window are not included."""
@@ -200,42 +195,44 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
     """The seq at which the system prompt ends on the branch that the chat is switching to, or 0 if
     that branch has no system prompt."""
     base_version: int = 0
-    """When a chat switches branches, the leader may build the new window from a saved snapshot of
-    an earlier one. This is that snapshot's version, or 0 if none was used."""
+    """The version of the chat's earlier window from which the new window was built, or 0 if it was
+    built from scratch."""
     rewrites: tuple[Rewrite, ...] = ()
     changed_seq: int | None = None
-    """When a chat switches branches, its new window is built from a saved earlier window. This is
-    the first seq at which the two differ, or None. Reasoning that the model wrote from there on may
-    no longer be valid."""
+    """The seq of the first message that differs from the saved window snapshot on which this branch
+    switch is based, or None. The model's reasoning from there on was written for a different
+    prompt, and may be invalid."""
     trimmed_for: Limits | None = None
-    """The token budget and other limits that last forced content out of the new branch's window, or
-    None if everything fit. They are used later to tell whether a larger budget could bring messages
-    back."""
+    """The limits, such as the token budget, to which the new window was cut down. None if
+    everything fit.
+
+    They are kept so that dropped messages can be brought back if the budget grows.
+    """
     evicted: tuple[Range, ...] = ()
-    """When a chat switches back to a branch, that branch's old window may no longer fit the current
-    settings. These are the seq ranges that were removed to make it fit."""
+    """The seq ranges that were dropped during a branch switch, because the branch's earlier window
+    did not fit the current settings."""
     skipped: tuple[Range, ...] = ()
-    """The seq ranges that the policy deliberately left out of the window built for a branch switch.
-    Unlike messages that merely did not fit, they will not be summarized."""
+    """When a chat switches to another branch, its window is rebuilt. These are the seq ranges that
+    the policy filtered out of the new window. They will not be summarized."""
     too_old: tuple[Range, ...] = ()
-    """The seq ranges that were too old to be considered for the window built for a branch switch,
-    because newer messages already filled it. The API reports them as evicted."""
+    """The seq ranges of the old messages that are left out of the new window, because newer
+    messages already fill it."""
     hidden: tuple[Range, ...] = ()
-    """The seq ranges left out of the window built for a branch switch because a user had hidden
-    them from the model. They are saved so that the API can explain the gap even after they are
-    unhidden."""
+    """The seq ranges left out of the chat's new window because a user has hidden them from the
+    model. The API uses them to explain why those messages are missing."""
 
 
 class Shared(msgspec.Struct, frozen=True, array_like=True):
-    """Extra data for an append that uses memory across a user's chats. It says which other chats
-    were searched for relevant messages and when, and carries the facts remembered about the
-    user."""
+    """What an append takes from the user's other chats: the facts remembered about the user, and a
+    record of which chats were searched for text to quote."""
 
     scope: RecallScope
     searched_index: int
-    """Before an append, the leader may search the user's other chats for text to quote. This is the
-    Raft log index at which it began to search. If text in those chats was erased or hidden after
-    this index, the append is refused as stale, so that it cannot quote that text."""
+    """The Raft log index at which the leader began to search the user's other chats for quotes.
+
+    It keeps erased text from being quoted: the append is refused if anything in those chats has
+    been erased or hidden since.
+    """
     profile: tuple[Quote, ...] | None = None
     """The facts remembered about the user across chats, to be shown to the model in the window.
     None if the leader did not look them up for this append."""
@@ -250,24 +247,23 @@ class Candidates(msgspec.Struct, frozen=True, array_like=True):
     """
 
     skipped: Skipped | None = None
-    """An append can search for older messages to quote in the window. If that search produced
-    nothing, this is the reason reported to the client, such as `timeout`."""
+    """Why the search for relevant old messages gave no results, such as `timeout`, or None. The
+    client sees this reason in the response to its append."""
     quotes: tuple[Quote, ...] = ()
-    """The older messages that are relevant to the user message being appended, best match first.
-    Messages that are still in the window are listed too, because the append may evict them."""
+    """Earlier messages that could be quoted to help answer a new question, best match first. Some
+    may still be in the window, since appending the question could push them out."""
     incarnation: int = 0
     tokens_max: int = 0
     frame_tokens: int = 0
     """When older messages are quoted in a window, they are wrapped in a fixed explanatory text.
     This is the token count of that text."""
     ratio: float = 0
-    """The threshold for quoting old messages that a search found for a new question. The best match
-    outside the window must outscore the best match already inside it by this factor. 0 turns the
-    check off."""
+    """How much more relevant old messages must be than the window's content in order to be added to
+    it. With 1.5, the best old message needs 1.5 times the search score of the best one in the
+    window. 0 disables the check."""
     other_score: float = 0
-    """A baseline for deciding whether old messages are relevant enough to quote in the window. It
-    is the best search score among the messages already in the window, not counting those that are
-    candidates for quoting themselves."""
+    """The best search score among the window's messages, not counting those in `quotes`. Old
+    messages are compared with it to decide whether they are worth quoting."""
     embeddings: Coverage = "off"
     shared: Shared | None = None
     is_partial: bool = False
@@ -303,9 +299,10 @@ class SwitchBranch(ContextWrite, frozen=True, tag="branch/1"):
 class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     """A command that appends messages to a context.
 
-    If the context does not exist and `create` is set, it is created with the settings in `create`.
-    A new message may be the result of a tool call that has already left the window. `found` carries
-    such calls, so that they can be put back.
+    If `create` is set, a missing context is created with those settings.
+
+    A tool result may arrive after its call was dropped from the window. `found` holds such calls,
+    so that they can be put back.
     """
 
     messages: tuple[PreparedMessage, ...]
@@ -321,16 +318,18 @@ class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     recall: Candidates | None = None
     basis: Basis | None = None
     extra_tokens: int | None = None
-    """The provider's count of input tokens minus our own, taken from the usage reported with the
-    last appended message. It is used to correct our future counts."""
+    """How many more input tokens the model provider counted than we did, used to correct our future
+    counts. It comes from the usage that the client reported with the last appended message."""
     payer: Payer | None = None
     """The tenant and API key to which the messages' token usage is attributed."""
 
 
 class GrowMessage(ContextWrite, frozen=True, tag="grow/1"):
-    """A command that updates a streaming message, and carries only the bytes that changed.
-    `base_version` is the context's version at the message's previous save. The command is refused
-    if the message has been saved again since."""
+    """A Raft command that updates a streaming message with a diff instead of its whole content.
+
+    The diff is against the message as saved at context version `base_version`. The command is
+    refused if the message has been saved again since.
+    """
 
     incarnation: int
     base_version: int
@@ -338,24 +337,25 @@ class GrowMessage(ContextWrite, frozen=True, tag="grow/1"):
     """The id, role and token counts of the streaming message after this update. The content is left
     out, because each replica rebuilds it by patching its stored copy."""
     fields: tuple[Splice, ...]
-    """The byte-level edits that turn the stored JSON of a streaming message into its updated JSON
-    fields."""
+    """The new content of a streaming message, as a byte-level diff against its stored JSON."""
     delta_digest: bytes
     """The hash of the request, used to recognise a retry."""
     has_cut_bounds: bool = False
-    """Whether the token counts for truncated forms of the streaming message are only upper bounds.
-    Compaction uses those counts when it shortens a long message. A later `CountCuts` command
-    supplies the exact values."""
+    """Whether this message's truncated sizes are upper bounds rather than exact.
+
+    A long message records how many tokens it would take if truncated to fit a window. While it
+    streams, upper bounds may stand in until a `CountCuts` command supplies the exact counts.
+    """
     found: tuple[FoundCall, ...] = ()
     basis: Basis | None = None
 
 
 class CountCuts(ContextWrite, frozen=True, tag="cuts/1"):
-    """A command that replaces a streaming message's estimated token counts with exact ones.
+    """A command that stores how many tokens a streaming message would have if it were truncated to
+    fit a window.
 
-    Compaction needs to know how many tokens a long message would take if truncated. A save that
-    sends only the new text may store just upper bounds for those numbers. The command is refused if
-    the message was saved again after the context's version `base_version`.
+    While the message grows, these counts may be only estimates. This command makes them exact. It
+    is refused if the message has changed since the context was at `base_version`.
     """
 
     incarnation: int
@@ -367,8 +367,9 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     """A command that creates a context or changes its settings. A field that is None leaves its
     setting unchanged.
 
-    If `sets_model` is true, the context switches to the model named in `defaults`. If the change
-    alters how tokens are counted, `recounts` holds the new counts for the window.
+    The model changes only if `sets_model` is true, and is then taken from `defaults`. A new model
+    or tokenizer may count tokens differently, so `recounts` carries new token counts for the
+    window's messages.
     """
 
     defaults: Defaults
@@ -401,9 +402,9 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     """Whether the command may create the context if it does not exist, or reactivate it if it was
     soft-deleted."""
     sets_window: bool = True
-    """Whether the request sets anything that affects the window, such as the token budget. It is
-    false if only metadata or retention is set. If true, the command also cancels any temporary
-    override of the context's settings."""
+    """Whether the command sets a window option, such as the token budget, and not just metadata or
+    retention. Doing so discards any temporary settings that a client sent with an earlier append or
+    read."""
 
 
 class PatchMetadataCommand(ContextWrite, frozen=True, tag="patch/1"):
@@ -419,8 +420,8 @@ class PatchMessageMetadata(ContextWrite, frozen=True, tag="patch-message/1"):
     incarnation: int
     seq: int
     appended: bytes
-    """The metadata with which the message was originally appended, as JSON. The command carries it
-    because replicas may have deleted the message after archiving it."""
+    """The message's original metadata, as JSON. Replicas need it to apply the patch, but may have
+    deleted their copy of the message after archiving it."""
     patch: bytes
     key: KeyUse | None = None
 
@@ -441,8 +442,8 @@ class Tombstone(ContextWrite, frozen=True, tag="tombstone/1"):
 class Purge(ContextWrite, frozen=True, tag="purge/1"):
     """A command that erases a context permanently.
 
-    Context ids can be reused, so each new context also gets a unique number, its `incarnation`. If
-    that field is set and does not match, the command fails with "not found".
+    Set `incarnation`, the context's unique number, to avoid erasing a newer context that has reused
+    the same id. A mismatch fails with "not found".
     """
 
     actor: Actor = Actor()
@@ -463,8 +464,8 @@ class ResetTimes(ContextWrite, frozen=True, tag="reset-times/1"):
 class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     """A command that erases a message's content and leaves an empty placeholder.
 
-    Any summary of the message is removed too, so the other summarized messages may return to the
-    window. `archived` carries those that are no longer on the nodes' disks.
+    A summary that includes the message is removed too, and the window is refilled with the original
+    messages. If some of these exist only in Postgres, the command carries them in `archived`.
     """
 
     incarnation: int
@@ -473,24 +474,31 @@ class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     actor: Actor = Actor()
     basis: Basis | None = None
     recounts: tuple[Recount, ...] = ()
-    """Erasing a message also removes any summary of it, so the other summarized messages return to
-    the window. These are their new token counts, which are needed only if the context has changed
-    models since they were stored."""
+    """New token counts for the messages that this erasure puts back into the window, if the chat
+    has changed models since they were stored.
+
+    For example, erasing message 3 deletes a summary of messages 1 to 5, so the other four come
+    back.
+    """
     first_version: int = 0
-    """Erasing a message also removes its traces from saved snapshots of the window, which can take
-    several commands. This is the version of the first snapshot that this command handles."""
+    """The oldest saved version of the window from which this command removes the message.
+
+    An erased message must also disappear from past windows. If there are many, that work is split
+    over several commands.
+    """
     last_version: int | None = None
-    """Set if an erasure is split over several commands, and this is not the final one. The command
-    then only removes the message's traces from saved snapshots of the window, up to this version.
-    The final command erases the message itself."""
+    """Used to split a large erasure into steps. If set, this command only removes the message from
+    past versions of the window, up to this version. It is None in the final step, which erases the
+    message itself."""
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):
     """Reports how much of one context has been copied to the archive.
 
-    `seq` is the newest message copied. `revision` is the context's change counter at the time its
-    settings and window were copied. Nodes may delete their own copies of the messages up to
-    `trimmed_seq`, except those in the window.
+    - `seq`: the newest message copied.
+    - `revision`: the version of the settings and window that was copied.
+    - `trimmed_seq`: the newest message that nodes may now delete from their disks. Messages in
+      the window are kept regardless.
     """
 
     context_id: str
@@ -501,9 +509,11 @@ class Archived(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NoteArchived(msgspec.Struct, frozen=True, array_like=True, tag="archived/1"):
-    """A command that tells a shard's replicas what has been done in the archive. `archived` says
-    how far each context has been copied. `erased` lists the deleted contexts whose archived copies
-    are now gone too."""
+    """A command that records the progress of archiving to Postgres.
+
+    `archived` says how far each context has been copied. `erased` lists the contexts that have now
+    been deleted from Postgres.
+    """
 
     at_ms: int
     archived: tuple[Archived, ...] = ()
@@ -579,25 +589,24 @@ class FailRun(ContextWrite, frozen=True, tag="run-failed/1"):
 
 
 class FinishLoad(ContextWrite, frozen=True, tag="load-end/1"):
-    """The last command of a fork or a restore from the archive, which makes the new context
-    visible.
+    """A command that finishes copying a context into a shard, and makes it visible to clients. The
+    copy comes from the archive or from another context (a fork).
 
-    Earlier commands have sent the context's rows in batches, and `parts` is the number of batches.
-    `completion` holds the remaining state, which the leader has already validated.
+    `parts` is the number of batches of database rows that earlier commands have delivered.
+    `completion` holds the rest of the context's state, already validated by the leader.
     """
 
     name: str
     parts: int
     completion: Completion
     base_version: int | None = None
-    """A forked context gets its first window from a saved snapshot of the original's window. This
-    is that snapshot's version. It is None if the command restores a context instead of forking
-    one."""
+    """When forking a chat, the version of the original's window that the copy starts from. None
+    when restoring a chat."""
     key: KeyUse | None = None
     actor: Actor = Actor()
     too_old: tuple[Range, ...] = ()
-    """When a context is forked, the seq ranges of old messages that are left out of the copy's
-    window because newer ones fill it. They are reported as evicted."""
+    """The seq ranges of the old messages that do not fit into a newly copied chat's window. They
+    are reported as evicted."""
 
 
 class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
@@ -649,11 +658,11 @@ class DeletePolicyCommand(msgspec.Struct, frozen=True, array_like=True, tag="pol
 
 
 class CopyPolicy(msgspec.Struct, frozen=True, array_like=True, tag="policy-copy/1"):
-    """A command that updates a shard's local copy of a cluster-wide named policy. It never replaces
-    a newer version.
+    """A command that updates a shard's copy of a named policy, unless the shard has a newer
+    version.
 
-    `sizes` maps each tokenizer to the token counts of the policy's instructions and tools. If the
-    shard's copy is already up to date, the command only adds the counts that it lacks.
+    `sizes` gives the token counts of the policy's system instructions and tools, for each
+    tokenizer. Sending the same version again only adds the counts for new tokenizers.
     """
 
     at_ms: int
@@ -681,17 +690,18 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, tag="compare/1"):
 
 
 class ShareContext(ContextWrite, frozen=True, tag="share/1"):
-    """A command that flags a context before its messages are quoted in the same user's other chats.
-    If something in a flagged context is later erased, those chats are cleaned too."""
+    """A command that marks a chat as one that the user's other chats may have quoted. It precedes
+    the first quote, so that a later erasure knows to clean those chats too."""
 
     scope: RecallScope
 
 
 class BeginWithdrawal(msgspec.Struct, frozen=True, array_like=True, tag="withdrawal-begin/1"):
-    """A command that starts removing erased or hidden text from the other chats that quote it.
+    """A command that begins removing quotes of erased or hidden messages from other chats. `scopes`
+    names the affected groups of chats, such as all chats of one user.
 
-    `scopes` selects those chats. Searches among them that are still in progress are invalidated, so
-    that their results cannot bring the text back.
+    It invalidates the searches running in those chats, which could otherwise quote the messages
+    again.
     """
 
     at_ms: int
@@ -706,11 +716,11 @@ class WithdrawQuotes(ContextWrite, frozen=True, tag="withdraw/1"):
 
 
 class WithholdMessages(ContextWrite, frozen=True, tag="withhold/2"):
-    """A command that stops a user's other chats from quoting this context's messages up to
-    `through_seq`. It is used when those messages may mention a fact that should be forgotten.
+    """A command that stops sharing this chat's messages, up to `through_seq`, with the user's other
+    chats. It is used when they may mention a fact that should be forgotten.
 
-    `last_seq` is the newest message that the leader had seen. If more have arrived since, the ban
-    covers all messages so far.
+    `last_seq` was the chat's newest seq when the command was created. If the chat has grown since,
+    all its messages so far are withheld, to be safe.
     """
 
     through_seq: int
@@ -718,8 +728,9 @@ class WithholdMessages(ContextWrite, frozen=True, tag="withhold/2"):
 
 
 class EndWithdrawals(msgspec.Struct, frozen=True, array_like=True, tag="withdrawal-end/1"):
-    """Record that erased or hidden text has been removed from all other chats that quoted it.
-    `indexes` identifies the finished cleanup tasks by the log entries that created them."""
+    """A command that marks cleanup tasks as finished. Each task removed erased or hidden text from
+    the other chats that had quoted it. `indexes` holds the Raft log index at which each task was
+    created."""
 
     at_ms: int
     indexes: tuple[int, ...]
@@ -765,10 +776,11 @@ PreparedCommand = (
     | RebuildWindow
     | PinMessage
 )
-"""The commands that are refused if their context has changed since the leader prepared them."""
+"""The Raft commands that the leader computes from a context's current state. They are rejected if
+that state changes before they are applied."""
 KeyedWrite = SwitchBranch | PatchMetadataCommand | ReportUsage | RewriteWindow | RebuildWindow
-"""The command types that share the same checks before they are applied. A retry with a known
-idempotency key gets its original result. Otherwise, the command fails if its context has been
+"""Commands that share the code for handling retries and deleted contexts. A retry, recognized by
+its idempotency key, gets the original result. A new command fails if its context has been
 deleted."""
 PolicyCommand = PutPolicyCommand | DeletePolicyCommand | CopyPolicy | RestorePolicies
 Command = (
@@ -798,18 +810,14 @@ _GROWN_FIELDS: Final = {
     CopyPolicy: ("record", record_encoder(PolicyRecord)),
     RestorePolicies: ("records", record_encoder(list[PolicyRecord])),
 }
-"""Special encoders that keep commands byte-compatible with release 0.2.
-
-Some commands contain a struct that has gained fields since then. This maps each such command type
-to (the attribute that holds the struct, an encoder that omits the new fields while they are
-unused).
-"""
+"""Encoders for the nested structs that have gained fields since release 0.2, as `{command type:
+(attribute name, encoder)}`. They omit unused new fields, so that the output matches that of 0.2."""
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
 def encode_command(command: Command) -> bytes:
-    """Encode a command for the Raft log. Fields added since release 0.2 are omitted while they have
-    their defaults."""
+    """Encode a command for the Raft log. To stay compatible with release 0.2, newer fields are
+    omitted if they have their default values."""
     if grown := _GROWN_FIELDS.get(type(command)):
         name, encode = grown
         raw = msgspec.Raw(encode(getattr(command, name)))
@@ -842,9 +850,11 @@ listed have existed since version 1."""
 
 
 class OlderRevision(Exception):
-    """Raised for a command in the Raft log that was written by a release too old for this one to
-    reproduce its effect. Applying it differently could lose an acknowledged write (promise H1 in
-    docs/promises.md)."""
+    """Raised when the Raft log holds a command from a release that is no longer supported.
+
+    This release might apply the command differently, which could lose an acknowledged write
+    (promise H1 in docs/promises.md).
+    """
 
 
 class NewerRevision(Exception):
@@ -853,7 +863,7 @@ class NewerRevision(Exception):
 
 
 def command_revision(command: object) -> int:
-    """Return the version of the log's command set in which this type of command was introduced."""
+    """Return the version of the Raft command format that introduced this type of command."""
     return SINCE.get(type(command), 1)
 
 
@@ -871,10 +881,10 @@ def check_rules(command: Command) -> None:
 
 
 def returning(command: Command) -> Sequence[StoredMessage]:
-    """Return the old messages that a command puts back into a window, for example when the chat
-    switches branches.
+    """Return the old messages that a Raft command puts back into a window, as when a chat switches
+    branches.
 
-    A large command may leave the messages' bodies empty, in which case the caller must read them
+    Their bodies may have been left out to keep the command small. The caller must then read them
     from the database.
     """
     if type(command) is AppendMessages:

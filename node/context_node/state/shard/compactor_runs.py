@@ -10,35 +10,39 @@ import msgspec
 HOUR_MS = 3_600_000
 
 UNSUMMARIZED_RANGES_MAX = 256
-"""The limit on a context's backlog of messages that left the window before they could be
-summarized, counted in seq ranges. If the backlog grows beyond it, the oldest ranges are never
-summarized."""
+"""The maximum number of seq ranges that a context queues for summarizing.
+
+Messages are queued if they leave the window before they have been summarized. When the queue
+overflows, its oldest ranges are dropped and never summarized.
+"""
 
 GIVE_UP_FAILURES = 8
-"""The number of consecutive failures of a context's summarizer after which it stops retrying the
-same evicted messages, and moves on. Otherwise, messages that it always rejects would block all
-later summaries."""
+"""How many times in a row summarizing may fail before the messages in question are skipped.
+Otherwise, one message that the summarizer always rejects would block the chat's later summaries."""
 
 LATE = "There was no response in time."
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True):
-    """A context's latest call to the model or webhook that summarizes its old messages, with
-    counters for retries and rate limiting. All times come from Raft commands, so that the replicas
-    agree on them."""
+    """The state of the latest attempt to summarize a context's old messages, with counters for
+    retries and rate limiting.
+
+    Timestamps come from the Raft log rather than the local clock, so that all replicas agree.
+    """
 
     number: int
     covers: tuple[int, int]
     until_ms: int
-    """The time by which the summarizer or webhook must respond, or 0 once the call has ended."""
+    """The deadline for this call to the summarizer, in Unix milliseconds, or 0 once the call has
+    ended."""
     since_ms: int
-    """The start of the current one-hour period, in Unix milliseconds, for the hourly limit on a
-    context's calls to its summarizer."""
+    """When the current hour began, in Unix milliseconds. A context may request only a limited
+    number of summaries in each such hour."""
     count: int
     failures: int = 0
     """The number of failed calls to the summarizer or webhook since the last success."""
     error: str = ""
-    """The error message of the last failed call to the summarizer or webhook."""
+    """The error message from the last failed attempt to summarize the chat. A success clears it."""
     retry_at_ms: int = 0
     """After a failure, the earliest time at which the summarizer or webhook may be called again."""
 
@@ -55,9 +59,13 @@ def next_run_ms(run: Run | None, now_ms: int, per_hour: int) -> int:
 
 
 def begun(run: Run | None, covers: tuple[int, int], now_ms: int, until_ms: int) -> Run:
-    """Return the state of a new call to the summarizer, for the seq range `covers` and with the
-    deadline `until_ms`. `run` is the context's previous call, which is counted as a failure if it
-    never finished."""
+    """Return the record of a summarizer call that starts now.
+
+    Args:
+        run: The context's previous call, if any. If it never finished, it counts as a failure.
+        covers: The first and last seq to summarize.
+        until_ms: The new call's deadline.
+    """
     if run is None:
         return Run(1, covers, until_ms, now_ms, 1)
     if run.until_ms:
@@ -74,19 +82,19 @@ def begun(run: Run | None, covers: tuple[int, int], now_ms: int, until_ms: int) 
 
 
 def failed(run: Run, error: str, retry_at_ms: int) -> Run:
-    """Return the state of a call to the summarizer after it has failed with `error`. `retry_at_ms`
-    is the earliest time for another attempt."""
+    """Return a copy of `run`, the status of a background summary, with one more failure recorded.
+    `retry_at_ms` is the earliest time for another attempt."""
     return msgspec.structs.replace(
         run, until_ms=0, failures=run.failures + 1, error=error, retry_at_ms=retry_at_ms
     )
 
 
 def rewritten(run: Run | None, covers: tuple[int, int]) -> Run | None:
-    """Mark a pending call to the summarizer as successful if any of its messages have just been
-    replaced in the window.
+    """Return the status of a summarizer call (`run`) after the messages in the seq range `covers`
+    were replaced in the window.
 
-    `covers` is the seq range that was replaced. Returns the updated `run`, or the same one if it is
-    unaffected.
+    If the call was still working on any of those messages, it now counts as successfully finished.
+    Otherwise it is unchanged.
     """
     if run is None or not run.until_ms or run.covers[0] > covers[1] or run.covers[1] < covers[0]:
         return run

@@ -60,9 +60,11 @@ from context_windows.window.window import Totals, UnloadedPrefix, Window
 ACTIVE, TOMBSTONED = 0, 1
 
 LONG_ITEMS, STEP_ITEMS = 1_000, 200
-"""Limits that keep long windows from blocking the event loop. A window with more than `LONG_ITEMS`
-messages and summaries is processed in a thread, or `STEP_ITEMS` at a time. Reading each takes 20 to
-60 microseconds."""
+"""Limits that keep long windows from blocking the event loop.
+
+A window with more than `LONG_ITEMS` messages and summaries is processed either in a thread or in
+batches of `STEP_ITEMS`. One item takes 20 to 60 microseconds to read.
+"""
 LONG_BYTES = 4 << 20
 """If a context's window is larger than this many bytes, commands that process it are applied in a
 thread, so that they do not block the event loop."""
@@ -72,9 +74,9 @@ STATUSES: tuple[Status, ...] = ("active", "tombstoned")
 
 
 class Sources(msgspec.Struct, frozen=True, array_like=True):
-    """The inputs to a context's configuration other than its policy: the values that clients set
-    explicitly, and the fallback defaults. They are kept so that the configuration can be recomputed
-    when the policy changes."""
+    """A context's explicit settings and its fallback defaults. They are merged with its policy to
+    give the effective configuration, and are kept so that they can be merged again when the policy
+    changes."""
 
     token_budget: int | None
     trigger_ratio: float | None
@@ -93,8 +95,8 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
     """A context's effective settings, combined from what clients have set, its policy and the
     defaults.
 
-    If `trigger_ratio` or `target_ratio` is None, `resolve_ratios` chooses a value when one is
-    needed.
+    `trigger_ratio` and `target_ratio` are the shares of the token budget at which compaction starts
+    and stops. None leaves the choice to `resolve_ratios`.
     """
 
     token_budget: int
@@ -119,9 +121,11 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
     retention: str = ""
     """Its own; see `retention.py`."""
     sources: Sources | None = None
-    """The values that clients set explicitly and the fallback defaults, kept so that the context's
-    settings can be recomputed when its policy changes. It is None for contexts created by release
-    0.2, which keep their original budget and compaction ratios."""
+    """The explicit values and defaults from which the context's settings were computed. They are
+    needed again when its policy changes.
+
+    None for contexts from release 0.2, which keep their original budget and compaction ratios.
+    """
 
     @property
     def follows_default(self) -> bool:
@@ -160,32 +164,30 @@ class HistoryMeta(msgspec.Struct, array_like=True):
     """The total size of the chat's history. It counts the JSON of all messages, even archived ones,
     and the saved snapshots of earlier windows."""
     tokens: int = 0
-    """The total token count of the chat's messages. A context that was forked from another counts
-    only its initial window and the messages added since."""
+    """The total token count of the chat's messages. In a fork (a copy of another chat), the count
+    starts at the size of the window, not of the whole copied history."""
     usage: Sums = ()
     """The tokens that providers have billed for this chat, totalled per model over all branches. A
     context that was forked from another does not inherit its usage."""
     prompt_seq: int = 0
-    """The seq at which the chat's system prompt ends. The system prompt is the run of system
-    messages at the start of the active branch, including any empty messages among them."""
+    """The seq of the last message of the system prompt, meaning the system messages with which the
+    chat begins. Empty messages do not end the prompt."""
     recounted_seq: int = 0
-    """The newest seq at the time when the context last changed its model. The stored token counts
-    of messages up to this seq are for an earlier model, so they must be recounted if they return to
-    the window."""
+    """Messages up to this seq were stored before the context last changed its model. Their tokens
+    must be counted again if they return to the window."""
     grown_seq: int = 0
     """The seq of the newest message that has been updated since it was appended, such as a streamed
     answer. It is 0 if there is none."""
     overlapped_seq: int = 0
-    """The seq of the newest message that went on streaming when it was no longer last in the
-    window, for example because the user had already written again. It is 0 if there is none."""
+    """The seq of the latest answer that kept streaming after another message had followed it, or 0
+    if none did. This happens when the user writes again before the answer is finished."""
     questions: tuple[tuple[int, int], ...] = ()
-    """A (seq, context version on arrival) pair for each recent user message. If a user sends a
-    second question before the first is answered, these are used to place the answer after the right
-    one."""
+    """The recent user messages, as (seq, context version when it arrived). Used to place a late
+    answer after the right question if the user has already asked another."""
     erasures: tuple[Erasure, ...] = ()
     erased_version: int = 0
-    """The context's version just after one of its messages was last erased, or 0 if none has
-    been."""
+    """The context's version after the latest erasure of a message, or 0 if there was none. Windows
+    from earlier versions may contain the erased text."""
     provider_summaries: tuple[int, ...] = ()
     """The seqs of the messages in which the model provider itself has summarized the chat so far.
     Erasing an earlier message must erase these summaries too."""
@@ -212,8 +214,8 @@ class WindowMeta(msgspec.Struct, array_like=True):
     """The version of the context's named policy that was last applied to its window. If the policy
     has changed since, the window must be compacted again."""
     extras: tuple[int, int, int] = (0, 0, 0)
-    """The provider's count of input tokens minus our own, for each of the last three model calls
-    whose usage was reported. The median is used to correct our counts."""
+    """How many more input tokens the provider counted than we did, in each of the last three
+    reported model calls. We correct our own counts by the median."""
     run: Run | None = None
     """The state of the context's latest call to its summarizer or webhook, or None if there was
     none."""
@@ -221,26 +223,28 @@ class WindowMeta(msgspec.Struct, array_like=True):
     """The hash and token counts of the system instructions and tool definitions that are sent with
     the window. These may come from the context or from its policy."""
     unsummarized: tuple[Range, ...] = ()
-    """The ascending seq ranges of the messages that had to be evicted before the summarizer got to
-    them, and still wait for a summary."""
+    """The messages that have left the window but are still waiting to be summarized, as ascending
+    seq ranges."""
     trimmed_for: Limits | None = None
-    """The token budget and other limits that last forced content out of the window, or None if
-    everything has fit so far. They are used to tell whether a larger budget could bring messages
-    back."""
+    """The limits, such as the token budget, that applied when the window was last trimmed. None if
+    it never was. Used to tell whether a new budget leaves room to bring messages back."""
     by_hand: tuple[Range, ...] = ()
     """The sorted seq ranges that a client has explicitly replaced in the window, for example with
     its own summary. These messages stay out even if the token budget grows."""
     earlier_extras: tuple[tuple[int, tuple[int, int, int]], ...] = ()
-    """Token count corrections saved from the models and prompts that the context used before, in
-    case it switches back.
+    """How far our token counts were from the provider's under earlier models and prompts. If the
+    context switches back to one of them, these differences correct its counts.
 
-    Each entry pairs a checksum of those settings with the last three differences between the
-    provider's count and ours. The newest entry is last.
+    Each entry is (checksum of the settings, last three differences). The newest is last.
     """
 
     def note_by_hand(self, covers: Range) -> None:
-        """Record that a client has explicitly replaced the seq range `covers` in the window, so
-        that a larger budget will not bring those messages back."""
+        """Record that a client has replaced the messages in the seq range `covers`, for example
+        with its own summary.
+
+        Unlike messages that were dropped for lack of space, these must not return to the window
+        when the token budget grows.
+        """
         ranges = merged([*self.by_hand, covers])
         # Merge the two oldest ranges instead of dropping one, so that no replaced message returns.
         if len(ranges) > REWRITTEN_MAX:
@@ -256,9 +260,9 @@ class WindowMeta(msgspec.Struct, array_like=True):
 class KeyRange(msgspec.Struct, array_like=True):
     """Tracks which of a context's idempotency keys are still valid.
 
-    Each key gets a serial number, and `newest` is the last one given out. A key has expired if its
-    number is below `first`, or if it was used before `since_ms`. Raising the limits on keys later
-    does not revive it.
+    Keys are numbered in order of use. Those from `first` to `newest` are valid, unless they were
+    used before `since_ms`. An expired key stays expired, even if the node is later configured to
+    keep keys longer.
     """
 
     newest: int = 0
@@ -270,9 +274,8 @@ class ArchivePosition(msgspec.Struct, array_like=True):
     """Tracks how much of a context has been copied to the Postgres archive."""
 
     epoch: int = 0
-    """Identifies the archive database to which the context was copied. A shard numbers its
-    archives, and counts up when it is pointed at a new one. If this is not the current number, the
-    context must be copied again."""
+    """The serial number of the archive database to which the context was copied. When the shard
+    switches to a new database, this number no longer matches, so the context is copied again."""
     seq: int = 0
     """The seq of the newest message that has been copied to the archive."""
     revision: int = 0
@@ -284,8 +287,8 @@ class ArchivePosition(msgspec.Struct, array_like=True):
 
 
 class SideRows(msgspec.Struct, array_like=True):
-    """Sizes and change counters for the data that a context stores in separate rows: instructions,
-    tools, edited message metadata and files. Backups and the archive use them to tell what must be
+    """Tracks changes to a context's instructions, tools, message metadata and files, which have
+    their own database rows. Backups and the archive compare these counters to see what must be
     copied again."""
 
     preamble_revision: int = 0
@@ -295,7 +298,8 @@ class SideRows(msgspec.Struct, array_like=True):
     """The value of the context's change counter (`revision`) when the metadata of any of its
     messages was last edited, or 0 if never."""
     patched_bytes: int = 0
-    """The total size of the stored changes to message metadata."""
+    """The bytes taken by edits to the metadata of this context's messages. Such edits are stored
+    apart from the messages."""
     file_changes: int = 0
     """The number of times that a file was added to the context or removed from it."""
     file_bytes: int = 0
@@ -333,8 +337,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
     rows: SideRows = msgspec.field(default_factory=SideRows)
     sharing: Sharing = NOT_SHARING
     overridden: Config | None = None
-    """The context's permanent settings, kept here while `config` holds temporary ones that a client
-    sent with an append or a read. None if nothing is overridden."""
+    """A request can temporarily override a context's settings. This holds the original settings in
+    the meantime, and is None otherwise."""
     settings_hash: str = ""
     """The hash that the client sent with the current settings, or empty. Later requests may send
     only this hash instead of repeating the settings."""
@@ -367,10 +371,11 @@ class ContextMeta(msgspec.Struct, array_like=True):
         return self.tree.branch(self.head_seq)
 
     def hidden(self, prompt_seq: int | None = None) -> list[Hidden]:
-        """Return the ranges of messages that a user has hidden from the model.
+        """Return the ranges of messages that a user has hidden from the model, including by
+        clearing the chat.
 
-        Clearing a chat hides everything except its system prompt. `prompt_seq` is the seq at which
-        that prompt ends, and defaults to the value for the active branch.
+        Clearing spares the system prompt, which ends at `prompt_seq`. By default, the active
+        branch's system prompt is used.
         """
         history = self.history
         if history.hiding is None:
@@ -379,17 +384,18 @@ class ContextMeta(msgspec.Struct, array_like=True):
         return history.hiding.on_branch(prompt_seq, history.provider_summaries)
 
     def visible(self, head: int | None = None, prompt_seq: int | None = None) -> Branch:
-        """Return the messages on one branch of the chat, without those that a user has hidden from
-        the model.
+        """Return the seqs of the messages on the chat's active branch that are not hidden from the
+        model.
 
-        The default is the active branch. For another, pass the seq of its last message as `head`,
-        and the seq at which its system prompt ends as `prompt_seq`.
+        To use another branch, pass its last seq as `head`, and the last seq of its system prompt as
+        `prompt_seq`.
         """
         branch = self.branch if head is None else self.tree.branch(head)
         return Branch(without(branch.ranges, spans(self.hidden(prompt_seq))))
 
     def shared(self) -> Branch:
-        """Return the messages of this context that may be quoted in the same user's other chats."""
+        """Return the seqs of this chat's messages that the model may also see in the user's other
+        chats."""
         return Branch(self.visible().between(self.sharing.withheld_seq + 1, self.last_seq))
 
     def is_visible(self, seq: int) -> bool:
@@ -419,9 +425,10 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
     @property
     def seals_at_ms(self) -> int | None:
-        """The time at which the oldest unfinished (streaming) message will time out and become
-        final. None if there is no such message, or if it is the chat's newest message, which never
-        times out."""
+        """When the oldest message that is still streaming will time out and be marked as finished.
+
+        None if no message can time out. A chat's newest message never does.
+        """
         first = self.opened[0] if self.opened else None
         return first.saved_at_ms + OPEN_MS if first and first.seq < self.last_seq else None
 
@@ -435,8 +442,11 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
 
 def extra_tokens(meta: ContextMeta) -> int:
-    """Return the tokens that a model request needs besides its messages: instructions, tools, the
-    chat template, and the amount by which the provider's recent counts exceeded ours."""
+    """Return the tokens that a model request needs besides its messages.
+
+    These are for instructions, tools and the chat template. A correction is added if the provider
+    has recently counted more tokens than we did.
+    """
     return meta.window.preamble.sizes.tokens + opening_tokens(meta.config) + calibration(meta)
 
 
@@ -455,8 +465,8 @@ def calibration(meta: ContextMeta) -> int:
 
 
 def calibration_max(meta: ContextMeta) -> int:
-    """Return the largest correction that may be applied to our token count to match the provider's
-    count. It is half of the budget that is left after the instructions, tools and chat template."""
+    """Return the most tokens by which a provider's usage report may correct our estimate of a
+    window's size. The limit is half of the token budget that is available for messages."""
     return (
         max(
             0,
@@ -469,11 +479,11 @@ def calibration_max(meta: ContextMeta) -> int:
 
 
 def adopt_preamble(meta: ContextMeta, preamble: Preamble) -> None:
-    """Update `meta` with the hash and token counts of `preamble`, the system instructions and tool
-    definitions that the context uses from now on.
+    """Record in `meta` that a context now uses the instructions and tools in `preamble`. Only their
+    hash and token counts are recorded.
 
-    If this changes them in a context that already has messages, the caller must also save a
-    snapshot of the window with `ShardState.note_rewrite`.
+    If they have changed and the context has messages, the caller must also save the window with
+    `ShardState.note_rewrite`.
     """
     old, digest = meta.window.preamble, preamble.digest()
     # The measured differences from the provider's counts may stem from instructions or tools that
@@ -505,14 +515,19 @@ def reconfigure(meta: ContextMeta, config: Config, preamble: Preamble, is_recoun
 
 
 def _counted_with(meta: ContextMeta) -> int:
-    """Return a checksum of a context's model, tokenizer, instructions and tools. A measured
-    difference between the provider's token count and ours holds only while this stays the same."""
+    """Return a checksum of the settings that affect a context's token count: model, tokenizer,
+    instructions and tools.
+
+    We calibrate our count against the provider's. A changed checksum means that the calibration is
+    outdated.
+    """
     named = f"{meta.config.model} {meta.config.tokenizer} ".encode()
     return crc32(named + meta.window.preamble.digest)
 
 
 def messages_budget(meta: ContextMeta) -> int:
-    """Return the part of the token budget that is available for messages."""
+    """Return the tokens left for messages once instructions, tools and other overhead are
+    subtracted from the context's budget."""
     return meta.config.token_budget - extra_tokens(meta)
 
 
@@ -530,8 +545,8 @@ class WindowRecord(msgspec.Struct, array_like=True):
     rewritten: list[tuple[int, int, int]]
     rewritten_floor: int
     closed: Totals
-    """The count, tokens and bytes of the window's older messages and summaries. An append needs
-    only these totals, so it can run without reading those messages from disk."""
+    """The size of the window's older part, in entries, tokens and bytes. Storing these totals lets
+    an append run without loading that part from disk."""
     prefix_hash: bytes
     rewrites: tuple[Rewrite, ...] = ()
 
@@ -544,16 +559,18 @@ class IdRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
     version: int
     estimate: int
     digest: bytes
-    """The hash of the message's content, used to recognise a retried append. For a streamed
-    message, hashes of its earlier saves follow, so that a late retry of one of those is recognised
-    too."""
+    """The hash of the message's content, used to recognise a retried append.
+
+    A streamed message is saved repeatedly as it grows. The hashes of its earlier versions are
+    appended to this value, so that retries of those saves are recognised too.
+    """
 
 
 class CopiedMessage(msgspec.Struct, frozen=True, array_like=True):
-    """A self-contained copy of a message, for storing it elsewhere.
+    """A stored message in a form that can be copied out of its shard, for example to the archive.
 
-    `body` is its JSON, and `info` encodes its role and token counts. If the client gave the message
-    an id, `id_row` holds the data that is needed to recognise a retried append.
+    `body` is its JSON, and `info` encodes its role and token counts. `id_row` records the id that
+    the client gave it, if any, so that retries are still recognised.
     """
 
     body: bytes
@@ -568,9 +585,9 @@ class Record(msgspec.Struct, array_like=True):
     meta: ContextMeta
     window: msgspec.Raw
     unsealed: Sequence[CopiedMessage] = ()
-    """The chat's last messages, starting at the first one that is still streaming. The archive's
-    message table accepts only final messages, so these are archived here in the meantime. On the
-    nodes, this field is empty."""
+    """The chat's first unfinished (streaming) message and all later ones. This is filled only when
+    the record is written to the Postgres archive, whose messages table accepts only final
+    messages."""
 
 
 class DecodedRecord(NamedTuple):
@@ -621,14 +638,20 @@ POOR_CACHE_TOKENS_MIN = 50_000
 hit rate. Below that, the waste is negligible."""
 
 REWRITTEN_MAX = 256
-"""How many recent edits of its window, such as summaries and pins, a context remembers. They are
-used to refuse a summary whose messages changed while it was being written. A summary that is too
-old to check is refused as well."""
+"""How many recent changes to its window a context remembers.
+
+Writing a summary takes time, so the summarized messages may change meanwhile. The remembered
+changes are used to detect that and refuse the summary. If they do not reach back far enough, it is
+refused too.
+"""
 
 
 class KeyRow(msgspec.Struct, frozen=True, array_like=True):
-    """What is stored for an idempotency key: its serial number within the context, when it was
-    used, the request's hash, and the result to return for a retry."""
+    """The stored result of a request with an idempotency key, to be returned again on a retry.
+
+    `digest` is the request's hash. `number` counts up with each key in the context, so that the
+    oldest keys can be dropped.
+    """
 
     number: int
     at_ms: int
@@ -649,9 +672,9 @@ class Epoch(NamedTuple):
 class Context:
     """A context that is loaded in memory, with its settings and its window.
 
-    `fresh_ids`, `fresh_keys` and `tail` hold the message ids, idempotency keys and messages that
-    are not in the database yet. `tail` also keeps any message that is still streaming, and all
-    later ones.
+    It also buffers what is not in the database yet: messages (`tail`), message ids (`fresh_ids`)
+    and idempotency keys (`fresh_keys`). While a message is streaming, it and all later messages
+    stay in `tail`.
     """
 
     id: str
@@ -686,14 +709,15 @@ class Context:
 
     @property
     def sealed_count(self) -> int:
-        """The number of leading window entries (messages and summaries) that stay the same when a
-        message is added at the window's end, or when a streaming answer there is updated."""
+        """The number of entries at the start of the window that streaming cannot change. It
+        excludes any answer still streaming at the window's end, and trailing placeholders for
+        missing tool results."""
         return self.window.sealed_count(self.meta.open_seq)
 
     @property
     def tail_from(self) -> int:
-        """A context keeps its newest messages in memory, in `tail`. This is the seq of the first of
-        them, or the next unused seq if there are none."""
+        """The seq of the oldest message in `tail`, the in-memory list of the context's newest
+        messages. If that list is empty, this is the seq that the next message will get."""
         return self.meta.last_seq - len(self.tail) + 1
 
     @property
@@ -723,8 +747,8 @@ class Context:
         ]
 
     def index_terms(self) -> frozenset[int]:
-        """Return the index keys by which a filtered list of contexts finds this one. They are
-        hashes of properties such as its metadata values. The result is cached."""
+        """Return the keys under which this context is indexed, so that listing contexts with a
+        filter such as `user=42` finds it. The result is cached."""
         meta, known = self.meta, self._terms
         meta.window.tokens = self.window.tokens
         inputs = meta.metadata, problems(meta)
@@ -752,23 +776,21 @@ class Context:
         return is_changed
 
     def mark_stable(self) -> None:
-        """Mark the window's current content as its stable prefix, which appends do not change and
-        which a provider can therefore cache. A message that is still streaming at the end is not
-        included."""
+        """Record that appends will not change the window's current messages, so a provider can
+        cache them as a prompt prefix. A last message that is still streaming is excluded."""
         self.window.mark_stable(self.meta.stable_seq, self.meta.open_seq)
 
     def mark_grown(self, version: int, seq: int) -> None:
-        """Record that the streaming message `seq` was updated at `version`, so that a summary of
-        its older content is refused."""
+        """Record that the streaming message `seq` changed in context version `version`. Any summary
+        that is being made from its earlier text will be refused as outdated."""
         # Consecutive saves share one entry, or a long answer would push all other entries out.
         if self.rewritten and self.rewritten[-1][1:] == (seq, seq):
             self.rewritten.pop()
         self.mark_rewritten(version, seq, seq)
 
     def mark_rewritten(self, version: int, from_seq: int, to_seq: int) -> None:
-        """Record that the messages `from_seq` through `to_seq` were edited in the window at
-        `version`, for example by being pinned or summarized. A summary of them that was begun
-        before this version will be refused."""
+        """Record that the window's messages `from_seq` through `to_seq` changed at `version`. Any
+        summary of them that is still being written is now outdated, and will be refused."""
         self.rewritten.append((version, from_seq, to_seq))
         if len(self.rewritten) > REWRITTEN_MAX:
             self.rewritten_floor = self.rewritten.pop(0)[0]
@@ -793,11 +815,11 @@ class Context:
         )
 
     def note_joined(self, count_before: int, left: int = 0) -> None:
-        """Bring the cached storage form of the window up to date after an append, without
-        recomputing all of it.
+        """After an append, update the cached description of the window that is saved to the
+        database.
 
-        `count_before` is the position in the window at which the new entries begin. `left` is the
-        number of old entries that they replace, as when a streaming answer is updated.
+        The new entries begin at index `count_before` of the window. They replace the last `left`
+        old entries, as when a streaming answer is updated.
         """
         if (extents := self.window.extents) is not None:
             drop_last(extents, left)
@@ -811,16 +833,16 @@ class Context:
         return self.window.extents
 
     def unload_prefix(self, rows: Rows) -> None:
-        """Free the memory held by the window's older messages, which appends do not need. `rows` is
-        the function that will read them back from the database on demand."""
+        """Drop the window's older messages from memory. If they are needed again, the function
+        `rows` is called to read them from the database."""
         self.window.unload_closed(self.meta.open_seq)
         self.window.release(partial(_read_items, self.window_extents(), rows))
 
     def record(self, unsealed: Sequence[CopiedMessage] = ()) -> bytes:
         """Serialize the context's settings, counters and window.
 
-        When writing to the archive, pass the messages that are not final yet as `unsealed`, to
-        embed them in the result.
+        `unsealed` are unfinished messages to include, such as a streaming answer. Pass them when
+        writing to the Postgres archive.
         """
         self.meta.window.tokens = self.window.tokens
         window = self.window
@@ -842,7 +864,11 @@ class Context:
 def encode_record(
     meta: ContextMeta, window: WindowRecord, unsealed: Sequence[CopiedMessage] = ()
 ) -> bytes:
-    """Encode a context's settings, counters and window for storage. `read_record` decodes them."""
+    """Encode a context's settings, counters and window for storage. `read_record` decodes them.
+
+    When writing to the archive, pass the messages that are not final yet as `unsealed`, to include
+    them too.
+    """
     return _encode(Record(meta, msgspec.Raw(_encode_window(window)), unsealed))
 
 
@@ -911,9 +937,11 @@ def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
 
 
 def archived_upto(meta: ContextMeta, archive_epoch: int) -> int:
-    """Return the seq of the context's newest message that is known to be in the archive, or 0 if
-    none is. `archive_epoch` identifies the shard's current archive, since copies in a previous one
-    do not count."""
+    """Return the seq up to which a context is known to be archived, or 0.
+
+    `archive_epoch` goes up whenever the shard switches to another archive database. Progress from
+    before such a switch is ignored.
+    """
     return meta.archive.seq if meta.archive.epoch == archive_epoch else 0
 
 
@@ -923,11 +951,11 @@ def read_meta(record: bytes) -> ContextMeta:
 
 
 def read_unsealed(record: bytes) -> Sequence[CopiedMessage]:
-    """Return the messages that are embedded in a serialized context from the archive.
+    """Return the messages that were not final yet when a context was archived: a streaming message
+    and everything after it.
 
-    If a message was still streaming when the context was archived, it and all later messages are
-    stored this way instead of in the message table. Raises `msgspec.MsgspecError` for invalid
-    bytes.
+    The archive keeps these in the context's own `record` rather than in its messages table. Raises
+    `msgspec.MsgspecError` if the record is invalid.
     """
     return _records.decode(record).unsealed
 
@@ -986,10 +1014,11 @@ class WindowLoad:
         order."""
 
     def step(self, context: Context) -> bool:
-        """Read the next batch of a long window from the database. Return True if no further step is
-        needed, because the window is fully read or is short enough to read on demand.
+        """Load the next batch of a long window's messages from the database. Call this repeatedly
+        until it returns True.
 
-        Raises `RowsGone` if a message is no longer in the database.
+        A short window needs no preloading, so the first call returns True. Raises `RowsGone` if a
+        message is no longer in the database.
         """
         window, unloaded = context.window, context.window.unloaded
         # A rewrite since the last step invalidates the items that were read.
@@ -1007,10 +1036,10 @@ class WindowLoad:
 
 
 def _read_items(extents: Sequence[Extent], rows: Rows, start: int, stop: int) -> list[Item]:
-    """Read the slice `[start:stop]` of a stored window's messages and summaries.
+    """Load the entries `[start:stop]` of a saved window.
 
-    `extents` is the window's layout, and `rows` reads messages from the database. Raises `RowsGone`
-    if a message is no longer there.
+    A saved window (`extents`) refers to its messages by seq, so `rows` is called to fetch them from
+    the database. Raises `RowsGone` if one no longer exists.
     """
     wanted = extents_between(extents, start, stop)
     ranges = held_ranges(wanted)

@@ -1,8 +1,8 @@
-"""Finds the messages that contain text taken from other messages, so that erasing the original
-erases the copies too (promise H8 in docs/promises.md).
+"""Traces copied text to its source, so that erasing a message erases its copies too (see
+docs/promises.md, H8).
 
-Two kinds of message do this: the results of the tools with which a model looks up old messages, and
-the facts remembered about a user. Both say where their text came from:
+Copies occur in the results of a model's history searches, and in the facts remembered about a user.
+Both cite their sources by context id and seq:
 
     named_sources(body, "chat-2")    # {Source("chat-2", 3), Source("chat-1", 12)}
 """
@@ -25,14 +25,19 @@ MADE_FROM: Final = "made_from"
 lists the chat messages that it was learned from."""
 
 _EARLIER: Final = "earlier_sources"
-"""A legacy metadata field of the facts remembered about a user. Release 0.1 used it to list the
-messages from which earlier versions of a fact were learned. It is still read, so that erasing such
-a message erases the fact."""
+"""The metadata key under which release 0.1 listed the messages behind earlier versions of a
+remembered fact.
+
+It is still read, so that erasing one of those messages also erases the fact.
+"""
 
 RANGES_MAX: Final = 64
-"""A context keeps a list of its messages that copy text from other messages, so that an erasure can
-find the copies. This is the maximum number of seq ranges in that list. When it is full, the two
-oldest ranges are merged."""
+"""The maximum number of seq ranges with which a context tracks its derived messages. Beyond this,
+the two oldest ranges are merged.
+
+A derived message contains text taken from another message. It is tracked so that it can be erased
+along with the original.
+"""
 
 _FIELD: Final = b'"%b":' % MADE_FROM.encode()
 _SIGN: Final = "[history: "
@@ -45,13 +50,12 @@ _DEPTH_MAX: Final = 6
 
 
 class DerivedMessages(msgspec.Struct, frozen=True, array_like=True):
-    """Lists the messages of a context that may contain copies of other messages' text, such as the
-    results of a history search tool. An erasure looks for copies only in these seq ranges."""
+    """Tracks which messages may quote other messages, as the results of a search tool do. When a
+    message is erased, only these need to be checked for copies of its text."""
 
     ranges: tuple[Range, ...] = ()
     has_others: bool = False
-    """Whether the context may hold text that was copied from a different context, rather than only
-    from its own messages."""
+    """Whether this chat may contain text copied from other chats, such as search results."""
 
     def with_message(self, seq: int, body: bytes) -> "DerivedMessages":
         first, *rest = merged([*self.ranges, (seq, seq)])
@@ -62,17 +66,18 @@ class DerivedMessages(msgspec.Struct, frozen=True, array_like=True):
 
 
 def may_be_derived(body: bytes) -> bool:
-    """Check, without parsing, whether a message may contain text from other messages. False
-    positives are possible."""
+    """Quickly check whether a message's JSON may hold text taken from other messages, such as a
+    history search result or a remembered fact. False positives are possible."""
     return b"[history: " in body or _FIELD in body
 
 
 def named_sources(body: bytes, own_id: str) -> set[Source]:
-    """Return the messages from which the message with this JSON `body` took its text. `own_id` is
-    the id of the context that contains it.
+    """Return the messages that a stored message cites as the source of its text.
 
-    Only remembered facts about a user and the results of history lookup tools have sources. For any
-    other message, the set is empty.
+    For example, a search tool's result cites the messages that it found, and a fact remembered
+    about a user cites where it was said. Ordinary messages cite nothing.
+
+    `body` is the message's JSON, and `own_id` is the id of its context.
     """
     if not may_be_derived(body):
         return set()
@@ -88,11 +93,13 @@ def named_sources(body: bytes, own_id: str) -> set[Source]:
 
 
 def is_lost(source: Source, erased: Collection[int], own_id: str) -> bool:
-    """Return whether text that was copied from the message `source` must be erased, because the
-    original was.
+    """Return whether a message must be erased because the message that it was derived from has
+    been.
 
-    `erased` has the seqs that were erased in the source's context, and includes 0 if that whole
-    context was. `own_id` is the id of the context that holds the copy.
+    Args:
+        source: The original message.
+        erased: The seqs erased from the original's context. 0 stands for the whole context.
+        own_id: The id of the context that holds the derived message.
     """
     # A fact in a profile may come from any message up to its source.
     if is_profile(own_id):
@@ -101,8 +108,8 @@ def is_lost(source: Source, erased: Collection[int], own_id: str) -> bool:
 
 
 def entry_sources(entry: Mapping[str, Any]) -> list[Source]:
-    """Return the chat messages from which a remembered fact about a user was learned, keeping only
-    the newest of each chat. `entry` is the decoded message that stores the fact."""
+    """Return where a remembered fact about a user was learned: the newest source message in each
+    chat. `entry` is the stored fact, as decoded JSON."""
     found = list[Source]()
     for field in _EARLIER, MADE_FROM:
         with suppress(msgspec.ValidationError):  # An app has written something else there.
@@ -111,8 +118,7 @@ def entry_sources(entry: Mapping[str, Any]) -> list[Source]:
 
 
 def latest_sources(sources: Iterable[Source]) -> list[Source]:
-    """Given references to messages in several contexts, keep only the one with the highest seq for
-    each context."""
+    """Reduce a list of message references to one per context: the one with the highest seq."""
     seqs: dict[str, int] = {}
     for each in sources:
         seqs[each.context_id] = max(each.seq, seqs.get(each.context_id, 0))
@@ -120,8 +126,8 @@ def latest_sources(sources: Iterable[Source]) -> list[Source]:
 
 
 def _results(value: Any, depth: int) -> Iterator[str]:
-    """Yield the strings in a tool's output that quote old messages, which begin with "[history: ".
-    Nested objects and JSON strings are searched too, because SDKs wrap outputs."""
+    """Yield the excerpts of old messages that a history lookup tool returned to the model. `value`
+    is the tool's output, which an SDK may have wrapped in objects or JSON strings."""
     if isinstance(value, str) and value.startswith(_SIGN):
         yield value
     elif isinstance(value, str) and _SIGN in value and depth < _DEPTH_MAX:

@@ -1,9 +1,10 @@
-"""Replaces erased messages by empty placeholders (tombstones), and records which were erased.
+"""Replaces erased messages with empty placeholders, and records which were erased. A placeholder
+looks like this:
 
-    redacted(StoredMessage(3, body, info), erasures)    # {"seq": 3, "parts": [], "erased": true}
+    {"seq": 3, "parts": [], "erased": true}
 
-Some model providers put a summary of the chat into an answer. Erasing any earlier message erases
-that summary too, but not the rest of the answer.
+Some model providers embed a summary of the chat in an answer. That summary could repeat the erased
+text, so it is removed too. The rest of the answer stays.
 """
 
 from collections.abc import Iterable, Sequence
@@ -18,11 +19,11 @@ from context_windows.messages.parts import PROVIDER_SUMMARY, describe_part, enco
 from context_windows.window.items import Info
 
 ERASED_DIGEST: Final = bytes(16)
-"""The all-zero value that overwrites the stored hash of erased content, since the real hash could
-confirm a guess at the text.
+"""The placeholder for the hash of erased content. The real hash must go, because it could confirm a
+guess at the text.
 
-Retry detection treats this value as matching any content, so a retried request cannot store the
-text again.
+These hashes serve to recognise retried requests. The placeholder matches any content, so a late
+retry cannot store the erased text again.
 """
 
 _KEPT: Final = ("seq", "revision", "parent", "id", "role")
@@ -41,11 +42,8 @@ class Erasure(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The value of the context's change counter just after the message was erased. An archived copy
     with a lower value still contains the erased text."""
     is_whole: bool = True
-    """Whether the entire message was erased.
-
-    Some model providers embed a summary of the chat in an answer. Erasing an earlier message
-    removes only that summary from the answer, and this is then False.
-    """
+    """True if the whole message was erased. False if only a chat summary that the model provider
+    had embedded in it was removed, because that summary covered another, erased message."""
 
 
 def erased_seqs(erasures: Iterable[Erasure]) -> list[int]:
@@ -73,9 +71,8 @@ def all_redacted(
 
 
 def omitted(message: StoredMessage) -> StoredMessage:
-    """Return an empty placeholder for a message, without its content or id. When one branch of a
-    chat is copied to a new context, these stand in for the other branches, so that all seqs stay
-    the same."""
+    """Return an empty placeholder for a message that is left out when a chat is copied. The
+    placeholder lets later messages keep their seqs."""
     return _tombstone(message, [name for name in _KEPT if name != "id"])
 
 
@@ -89,8 +86,8 @@ def _tombstone(message: StoredMessage, kept: Sequence[str] = _KEPT) -> StoredMes
 
 
 def _without_summaries(message: StoredMessage) -> StoredMessage:
-    """Return a copy of a message in which any chat summary that the model provider embedded is
-    replaced by empty text."""
+    """Return the message with any summaries of the chat blanked out. Some model providers embed
+    such summaries in their answers, and they may repeat text that has since been erased."""
     body, info = _decode(message.body), info_decoder.decode(message.info)
     parts, tokens = list(info.parts), info.tokens
     for position, part in enumerate(info.parts):

@@ -3,10 +3,8 @@
 A file is stored once per shard, under its SHA-256, for as long as a context or an upload refers to
 it.
 
-An upload always sends the whole file, even if the leader already has it. Another replica may have
-deleted its unused copy, and all replicas must reach the same state (promise W5 in
-docs/promises.md). Always uploading also keeps a tenant from learning which files others have
-stored.
+A file is uploaded in full even if the leader already has it, because another replica may have
+deleted its unused copy. This also keeps a tenant from learning which files others have stored.
 """
 
 from dataclasses import dataclass, field
@@ -32,9 +30,8 @@ The value is part of the storage format."""
 
 
 class Upload(msgspec.Struct, array_like=True):
-    """Tracks a transfer into a shard that is too large for one Raft log entry. It carries either
-    the files attached to new messages, or the rows of a context that is being forked or
-    restored."""
+    """The progress of an upload that is split over several Raft log entries because of its size.
+    The data is either attached files, or the rows of a context that is being forked or restored."""
 
     context_id: str
     """The id of the context that receives the uploaded data. It is empty when a whole backup is
@@ -43,17 +40,17 @@ class Upload(msgspec.Struct, array_like=True):
     """How many chunks of each file in the upload have arrived so far, keyed by the file's
     SHA-256."""
     parts: int = 0
-    """The number of batches of rows that have arrived so far, when a context is being forked or
-    restored."""
+    """How many batches of a context's database rows have arrived so far. Forks and restores copy a
+    context in such batches."""
     ordinal: int = 0
-    """While a context is being forked or restored, the database key under which its incoming rows
-    are stored. Otherwise 0."""
+    """The database key of the new context, if this upload is a fork or a restore. It is 0 for a
+    file upload."""
     last_seq: int = 0
-    """While a context is being forked or restored, the seq of the last message that has been copied
-    so far."""
+    """The seq of the last message received so far. Used only when the upload carries a chat that is
+    being copied or restored."""
     source_id: str = ""
-    """If this upload forks a context, the id of the original. Erasing something in the original
-    then cancels the upload, so that erased text is not copied."""
+    """The id of the context being copied, if this transfer is for a fork. Erasing data in that
+    context cancels the transfer, so that the erased text is not copied."""
 
 
 class StoreChunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk/1"):
@@ -62,7 +59,7 @@ class StoreChunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk/1"):
 
     at_ms: int
     upload: bytes
-    """The upload's random id."""
+    """The random id of the file upload that this chunk belongs to."""
     context_id: str
     digest: bytes
     size_bytes: int
@@ -72,7 +69,7 @@ class StoreChunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk/1"):
 
 
 class EndUpload(msgspec.Struct, frozen=True, array_like=True, tag="upload-end/1"):
-    """A command that ends a file upload, a fork or a restore, and deletes whatever it has stored
+    """A command that cleans up after a file upload, fork or restore. It deletes any uploaded data
     that no context uses."""
 
     at_ms: int

@@ -1,12 +1,10 @@
-"""Tracks the messages that a user has hidden from the model, either one by one or by clearing the
-chat.
+"""Tracks the messages that a user has hidden from the model, one by one or by clearing the chat.
 
-    hiding = Hiding().with_hidden([(3, 4)], version=10, newest_seq=8)
-    hiding.with_shown([(4, 4)], version=12).hidden    # message 3, since version 10
+    hiding = Hiding().with_hidden([(3, 4)], version=10, newest_seq=8)  # hide messages 3 to 4
+    hiding = hiding.with_shown([(4, 4)], version=12)                   # now only 3 is hidden
 
-A hidden message stays in the chat's history. But no new window may contain it, or a summary or
-quote of it, on any branch of the chat. See "Hiding is a switch to the same head" in
-docs/design/windows.md for the reasons.
+A hidden message stays in the chat's history. But no new window, on any branch, may contain,
+summarize or quote it. See docs/design/windows.md for the reasons.
 """
 
 from collections.abc import Iterable, Sequence
@@ -26,9 +24,11 @@ RANGES_MAX = 1_000
 takes about 12 bytes to store."""
 
 UNDONE_MAX = 64
-"""When messages are hidden from the model and later unhidden, the context remembers that period,
-because windows saved during it lack those messages. This is the maximum number of periods
-remembered."""
+"""Maximum number of past periods of hiding that a context remembers.
+
+A period lasts from hiding messages from the model until unhiding them. Windows saved in that time
+lack those messages.
+"""
 
 
 class Hidden(NamedTuple):
@@ -40,10 +40,10 @@ class Hidden(NamedTuple):
     """The context's version when these messages were hidden from the model. Only summaries from
     before this version can contain their text."""
     newest_seq: int = 0
-    """The chat's newest seq at the moment when these messages were hidden from the model.
+    """The chat's newest seq when this range of messages was hidden from the model.
 
-    Some providers embed a summary of the chat in an answer. Such answers up to this seq could
-    reveal the hidden text, so they are hidden too.
+    Some providers embed a summary of the chat in their answers. Up to this seq, such a summary
+    could reveal the hidden text, so those answers are hidden too.
     """
 
 
@@ -52,12 +52,11 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
 
     hidden: tuple[Hidden, ...] = ()
     cleared: tuple[Hidden, ...] = ()
-    """The messages that are hidden from the model because the user cleared the chat. The ranges run
-    from seq 1 without gaps. The system prompt stays visible even though they cover it."""
+    """The ranges of messages that are hidden from the model because the user cleared the chat. They
+    start at seq 1 and have no gaps. Clearing never hides the system prompt."""
     undone: tuple[Range, ...] = ()
-    """The past periods during which some messages were temporarily hidden from the model, as ranges
-    of context versions. A window that was saved in such a period may lack messages that are now
-    visible again."""
+    """Ranges of context versions whose saved windows may be incomplete. They lack messages that
+    were hidden from the model at the time, and have been unhidden since."""
 
     @property
     def cleared_seq(self) -> int:
@@ -87,7 +86,8 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
             )
 
     def hidden_with(self, seq: int, ranges: Sequence[Range]) -> list[Range]:
-        """Return the messages in `ranges` that were hidden by the same request as message `seq`."""
+        """Narrow the seq `ranges` to the messages that were hidden from the model together with
+        message `seq`. This lets a tool call and its results be unhidden together."""
         versions = [each.version for each in self.hidden if each.first <= seq <= each.last]
         together = spans(each for each in self.hidden if each.version in versions)
         return without(ranges, without(ranges, together))
@@ -97,10 +97,10 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return replace(self, hidden=hidden, undone=undone)
 
     def with_cleared(self, seq: int, version: int, newest_seq: int) -> "Hiding":
-        """Return a copy in which the chat is cleared up to `seq`, so that the model no longer gets
-        those messages. A lower `seq` than before makes the messages after it visible again.
+        """Return a copy which records that the user has cleared the chat up to `seq`, hiding those
+        messages from the model. This replaces any earlier cut-off, even a higher one.
 
-        `version` and `newest_seq` are the context's version and last seq at the time of the change.
+        `version` and `newest_seq` are the context's current version and last seq.
         """
         cleared, undone = self._without(self.cleared, [(seq + 1, self.cleared_seq)], version)
         if seq > self.cleared_seq:
@@ -112,10 +112,10 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
     def _without(
         self, entries: Sequence[Hidden], ranges: Sequence[Range], version: int
     ) -> tuple[tuple[Hidden, ...], tuple[Range, ...]]:
-        """Unhide the messages in `ranges`, by removing them from the hidden ranges in `entries`.
+        """Unhide the messages in `ranges`, as of context version `version`.
 
-        Returns the remaining entries, and the updated list of past periods in which messages were
-        hidden. The periods that this call adds end just before `version`.
+        Returns the `entries` that stay hidden, and a new value for `self.undone`, which records
+        during which versions messages used to be hidden.
         """
         kept, undone, ranges = list[Hidden](), list(self.undone), merged(ranges)
         for each in entries:
@@ -126,8 +126,9 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return tuple(kept), tuple(merged(undone)[-UNDONE_MAX:])
 
     def up_to(self, last_seq: int, version: int) -> "Hiding":
-        """Return which messages are hidden in a copy of the context, such as a fork, that has only
-        the messages up to `last_seq` and starts at `version`."""
+        """Copy this record of hidden messages for a fork or other partial copy of the chat.
+        Anything after message `last_seq` is left out. `version` is the context version at which the
+        copy starts."""
 
         def cut(entries: Iterable[Hidden]) -> tuple[Hidden, ...]:
             return tuple(
@@ -140,13 +141,13 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return Hiding(cut(self.hidden), cut(self.cleared), tuple(undone))
 
     def on_branch(self, prompt_seq: int, provider_summaries: Sequence[int]) -> list[Hidden]:
-        """Return all ranges of messages that must be kept from the model, whether they were hidden
-        individually or by clearing the chat.
+        """Return the ranges of messages that the model must not see, because they were hidden or
+        the chat was cleared.
 
         Args:
-            prompt_seq: The seq at which the system prompt ends. Clearing does not hide the prompt.
-            provider_summaries: The seqs of the answers in which the model provider summarized the
-                chat. Those that could reveal a hidden message are hidden too.
+            prompt_seq: The last seq of the system prompt, which stays visible after clearing.
+            provider_summaries: The seqs of chat summaries written by the model's provider. A
+                summary that could reveal a hidden message is hidden too.
         """
         entries = [*self.hidden]
         for each in self.cleared:
@@ -161,14 +162,13 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
 
 
 def spans(hidden: Iterable[Hidden]) -> list[Range]:
-    """Return the seqs of these hidden messages as sorted (first, last) ranges, merging any that
-    overlap or touch."""
+    """Return the seqs of messages that a user has hidden from the model, merged into sorted (first,
+    last) ranges."""
     return merged([each[:2] for each in hidden])
 
 
 def may_reveal(summary: Summary, hidden: Iterable[Hidden]) -> bool:
-    """Return whether a summary could reveal a message that a user hid from the model after the
-    summary was written."""
+    """Return whether a summary covers a message that has since been hidden from the model."""
     return any(
         each.first <= summary.last
         and summary.first <= each.last
@@ -180,10 +180,11 @@ def may_reveal(summary: Summary, hidden: Iterable[Hidden]) -> bool:
 def without_derived(
     extents: Sequence[Extent], hidden: Sequence[Hidden], provider_summaries: Sequence[int] = ()
 ) -> tuple[list[Extent], list[Range]]:
-    """Clean a window's stored layout (`extents`) of every summary, quote and note that could reveal
-    a hidden message. The hidden messages themselves are left for the caller to remove.
+    """Remove the summaries, quotes and notes that could reveal a `hidden` message to the model. The
+    caller must remove the hidden messages themselves.
 
-    Returns the new layout, and the seq ranges that are no longer covered by a summary.
+    `extents` are the entries of a stored window. Returns the remaining entries, and the seq ranges
+    that have lost their summary.
     """
     gone, held = Branch(spans(hidden)), Branch(held_ranges(extents))
     # Messages before a provider's summary count as zero tokens. Without it, they count again.

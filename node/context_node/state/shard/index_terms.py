@@ -1,10 +1,10 @@
-"""Computes the keys of the index that is used to filter lists of contexts.
+"""Computes the index keys that make it fast to filter a list of contexts, for example by user.
 
-A key, called a term, is a 64-bit hash, so the index reveals no metadata values. A context is
-indexed under its scalar top-level metadata fields, some prefixes of its id, and its problems, such
-as being over budget.
+A context gets a key, or *term*, for each property that it can be found by: a metadata value, a
+prefix of its id, or a problem such as being over budget. Terms are 64-bit hashes, so the index
+reveals no metadata.
 
-We keep the terms few, because each new message has to update all of its context's index entries.
+Keep the terms few, because every new message updates all of its context's index entries.
 """
 
 import math
@@ -16,12 +16,11 @@ from typing import Any, Final
 import msgspec
 
 EVERY: Final = 0
-"""The key under which every context is entered in the index for lists of contexts, so that a list
-without a filter finds them all."""
+"""The index key that all contexts share. Looking it up lists contexts without a filter."""
 
 WIDE: Final = 1
-"""A special index key for contexts that have too many metadata fields to index individually. A
-query that filters by metadata must examine every context under this key."""
+"""The catch-all key in the index that finds contexts by metadata. Contexts with too many fields to
+index are filed under it, and every metadata query checks them one by one."""
 
 FIELDS_MAX: Final = 32
 
@@ -50,8 +49,8 @@ def index_terms(context_id: str, metadata: bytes, problems: Sequence[str] = ()) 
 
 
 def indexed_prefixes(text: str) -> list[str]:
-    """Return the prefixes under which a context id that begins with `text` is indexed, shortest
-    first. "acme:ann:chat" gives "acme:" and "acme:ann:"."""
+    """Return the prefixes of `text` by which contexts can be looked up in the index, shortest
+    first. For example, the id "acme:ann:chat" gives "acme:" and "acme:ann:"."""
     first = _SEPARATOR.search(text)
     if first is None:
         return []

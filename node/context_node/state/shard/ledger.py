@@ -36,8 +36,8 @@ class Charge(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class NoteUsage(msgspec.Struct, frozen=True, array_like=True, tag="charge/1"):
-    """A command that adds a model call's tokens to the usage statistics, for a call whose answer is
-    not stored as a message. The usage is dated when the command is applied."""
+    """A command that records the token usage of a model call that adds no message to the chat, such
+    as a call for a summary. The usage is timestamped when the command is applied."""
 
     at_ms: int
     charge: Charge
@@ -52,7 +52,11 @@ def difference(before: TokenUsage, after: TokenUsage) -> TokenUsage:
 
 
 def with_report(known: bytes, key: str) -> bytes | None:
-    """Remember the idempotency key of a token usage report. `known` holds the concatenated hashes
-    of recent keys. Return it with this key's hash added, or None if the key was seen before."""
+    """Add a usage report's idempotency key to those already seen, so that a retry is not counted
+    twice.
+
+    `known` is the concatenated hashes of recent keys. Returns its new value, or None if `key` is a
+    duplicate.
+    """
     digest = blake2b(key.encode(), digest_size=REPORT_BYTES).digest()
     return None if digest in known else (known + digest)[-REPORTS_MAX * REPORT_BYTES :]

@@ -1,7 +1,7 @@
 """Filters and sorts contexts for the API that lists them.
 
-A filter can test a single context (`ListFilter.matches`), or be turned into index lookups
-(`ListFilter.searches`). The lookups must find every context that passes the test.
+`ListFilter.matches` checks one context, and `ListFilter.searches` gives the database index lookups
+that find candidates. The lookups must never miss a context that `matches` accepts.
 """
 
 from typing import Any, NamedTuple
@@ -23,9 +23,11 @@ puts the newest first. The timestamp is 0 if the list is sorted by id."""
 
 
 class Search(NamedTuple):
-    """One index lookup for a filtered list of contexts. It finds the contexts that are indexed
-    under all the keys in `terms`. If `is_exact` is false, it may find too many, and each must be
-    checked against the filter."""
+    """An index lookup for the contexts that match a filter.
+
+    `terms` are the index keys that a context must all have. Unless `is_exact` is true, the results
+    can include false positives.
+    """
 
     terms: tuple[int, ...]
     is_exact: bool

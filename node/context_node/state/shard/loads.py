@@ -1,9 +1,8 @@
-"""The commands that copy whole contexts into a shard: from a backup, from the archive, or from
-another context (a fork). The code calls such a copy a *load*.
+"""The commands that copy whole contexts into a shard from a backup, the archive or another context.
+The code calls such a copy a *load*.
 
-The database rows travel through the Raft log in numbered parts, each of which is applied once.
-Clients cannot see a context until it is complete. If the request dies halfway, its rows are cleaned
-up like those of an abandoned file upload.
+The data goes through the Raft log in numbered parts, each applied once. Clients cannot see a
+context until all of it has arrived. If the copy is abandoned, its data is deleted later.
 """
 
 import msgspec
@@ -16,23 +15,23 @@ ROW_BYTES = 50
 size of a batch of rows."""
 
 PART_MESSAGES_BYTES_MAX = 2 << 20
-"""How many bytes of messages, before compression, go into one Raft log entry when a context is
-restored or forked. An entry may exceed this by one message. Entries are kept small because a
-replica unpacks and indexes each without a pause."""
+"""The maximum uncompressed bytes of messages per Raft log entry when a context is restored or
+copied. The last message may go over. Larger entries would block a replica for too long."""
 
 IdRow = tuple[bytes, int, int, int, bytes]
-"""The database row that detects a retried append of a message: (hash of the message's id, seq,
-context version, token estimate, hash of the content)."""
+"""A database row that remembers a message's id, so that a retried append is not stored twice.
+
+Its fields are (id hash, seq, context version, token estimate, content hash).
+"""
 
 KeyRow = tuple[bytes, int, int, bytes, bytes]
-"""The database row of an idempotency key: (hash of the key, its serial number, time of use in ms,
-hash of the request, encoded result)."""
+"""The database row of an idempotency key: (hash of the key, its position among the context's keys,
+time of use in ms, hash of the request, encoded result)."""
 
 
 class ContextEnd(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The data that completes a forked or restored context after its messages have been copied. It
-    has the context's id, its serialized settings and window (`record`), its instructions and tools,
-    and its list of files."""
+    """The last piece of data sent when a context is copied or restored, after all its messages.
+    `record` holds the context's serialized settings and window."""
 
     id: str
     record: bytes
@@ -48,8 +47,8 @@ class ContextEnd(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A batch of database rows of one context that is being restored or forked. In a backup with
-    many contexts, `end` marks the last batch of each."""
+    """A batch of one context's database rows, such as its messages. Restores and forks copy a
+    context as a series of these."""
 
     first_seq: int = 0
     messages: list[bytes] = []
@@ -60,18 +59,17 @@ class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """Saved snapshots of the earlier windows of the context being copied, as (version, encoded
     snapshot) pairs."""
     end: ContextEnd | None = None
-    """A backup is restored as a series of row batches for one context after another. This field is
-    set on each context's last batch, and holds its id, settings and window. Forks and restores from
-    the archive do not use it."""
+    """The id, settings and window of the context whose rows end with this batch. Set only when
+    restoring a backup, where it separates one context's rows from the next one's."""
     patched: list[PatchedRow] = []
-    """The edits that clients made to the metadata of the messages being copied. If two rows have
-    the same seq, the later one wins."""
+    """The changes that clients made to messages' metadata after appending them. If several entries
+    are for the same message, the last one wins."""
     chunks: list[tuple[bytes, int, bytes]] = []
     """The content of the files attached to the context being copied, as (the file's SHA-256, chunk
     number, bytes)."""
 
     def size_bytes(self) -> int:
-        """Estimate the encoded size of the batch."""
+        """Estimate how many bytes this batch of database rows takes when serialized."""
         size = ROW_BYTES * (1 + len(self.ids) + len(self.keys)) + sum(map(len, self.messages))
         size += sum([len(record) for _, record in self.rewrites])
         size += sum([row_bytes(row.members) for row in self.patched])
@@ -80,11 +78,10 @@ class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class LoadPart(msgspec.Struct, frozen=True, array_like=True):
-    """The database rows that one Raft log entry carries during a restore or a fork. The parts of a
-    transfer are numbered from 1.
+    """One chunk of the data that a restore or fork writes to a shard. Each chunk travels in one
+    Raft log entry, and `number` counts them from 1.
 
-    When a backup is restored, an empty part signals the end, and the shard then serves clients
-    again.
+    The restore of a backup ends with an empty chunk, which reopens the shard to clients.
     """
 
     name: str
@@ -93,9 +90,12 @@ class LoadPart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Completion(msgspec.Struct, frozen=True, array_like=True):
-    """The last data sent when a context is forked or restored from the archive, after all of its
-    messages. It has the context's settings and window, and says which repairs are needed before
-    clients may see it."""
+    """The final piece of a context that is being copied from another context or restored from the
+    archive.
+
+    It follows the messages, and holds the settings and the window. It also lists repairs to make
+    before clients see the context, such as messages to erase again.
+    """
 
     end: ContextEnd
     patched: tuple[PatchedRow, ...] = ()
@@ -105,8 +105,8 @@ class Completion(msgspec.Struct, frozen=True, array_like=True):
     """Whether the restored context's window must be rebuilt from its newest messages, because some
     of its messages were lost."""
     erasures: tuple[int, ...] = ()
-    """The seqs of the messages that were erased after they had been archived, and must be erased
-    again in the restored context."""
+    """The seqs of the messages to erase once the context is restored. Users had erased them after
+    they were archived, so the restore could otherwise bring them back."""
 
 
 class ShardRestore(msgspec.Struct, frozen=True):
@@ -140,8 +140,8 @@ class LoadRows(msgspec.Struct, frozen=True, array_like=True, tag="load/1"):
     at_ms: int
     part: LoadPart
     start: Upload | None = None
-    """Says which context is being created, when this command is the first of a fork or of a restore
-    from the archive. It is None in all other commands."""
+    """Identifies the context to create. Copying a chat, or restoring it from the archive, takes a
+    series of these commands, and only the first sets this field."""
 
 
 CANCELLED = "cancelled"
@@ -156,40 +156,42 @@ class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
     backup: str = ""
     is_running: bool = False
     incarnation_base: int = 0
-    """An offset that keeps the internal numbers of contexts unique after a backup is restored.
+    """The starting point for numbering contexts after a restore.
 
-    Ids can be reused, so each new context also gets a number, its incarnation: this offset plus the
-    Raft log index of its creation. A restored cluster has a new log, so the restore sets the offset
-    from the clock to avoid repeating old numbers. The restored contexts get the offset itself as
-    their number.
+    A context has an *incarnation* number, which tells it apart from deleted contexts with the same
+    id. Restored contexts get this base. New ones get the base plus the current Raft log index. The
+    base comes from the clock, because log indexes start over in a restored cluster.
     """
 
 
 class BeginRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-begin/1"):
-    """A command that starts restoring a backup into an empty shard, and closes the shard to
-    clients.
+    """A command that closes an empty shard to clients and starts restoring a backup into it.
 
-    `next_ordinal` is the shard's counter of created contexts when the leader found it empty. The
-    command is refused if that counter has changed. If `backup` is `CANCELLED`, the command instead
-    starts to undo an unfinished restore.
+    It is refused if a context was created after the leader found the shard empty. To detect that,
+    `next_ordinal` holds the shard's context counter from that moment.
+
+    With `backup=CANCELLED`, it starts to undo an unfinished restore instead.
     """
 
     at_ms: int
     backup: str
     next_ordinal: int
     reached_ms: int = 0
-    """The backup's timestamp, if a wrong clock put it in the future. The shard keeps it so that
-    later erasures still count as newer than the backup."""
+    """The backup's timestamp in Unix milliseconds, set only if a wrong clock dated the backup in
+    the future.
+
+    Without it, an erasure made after this restore would appear to be older than the backup.
+    """
 
 
 class EndRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-end/1"):
-    """A command that finishes restoring a backup, and reopens the shard to clients.
+    """A command that ends the restore of a backup, and reopens the shard to clients.
 
-    `parts` is the number of batches that were sent. If `is_cancelled` is set, the shard also
-    forgets the backup's name, so that it can be restored again from the start.
+    `parts` is how many batches of data the restore sent. `is_cancelled` abandons the restore, so
+    that a later attempt starts from the beginning.
 
-    A replica must flush its pending writes before it applies this command, because restored
-    contexts can be read only from the database.
+    Flush the replica before applying this command: restored contexts cannot be read until they are
+    in the database.
     """
 
     at_ms: int

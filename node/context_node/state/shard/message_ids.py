@@ -1,9 +1,7 @@
-"""Recognises a retried append by the ids that the client gave its messages, so that they are not
-stored twice (promise H4 in docs/promises.md).
+"""Uses client-chosen message ids to recognise a retried append, so that no message is stored twice.
 
-Each id is stored with a hash of the message's content. A streamed message also keeps the hashes of
-its earlier saves. Idempotency keys do the same job for whole requests, and are handled in
-`shard_state`.
+Each id is stored with a hash of the message's content. For a streamed message, the hashes of its
+earlier versions are kept too.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,9 +19,8 @@ from context_windows.preparation.prepared_messages import PreparedMessage
 def known_rows(
     context: Context, messages: Sequence[PreparedMessage], found: Found
 ) -> dict[str, IdRow]:
-    """Find out which of these messages the context already has, judging by their ids. Return what
-    is stored for each known id. `found` holds the rows that were read from the database for this
-    command."""
+    """Look up the ids of incoming messages, to detect retried appends. Returns the stored row for
+    each id that the context already has. `found` holds rows prefetched from the database."""
     return {
         message.id: row
         for message in messages
@@ -35,11 +32,10 @@ def known_rows(
 def first_result(
     tree: Tree, messages: Sequence[PreparedMessage], rows: Mapping[str, IdRow]
 ) -> CommandResult:
-    """Return the result that an append got the first time, now that the client has retried it.
-    `rows` holds what is stored for its message ids.
+    """Return the original result of an append that the client has retried. `rows` maps message ids
+    to the records saved by the first attempt.
 
-    Raises `IdempotencyConflict` if it is not an exact retry, because messages were added, changed
-    or reordered.
+    Raises `IdempotencyConflict` if the retry adds, changes or reorders messages.
     """
     revisions: list[IdRow] = []
     for message in messages:
@@ -65,8 +61,8 @@ def first_result(
 
 
 def _follows(tree: Tree, before: IdRow, row: IdRow) -> bool:
-    """Return whether two stored messages could have been sent one after the other in a single
-    append, to check that a request is a true retry."""
+    """Return whether message `row` could have come right after message `before` in one append
+    request. This helps to tell a retried request from one that merely reuses message ids."""
     # If the append updated the first message, other messages may lie between the two.
     is_revised = len(before.digest) > DIGEST_BYTES and before.version == row.version
     return tree.parent(row.seq) == before.seq or (is_revised and before.seq < row.seq)
@@ -74,8 +70,8 @@ def _follows(tree: Tree, before: IdRow, row: IdRow) -> bool:
 
 # A save that sent only the new text uses two hashes: of the request, and of the resulting content.
 FORMER_MAX = 32
-"""How many hashes of a streaming message's earlier saves are kept, so that a delayed retry of one
-of those saves is recognised."""
+"""The maximum number of earlier content hashes kept for a streaming message. Such a message is
+saved many times, and the hashes let the node recognise a late retry of an old save."""
 
 DIGEST_BYTES = 16
 _FORMER = Struct(f">{DIGEST_BYTES}sQQ")
@@ -84,35 +80,38 @@ DIGESTS_BYTES_MAX = DIGEST_BYTES + FORMER_MAX * _FORMER.size
 
 
 def is_id_digest(digest: bytes) -> bool:
-    """Return whether these bytes have a valid length for the stored hashes of a message: its
-    content hash, followed by a fixed-size entry for each earlier save."""
+    """Return whether `digest` has a valid length for a message's concatenated hashes, which are
+    stored to recognize retried writes."""
     return len(digest) <= DIGESTS_BYTES_MAX and len(digest[DIGEST_BYTES:]) % _FORMER.size == 0
 
 
 def with_former(digest: bytes, former: IdRow) -> bytes:
-    """Build the hash field to store when a streaming message is updated.
+    """Return the hash of a streaming message's new content (`digest`), followed by a short history
+    of the message's earlier saves.
 
-    It starts with `digest`, the hash of the new content. The hashes and results of recent saves
-    follow, taken from the previous row, `former`. They let us recognise a late retry of an older
-    save, which would otherwise bring back old content.
+    The history comes from `former`, the row stored for the previous save. It lets the node
+    recognise a late retry of an old save, which must not overwrite newer text.
     """
     last = _FORMER.pack(former.digest[:DIGEST_BYTES], former.version, former.estimate)
     return (digest + last + former.digest[DIGEST_BYTES:])[:DIGESTS_BYTES_MAX]
 
 
 def with_delta(row: IdRow, delta_digest: bytes) -> IdRow:
-    """Return a copy of a streaming message's `row` that also remembers `delta_digest`, the hash of
-    a request that added text to the message. If that request is retried, the text is then not added
-    twice."""
+    """Remember a request that added text to a streaming message, so that a retry does not add it
+    twice. Returns a copy of the message's `row` that includes the request's hash,
+    `delta_digest`."""
     own, formers = row.digest[:DIGEST_BYTES], row.digest[DIGEST_BYTES:]
     digests = own + _FORMER.pack(delta_digest, row.version, row.estimate) + formers
     return IdRow(row.seq, row.version, row.estimate, digests[:DIGESTS_BYTES_MAX])
 
 
 def find_revision(row: IdRow, digest: bytes) -> IdRow | None:
-    """Check whether a message was already saved with the content that has this `digest`. Return the
-    seq, version and token estimate of that save, or None. An erased message matches any digest, so
-    a retry cannot bring it back."""
+    """Detect a retry by looking for an earlier save of a message with the same content hash
+    (`digest`). `row` records the message's saves.
+
+    Returns the matching save, or None. An erased message always matches, so that a retry cannot
+    bring it back.
+    """
     if row.digest[:DIGEST_BYTES] in (digest, ERASED_DIGEST):
         return row
     for former, version, estimate in _FORMER.iter_unpack(row.digest[DIGEST_BYTES:]):

@@ -1,12 +1,12 @@
-"""Tracks *open* messages: unfinished ones, such as streaming answers, which a client can update by
+"""Tracks *open* messages: unfinished ones, such as streaming answers. A client updates one by
 appending again with the same id.
 
 A message stays open until the client marks it as final or it times out. A chat's newest message
 never times out, because a person may take days to approve a tool call in it.
 
-An open message and all messages after it are kept in memory (`Context.tail`). Backups and the
-archive also copy them along with the context's settings. That is why only a limited amount may be
-appended after an open message.
+Only a limited amount may be appended after an open message, because everything from there on is
+costly to keep. It stays in memory (`Context.tail`), and is copied whenever the context's settings
+are backed up or archived.
 """
 
 import msgspec
@@ -19,8 +19,8 @@ OPEN_MS = 600_000
 has no such time limit."""
 
 FOLLOWERS_MAX, FOLLOWER_BYTES_MAX = 100, 4 << 20
-"""A streaming message can no longer be updated once more than this many messages, or bytes, have
-been appended after it."""
+"""How many messages, and how many bytes, may follow a streaming message before it stops accepting
+updates. They are limited because they are all kept in memory until it is final."""
 
 
 class OpenMessage(msgspec.Struct, array_like=True):
@@ -35,15 +35,17 @@ class OpenMessage(msgspec.Struct, array_like=True):
     """The billed token usage reported for this streaming message so far. It is already included in
     the context's totals, so a later save must not count it again."""
     is_late: bool = False
-    """Whether this answer arrived after the user's next message, and was placed before it in the
-    window."""
+    """Whether the user sent another message before this answer arrived. The window then shows the
+    answer ahead of that message."""
     is_recorded: bool = False
-    """Whether a snapshot of the window has been stored since this streaming message was last saved.
-    If so, its next update must store a new snapshot."""
+    """Whether a snapshot of the window was taken after this streaming message was last saved.
+
+    Snapshots let clients look up past windows. The message's next update would make that snapshot
+    outdated, so it must take a new one.
+    """
     has_cut_bounds: bool = False
-    """Whether the token counts for truncated forms of this streaming message are only upper bounds.
-    Compaction uses those counts when it shortens a long message. A save that sends only the new
-    text may skip computing them exactly."""
+    """Whether this streaming message still needs an exact count of the tokens it would take if
+    truncated. Until then, only upper bounds are stored."""
 
     def has_timed_out(self, last_seq: int, now_ms: int) -> bool:
         return self.seq < last_seq and now_ms >= self.saved_at_ms + OPEN_MS

@@ -31,8 +31,8 @@ from context_windows.window.ranges import Range
 from context_windows.window.window import Window
 
 LaterMessage = tuple[int, bytes, Info]
-"""A message that was appended after a snapshot of the window was taken, as (seq, JSON, role and
-token counts)."""
+"""A message to add to a saved snapshot when reconstructing a past window, as (seq, JSON body,
+`Info`). `Info` holds its role and token counts."""
 
 
 class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -53,18 +53,18 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     rewritten_version: int = 0
     why: Why = UNCHANGED
     head: int | None = None
-    """The seq of the last message on the chat's active branch when this window snapshot was taken.
-    None if that was also the chat's newest message."""
+    """The seq at which the chat's active branch ended when this snapshot was taken. None means the
+    same as `last_seq`."""
     base_version: int | None = None
-    """When a chat switches branches, its new window is built from an earlier snapshot. In the
-    snapshot of that new window, this is the earlier one's version."""
+    """The version of the earlier window snapshot from which this one was built, or None. It is set
+    when the chat switches to another branch."""
     uncovered: tuple[Range, ...] = ()
-    """Erasing a message removes any summary of it from the saved snapshots of a window. These are
-    the sorted seq ranges that such summaries had covered in this snapshot."""
+    """The sorted seq ranges whose summaries were removed from this window snapshot because they
+    included an erased message."""
     rewrites: tuple[Rewrite, ...] = ()
     open_seqs: tuple[int, ...] = ()
-    """The seqs of the window's messages that were still streaming when this snapshot was taken.
-    This includes messages that had no content to show yet."""
+    """The seqs of the messages that were still streaming when this version of the window was saved,
+    even those that were still empty."""
     limits: Limits = Limits()
     """The budget and settings for which the window was built."""
     is_trimmed: bool = False
@@ -72,7 +72,8 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def head_seq(self) -> int:
-        """The seq at which the chat's active branch ended when this snapshot was taken."""
+        """The seq of the last message on the chat's active branch at the time this window was
+        saved."""
         return self.last_seq if self.head is None else self.head
 
 
@@ -83,12 +84,13 @@ read_rewrite = msgspec.msgpack.Decoder(RewriteRecord).decode
 def rewrite_record(
     context: Context, limits: Limits, why: Why = UNCHANGED, base_version: int | None = None
 ) -> bytes:
-    """Encode a snapshot of a context's current window. Quotes from other chats are left out.
+    """Encode a snapshot of a context's window, so that this version can be reconstructed later.
+    Text quoted from other chats is left out.
 
     Args:
         limits: The context's current token budget and related settings.
         why: What has changed in the window, and for what reason.
-        base_version: The version of the earlier snapshot that the window was built from, if any.
+        base_version: If the window was built from an earlier snapshot, that snapshot's version.
     """
     version, window = context.meta.version, context.window
     trimmed_for = context.meta.window.trimmed_for
@@ -139,10 +141,11 @@ def _open_seqs(context: Context) -> tuple[int, ...]:
 
 
 def restored_record(context: Context) -> bytes:
-    """Encode the placeholder window snapshot for a context that was restored from the archive.
+    """Encode the first entry (version 0) in the history of windows of a context restored from the
+    archive.
 
-    It is stored as version 0, and signals that the windows from before the restore are unknown. It
-    also holds the text of the current summaries, because later snapshots only refer to that text.
+    The entry marks all earlier windows as unknown. It also stores the text of the current
+    summaries, for later entries to refer to.
     """
     summaries: list[Extent] = [
         extent for extent in context.window_extents() if isinstance(extent, WithBody)
@@ -151,8 +154,11 @@ def restored_record(context: Context) -> bytes:
 
 
 def needed_versions(record: RewriteRecord) -> set[int]:
-    """Return the versions of the older window snapshots that must be read along with `record`. They
-    are needed because a summary's text is stored only in the first snapshot that contains it."""
+    """Return the versions of the older snapshots that the window snapshot `record` depends on.
+
+    Only the first snapshot with a given summary stores its text. Later snapshots refer back to that
+    one.
+    """
     return {
         extent.origin[0]
         for extent in record.extents
@@ -161,8 +167,11 @@ def needed_versions(record: RewriteRecord) -> set[int]:
 
 
 def whole_extents(record: RewriteRecord, others: Iterable[RewriteRecord]) -> list[Extent]:
-    """Return the layout of a window snapshot, with the text of its summaries filled in. That text
-    is stored only once, so it may have to come from the older snapshots in `others`."""
+    """Return the contents of a saved window (`record`), with the text of its summaries filled in.
+
+    To save space, only the first saved window that contains a summary stores its text. Pass those
+    earlier windows as `others`.
+    """
     bodies = {
         extent.origin: extent.body
         for other in others
@@ -242,11 +251,11 @@ def past_window(
 
 
 def are_alone(infos: Iterable[Info]) -> bool:
-    """Return whether all of these messages can be placed in a window without looking at their
-    neighbours.
+    """Return whether all of these messages can simply be appended to a window, regardless of the
+    messages around them.
 
-    That is not so for a message that has tool calls or results, arrived out of order, or begins
-    with blank content.
+    Returns False if any has a tool call or result, arrived out of order, or begins with blank
+    content.
     """
     for info in infos:
         parts = info.parts

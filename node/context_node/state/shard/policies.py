@@ -75,7 +75,8 @@ object per policy."""
 def parse_policy(
     record: PolicyRecord, users: int = 0, sizes: dict[str, Sizes] | None = None
 ) -> Policy:
-    """Build a policy from its stored record. `users` is the number of contexts that refer to it."""
+    """Build a policy from its stored record. `users` is the number of contexts that use it. `sizes`
+    holds the token counts of its instructions and tools, by tokenizer."""
     record = _records.setdefault(sha256(msgspec.msgpack.encode(record)).digest(), record)
     return Policy(record, strategy_or_default(record.strategy, record.config), users, sizes or {})
 
@@ -133,11 +134,11 @@ def default_policy(policies: dict[str, Policy]) -> Policy | None:
 
 
 def copy_policy(policies: dict[str, Policy], record: PolicyRecord, sizes: dict[str, Sizes]) -> bool:
-    """Update a shard's `policies` with `record`, unless the shard has a newer version. Return
+    """Store the policy `record` in a shard's `policies`, unless a newer version is there. Return
     whether anything changed.
 
-    `sizes` maps each tokenizer to the token counts of the policy's instructions and tools. Raises
-    `Unavailable` if it lacks a tokenizer that the policy's contexts use.
+    `sizes` has the token counts of the policy's instructions and tools, by tokenizer. Raises
+    `Unavailable` if the counts for a tokenizer in use are missing.
     """
     present = policies.get(record.name)
     if present is None:
@@ -159,9 +160,11 @@ def copy_policy(policies: dict[str, Policy], record: PolicyRecord, sizes: dict[s
 
 
 def numbered_policy(present: Policy | None, record: PolicyRecord, clock_ms: int) -> Policy:
-    """Return the policy to store when a client saves `record`, with its timestamps set and its
-    version number incremented. `present` is the existing policy of that name, if any, and is
-    returned as it is if nothing has changed."""
+    """Return `record` as the next version of a policy, with a new version number and timestamps.
+
+    `present` is the current version, or None for a new policy. If nothing has changed, `present` is
+    returned.
+    """
     old = present.record if present is not None else None
     created = old.created_at_ms if old is not None and not old.deleted else clock_ms
     generation = old.generation if old is not None else 0
@@ -264,9 +267,11 @@ def followed_spec(config: Config, policies: dict[str, Policy]) -> PolicySpec:
 
 
 def followed_config(config: Config, policies: dict[str, Policy]) -> Config:
-    """Return a context's settings, updated for any changes to policies. A context that never chose
-    a policy moves to the current default one. The token budget and compaction thresholds are then
-    refreshed from its policy."""
+    """Return a context's settings, brought up to date with the current `policies`.
+
+    The token budget and compaction thresholds are refreshed from the context's policy. If it never
+    chose one, the current default policy is used.
+    """
     return with_policy(replace(config, policy=followed_spec(config, policies)), policies)
 
 
@@ -300,11 +305,12 @@ def retention_changed_ms(config: Config, policies: dict[str, Policy]) -> int:
 def _ratios(
     sources: Sources, record: PolicyRecord | None, derived: float
 ) -> tuple[float | None, float | None]:
-    """Return a context's (trigger, target) ratios: the fractions of its token budget at which
-    compaction starts and stops.
+    """Return `(trigger, target)` as fractions of a context's token budget. A window that grows past
+    the trigger is shrunk to the target.
 
-    Values set on the context take precedence over those of the policy (`record`), and then come the
-    cluster's defaults. `derived` is the trigger that applies if none of them sets one.
+    The context's own values come first, then those of its policy (`record`), then the cluster's
+    defaults. None means unset. `derived` is the fallback trigger, used only to discard an inherited
+    target that is too high.
     """
     trigger, target = sources.trigger_ratio, sources.target_ratio
     # The target is never inherited from a source with lower precedence than the trigger's.
@@ -373,10 +379,9 @@ def changed_configs(
 
 
 def _changed_config(old: Config, command: PutConfig, policies: dict[str, Policy]) -> Config:
-    """Return the settings `old`, updated with those in a command.
+    """Return a context's settings with the changes in `command` applied.
 
-    Settings that the command omits keep their values. However, a change of model also changes the
-    budget and the tokenizer, unless those were set explicitly.
+    A new model also brings its default budget and tokenizer, unless the client has chosen its own.
     """
     target = old.target_ratio if command.target_ratio is None else command.target_ratio
     defaults = command.defaults

@@ -30,11 +30,11 @@ class PreambleInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class PreambleChange(msgspec.Struct, frozen=True, array_like=True):
-    """An update to a context's system instructions and tool definitions. If `instructions` or
-    `tools` is None, that value stays as it is.
+    """An update to a context's system prompt (`instructions`) and tool definitions (`tools`). None
+    leaves a value unchanged.
 
-    `digest` is the hash of both after the update, and `sizes` has their token counts under
-    `tokenizer`.
+    `digest` is a hash of the resulting prompt and tools. `sizes` has their token counts, as counted
+    by `tokenizer`.
     """
 
     instructions: bytes | None
@@ -48,11 +48,10 @@ class PreambleChange(msgspec.Struct, frozen=True, array_like=True):
 def changed_preamble(
     old: Preamble, old_tokenizer: str, change: PreambleChange | None, tokenizer: str
 ) -> Preamble:
-    """Apply `change` to a context's system instructions and tool definitions, and return the
-    result.
+    """Return a context's system instructions and tool definitions with `change` applied.
 
-    The leader counted their tokens when it prepared the change. Raises `Stale` if those counts no
-    longer hold, because the text or the tokenizer has changed since.
+    `change` carries token counts that were computed in advance. Raises `Stale` if they were
+    computed for a different text or tokenizer.
     """
     if change is None:
         if old and tokenizer != old_tokenizer:
@@ -70,8 +69,8 @@ def changed_preamble(
 
 
 def not_counted() -> Stale:
-    """Build the error for a command whose instructions or tools lack an up-to-date token count. It
-    makes the leader count them and try again."""
+    """Build the error for a write whose token count for the system prompt or tools is out of date.
+    On this error, the leader counts again and retries the write."""
     return Stale(
         "The instructions, the tools or the model changed during the request; retry.",
         retry_after_s=1,

@@ -1,10 +1,10 @@
 """Decides when an idle context expires.
 
-A retention is a duration such as `30d`, or `forever`. A context uses its own retention, or else its
-policy's, or else the cluster's. The time runs from the last write; reads do not count.
+A context is kept for a retention period, such as `30d`, after its last write. The period is taken
+from the context, its policy or the cluster, in that order.
 
-After a restore, an outage or a clock jump, contexts look idle although no client could write.
-Expiry is then suspended for `HOLD_MS`, or for a context's retention if that is shorter.
+A restore, an outage or a clock jump can make active contexts look idle. Expiry then pauses for up
+to `HOLD_MS`, to give clients time to write again.
 """
 
 import re
@@ -22,47 +22,58 @@ RETENTION_MS_MAX: Final = 100 * 365 * 86_400_000
 forever."""
 
 WATCH_MS: Final = 10 * 60_000
-"""The interval at which a shard's leader writes its current time to the Raft log, if any context
-has a retention period. A gap between these entries reveals an outage, which must not cause idle
-contexts to be deleted."""
+"""How often a shard's leader writes a heartbeat to the Raft log while any chat can expire.
+
+Missing heartbeats reveal an outage. Expiry is then paused, because chats may look idle only since
+nobody could write to them.
+"""
 
 GAP_MS: Final = 3 * WATCH_MS
-"""The leader regularly writes its time to the Raft log. If two such times are further apart than
-this, an outage or a clock jump is assumed, and the expiry of idle contexts is suspended."""
+"""The longest normal gap between the timestamps that a leader regularly writes to the Raft log. A
+longer gap suggests an outage or a clock jump, and pauses the deletion of idle contexts."""
 
 HOLD_MS: Final = 86_400_000
 
 
 class RetentionState(msgspec.Struct, frozen=True, array_like=True):
-    """A shard's state for expiring idle contexts: the default retention, and the times that reveal
-    an outage or a clock jump."""
+    """The state that a shard needs to delete idle contexts safely. Besides the default retention
+    period, it has timestamps for detecting outages and clock jumps, which would make active
+    contexts look idle."""
 
     default: str = ""
     """How long idle contexts are kept if neither they nor their policy say so, such as `30d`. Empty
     if the cluster has no default."""
     watched_at_ms: int = 0
-    """The leader regularly writes its time to the Raft log, so that outages and clock jumps can be
-    detected. This is the last time that it wrote, or 0 while no context can expire."""
+    """The leader's last recorded clock reading, or 0 while no context can expire. A large gap to
+    the next reading reveals an outage or a clock jump."""
     held_at_ms: int = 0
-    """The time of the last restore, outage or clock jump. Such events make contexts look idle, so
-    expiry is suspended for a while afterwards."""
+    """The time of the last restore, outage or clock jump. These can make active chats look idle, so
+    the automatic deletion of idle chats pauses for a while afterwards."""
 
     def is_plausible(self, now_ms: int) -> bool:
-        """Return whether `now_ms` is close to the time that the leader last wrote to the Raft log.
-        If it is not, there has been an outage or a clock jump."""
+        """Return whether the time `now_ms` can be trusted for expiring idle contexts.
+
+        The leader regularly writes its time to the Raft log. A time far from the last one suggests
+        an outage or a clock jump.
+        """
         return abs(now_ms - self.watched_at_ms) <= GAP_MS
 
     def held_until_ms(self, duration_ms: int) -> int:
-        """Return the time at which contexts may expire again after the last restore, outage or
-        clock jump. The pause lasts for their retention period, `duration_ms`, but no more than a
-        day."""
+        """Return the time until which idle contexts are protected from expiring.
+
+        A restore, an outage or a clock jump makes contexts look idle, so expiry pauses after such
+        an event. The pause lasts for the retention period `duration_ms`, but at most a day.
+        """
         return self.held_at_ms + min(duration_ms, HOLD_MS)
 
 
 class WatchRetention(msgspec.Struct, frozen=True, array_like=True, tag="retention/1"):
-    """A periodic log entry with the leader's time and the cluster's default retention. A gap
-    between these entries reveals an outage, which must not make contexts expire. `is_used` says
-    whether any context can expire."""
+    """A heartbeat that the leader writes to the Raft log to detect outages.
+
+    An outage makes chats look idle, so a long gap between heartbeats pauses the deletion of idle
+    chats. `default` is the cluster's retention period, such as `30d`. `is_used` is false if no chat
+    can expire.
+    """
 
     at_ms: int
     default: str
@@ -70,9 +81,11 @@ class WatchRetention(msgspec.Struct, frozen=True, array_like=True, tag="retentio
 
 
 class ForgetKeys(msgspec.Struct, frozen=True, array_like=True, tag="forget-keys/1"):
-    """A command that expires all of a shard's idempotency keys from before `before_ms`. It also
-    deletes their rows for one batch of contexts: those whose database keys run from `first` to
-    `last`."""
+    """A command that expires a shard's idempotency keys that are older than `before_ms`.
+
+    Their rows are deleted a batch at a time. This command deletes those of the contexts numbered
+    `first` to `last` in the database.
+    """
 
     at_ms: int
     before_ms: int
@@ -81,11 +94,11 @@ class ForgetKeys(msgspec.Struct, frozen=True, array_like=True, tag="forget-keys/
 
 
 def watched(state: RetentionState, command: WatchRetention) -> RetentionState:
-    """Apply the heartbeat command with which the leader regularly logs its time, and return the new
-    retention state.
+    """Return `state` updated with the leader's current time, which the leader sends regularly in
+    `command`.
 
-    A large gap since the previous heartbeat means an outage or a clock jump. The expiry of idle
-    contexts is then suspended for a while.
+    A large gap since the previous time means an outage or a clock jump. Either makes contexts look
+    idle, so their expiry is paused for a while.
     """
     # Use the leader's time, because the shard's clock stays ahead once a wrong clock has advanced
     # it.
@@ -96,8 +109,8 @@ def watched(state: RetentionState, command: WatchRetention) -> RetentionState:
 
 
 def held(state: RetentionState, now_ms: int) -> RetentionState:
-    """Return a copy of `state` in which the expiry of idle contexts is paused, starting at
-    `now_ms`. This keeps restored contexts from being deleted as idle straight away."""
+    """Return a copy of `state` with automatic deletion of idle chats paused from `now_ms`.
+    Otherwise, chats restored from an old backup could expire at once."""
     return RetentionState(state.default, state.watched_at_ms, max(state.held_at_ms, now_ms))
 
 

@@ -59,8 +59,7 @@ from context_windows.window.ranges import Range, merged
 from context_windows.window.window import Window
 
 KEYS_PER_SWEEP = 32
-"""Expired idempotency keys are deleted in batches. A context triggers that cleanup once for every
-this many new keys."""
+"""A context's expired idempotency keys are deleted each time it has stored this many new ones."""
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
@@ -75,8 +74,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     kind: str
     context_id: str
     first_seq: int = 0
-    """The seq of the first message that the command appended or updated. For an erasure, it is the
-    seq of the erased message."""
+    """The seq of the first message that this event reports as appended, updated or erased."""
     bodies: Sequence[bytes] = ()
     """The JSON of each message that the command has appended or updated."""
     compacted: bool = False
@@ -124,29 +122,28 @@ class ShardState:
         self.policies: dict[str, Policy] = {}
         self.clock_ms = clock_ms
         self.reached_ms = 0
-        """The furthest that a wrong clock is known to have run into the future, in Unix
-        milliseconds, or 0 if none has.
+        """The latest future time that a wrong clock has shown, in Unix milliseconds, or 0 if that
+        never happened.
 
-        Backups made under that clock have future dates. Each erasure is logged with this value, so
-        that a restore can still tell that the erasure came after them.
+        A backup made then is dated in the future, so it looks newer than erasures that came after
+        it. Erasures are logged with this value, so that a restore still applies them.
         """
         self.next_ordinal = next_ordinal
         self.cluster = ClusterState()
         """The cluster's nodes and settings. Only the cluster-wide Raft group uses this."""
         self.erasures: dict[tuple[str, int], None] = {}
-        """The permanently deleted contexts whose copies must still be removed from the archive,
-        oldest first. The dict serves as an ordered set of (context id, unique creation number)
-        pairs."""
+        """The erased contexts that must still be removed from the archive, oldest first. Each key
+        is a context id, and a number that tells apart contexts that have had that id."""
         self.withdrawals: dict[int, Withdrawal] = {}
-        """The pending tasks to remove erased or hidden text from the other chats that quoted it, by
-        the index of the log entry that created each task."""
+        """Pending tasks to remove quotes of erased or hidden messages from other chats. Each key is
+        the Raft log index at which the task was created."""
         self.withdrawn_indexes: dict[int, int] = {}
         self.withdrawn_index = 0
-        """Keeps a slow search across a user's chats from quoting text that has been erased in the
-        meantime. Results are refused if their search began before this Raft log index.
+        """The Raft log index before which searches across a user's chats count as stale. The
+        results of a search that began earlier are refused, because they may quote text that has
+        since been erased.
 
-        This is the shard-wide default. Users with a recent erasure have their own cutoff in
-        `withdrawn_indexes`.
+        `withdrawn_indexes` overrides this value for individual users.
         """
         self.erased_messages = 0
         """The number of message erasures so far. A backup uses it to detect new erasures."""
@@ -165,7 +162,8 @@ class ShardState:
         ids."""
         self.retention = RetentionState()
         self.keys_since_ms = 0
-        """Idempotency keys from before this time are forgotten in all contexts."""
+        """The shard-wide cutoff for idempotency keys. A key that was used before this time has
+        expired, and no longer marks a request as a retry."""
         self.reports = b""
         """Remembers which reports of token usage were counted recently, so that a retry is not
         counted twice. It holds the hashes of their idempotency keys, concatenated."""
@@ -192,10 +190,11 @@ class ShardState:
     def known_key(
         self, context: Context, use: KeyUse | None, rules: Rules, found: Found
     ) -> CommandResult | None:
-        """If a request is a retry, return the result that is stored under its idempotency key
-        (`use`). Return None if the key is absent, new or expired.
+        """Return the original result if a request is a retry, or else None.
 
-        Raises `IdempotencyConflict` if the key was used for a different request.
+        `use` holds the request's idempotency key and hash. `found` holds the database's record of
+        that key, which is ignored once it has expired. Raises `IdempotencyConflict` if the key was
+        used for a different request.
         """
         if use is None or (row := context.fresh_keys.get(use.key) or found.key) is None:
             return None
@@ -232,11 +231,11 @@ class ShardState:
             self.changes.keys_below[context.ordinal] = keys.first, keys.since_ms
 
     def follow(self, tokenizer: str, old: str | None, new: str | None) -> None:
-        """Record that a context has moved from the named policy `old` to `new`, by updating each
-        policy's count of contexts.
+        """Update how many contexts use each policy, after a context has switched from policy `old`
+        to `new`.
 
-        The context's `tokenizer` is also noted on the new policy, so that instructions added to
-        that policy later get a token count for it.
+        Also register the context's `tokenizer` with the new policy. A policy's system prompt must
+        be counted with every tokenizer that its contexts use.
         """
         if new is not None and new in self.policies and tokenizer not in self.policies[new].sizes:
             self.policies[new].sizes[tokenizer] = Sizes()  # it has no preamble: `checked_preamble`
@@ -301,8 +300,8 @@ class ShardState:
         return self.build_plan(meta.config, messages_budget(meta), rules)
 
     def limits(self, context: Context) -> Limits:
-        """Return a context's current budget and a checksum of its model and policy, to compare with
-        the settings under which its window was built."""
+        """Return a context's current token budget, with a checksum of its model and policy. Callers
+        use these to detect that a window was built with outdated settings."""
         plan, config = context.plan, context.meta.config
         if plan is None or self.follows_newer_policy(context):
             plan = self.live_plan(context, NEWEST_RULES)  # Limits are the same under all rules.
@@ -331,14 +330,16 @@ class ShardState:
         adopt_preamble(meta, self.preamble(meta.config, own))
 
     def needs_settings(self, context: Context) -> bool:
-        """Return whether the leader must refresh a context's settings and window before using it.
-        This is needed if a different policy has become its default, or if a change such as a larger
-        budget may let evicted messages return."""
+        """Return whether a context's settings must be applied again before it is used.
+
+        That is the case if the context has a new default policy, or if dropped messages may fit its
+        window again, as after a budget increase.
+        """
         return self.has_new_default(context) or self.needs_refill(context)
 
     def has_new_default(self, context: Context) -> bool:
-        """Return whether the context follows the default policy, and a different policy has become
-        the default."""
+        """Return whether the context must switch policies because the cluster's default policy has
+        changed."""
         config = context.meta.config
         return followed_spec(config, self.policies) != config.policy
 
@@ -401,13 +402,14 @@ class ShardState:
     def settle(
         self, context: Context, rules: Rules, *, is_changed: bool, must_compact: bool
     ) -> Event | None:
-        """Finish a command that changed a context's settings or metadata: compact the window if
-        needed, and queue the context to be saved. Return an event for subscribers if the window has
-        changed.
+        """Bring a context's window up to date after a change of settings or metadata, and mark the
+        context for saving.
+
+        Returns an event for subscribers, or None if the window is unchanged.
 
         Args:
-            is_changed: Whether the command has already changed the window.
-            must_compact: Whether to run compaction even if the context's policy is unchanged.
+            is_changed: Whether the caller has already changed the window.
+            must_compact: Whether to refit the window to its budget even if the policy is unchanged.
         """
         outcome = NOTHING
         is_changed |= self.leave_scope(context)
@@ -422,16 +424,17 @@ class ShardState:
         return event
 
     def recalls_in(self, meta: ContextMeta, scope: RecallScope) -> bool:
-        """Return whether a context's policy and metadata allow it to quote the chats in `scope`,
-        usually those of one user. The caller must check that the tenant is the same."""
+        """Return whether a context may quote messages from a group of chats (`scope`), such as all
+        chats of one user. This does not check that they belong to the same tenant; the caller
+        must."""
         settings = recall_for(meta.config.policy, self.policies)
         return settings is not None and settings.scope == scope.key and scope.has(meta.metadata)
 
     def leave_scope(self, context: Context) -> bool:
-        """Remove the text that a window quotes from other chats, if its context has lost access to
-        them. This happens when the context gets a different user or policy.
+        """Remove quotes of other chats from a context's window if it may no longer read those
+        chats, for example because it now belongs to a different user.
 
-        Return True if anything was removed. The caller must then save a snapshot of the window with
+        Returns True if the window changed. The caller must then record the change with
         `note_rewrite`.
         """
         meta, window = context.meta, context.window
@@ -502,8 +505,11 @@ class ShardState:
     def record_window(
         self, context: Context, why: Why = UNCHANGED, base_version: int | None = None
     ) -> None:
-        """Save a snapshot of the context's current window, so that clients can later ask what it
-        contained at this version."""
+        """Save a snapshot of the context's window, so that clients can read this version later.
+
+        `why` explains what changed in the window. If the window was built from an earlier snapshot,
+        `base_version` is that snapshot's version.
+        """
         for opened in context.meta.opened:
             opened.is_recorded = True
         record = rewrite_record(context, self.limits(context), why, base_version)
@@ -511,12 +517,10 @@ class ShardState:
         self.changes.add_rewrite(context, context.meta.version, record)
 
     def expires_at_ms(self, meta: ContextMeta, *, is_applying: bool = False) -> int | None:
-        """Return the time at which a context will expire if nobody writes to it, or None if it is
-        kept forever.
+        """Return when a context will expire if nobody writes to it, or None if it is kept forever.
 
-        Pass `is_applying=True` when calling this from a Raft command. Contexts created by release
-        0.2 are then judged by that release's rules, so that old and new replicas agree during an
-        upgrade.
+        Pass `is_applying=True` while applying a Raft log entry. The result then matches that of
+        replicas that still run release 0.2.
         """
         own, is_old = meta.overridden or meta.config, meta.config.sources is None
         if is_old and is_applying:
@@ -548,7 +552,11 @@ class ShardState:
 
     def has_expired(self, meta: ContextMeta, now_ms: int, *, is_applying: bool = False) -> bool:
         """Return whether a context has been idle for so long that it should be deleted. `now_ms` is
-        the leader's time. Pass `is_applying=True` when calling this from a Raft command."""
+        the leader's time.
+
+        Pass `is_applying=True` inside a Raft command, so that replicas on different releases reach
+        the same result.
+        """
         expires_at_ms = self.expires_at_ms(meta, is_applying=is_applying)
         return expires_at_ms is not None and expires_at_ms <= now_ms
 

@@ -1,10 +1,10 @@
-"""Tracks which chats quote each other. A window may quote relevant messages from the same user's
-other chats, and erasing a message must remove those quotes too.
+"""Tracks which chats quote each other, so that erasing a message can also remove the quotes of it.
 
-Two rules make the quotes easy to find. First, a context is permanently flagged
-(`Sharing.shared_in`) before any other chat may read its text. Second, quotes exist only in current
-windows. They are never copied into window snapshots, forks, backups or the archive. See
-docs/design/erasure.md for the reasons.
+A window may quote messages from the same user's other chats. Two rules make such quotes easy to
+find (see docs/design/erasure.md):
+
+- A chat is permanently marked as shared (`Sharing.shared_in`) before another may read its text.
+- Quotes exist only in current windows, never in window snapshots, forks, backups or the archive.
 """
 
 from hashlib import sha256
@@ -18,9 +18,11 @@ from context_windows.messages.parts import RESULT
 from context_windows.window.items import Info
 
 OPT_OUT_KEY: Final = "memory"
-"""The metadata field by which a chat opts out of memory across a user's chats. If it is `false`,
-the chat neither quotes the others nor is quoted by them. The string "false" counts too, because
-OpenAI's metadata has only strings."""
+"""The metadata field that turns off cross-chat memory for a chat.
+
+With `{"memory": false}`, no messages are shared between this chat and the user's others. The string
+"false" works too, because OpenAI's metadata allows only strings.
+"""
 
 TITLE_CHARS_MAX: Final = 200
 
@@ -33,16 +35,16 @@ class RecallScope(msgspec.Struct, frozen=True, array_like=True):
     "ann"`."""
 
     tenant: str
-    """The context id prefix of the tenant that owns this group of chats. If the prefixes of several
-    API keys match a chat's id, the longest is used."""
+    """The tenant, identified by the prefix of its context ids, such as `acme:`. Where tenants'
+    prefixes are nested, a chat belongs to the longest that matches."""
     key: str
     value: str
     """The metadata value that all chats in this group have in common, such as a user id. A number
     is converted to text."""
 
     def has(self, metadata: bytes) -> bool:
-        """Return whether a context with this metadata belongs to this group of chats, for example
-        because it has the same user id. The caller must check the tenant."""
+        """Return whether a context's metadata has this object's `key` and `value`, such as
+        `user=42`. The caller must check separately that the context belongs to the right tenant."""
         return scope_value(metadata, self.key) == self.value
 
     @property
@@ -51,8 +53,8 @@ class RecallScope(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def profile_id(self) -> str:
-        """The id of the special context that stores the facts remembered about the user who owns
-        this group of chats."""
+        """The id of the user's profile, a special context that stores the facts remembered about
+        them."""
         return self.tenant + _PROFILE + self.digest
 
 
@@ -63,43 +65,44 @@ def is_profile(context_id: str) -> bool:
 
 
 def profile_scope(context_id: str, metadata: bytes) -> RecallScope | None:
-    """If this context stores the facts remembered about a user, return the group of chats that
-    belong to that user. Otherwise return None."""
+    """Given a profile, return the scope that selects its user's chats. A profile is a special
+    context that holds the facts remembered about one user. Returns None for any other context."""
     tenant = context_id[: -len(_PROFILE) - _DIGEST_CHARS]
     scopes = named_scopes(tenant, metadata) if is_profile(context_id) else []
     return next((scope for scope in scopes if scope.profile_id == context_id), None)
 
 
 def named_scopes(tenant: str, metadata: bytes) -> list[RecallScope]:
-    """Return every group of chats with which a context could share memory: one for each string or
-    number in its metadata, such as all chats with `"user": "ann"`."""
+    """Return the groups of chats with which a context could share memory, judging by its metadata.
+
+    Each string or number field defines one group. For example, `"user": "ann"` stands for all of
+    the tenant's chats with that user.
+    """
     fields = _fields(metadata).items()
     values = {key: scalar_text(value) for key, value in fields if type(value) in (str, int, float)}
     return [RecallScope(tenant, key, value) for key, value in values.items() if value]
 
 
 class Sharing(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
-    """Tracks whether a context quotes messages from the same user's other chats, and whether they
-    quote it."""
+    """Tracks quoting between this chat and the same user's other chats, in both directions."""
 
     shared_in: tuple[RecallScope, ...] = ()
-    """The groups of chats (usually all chats of one user) that may have quoted this context. When
-    something in this context is erased, their windows must be cleaned too."""
+    """The groups of chats whose windows may contain text from this context. A group is usually all
+    chats of one user. Erasing a message here must remove it from those windows too."""
     received_in: RecallScope | None = None
-    """The group of chats (usually all chats of one user) that this context's window may be quoting.
-    None if it quotes no other chats."""
+    """Identifies the other chats from which this context's window may contain excerpts, usually all
+    chats of the same user. None if it has no such excerpts."""
     received_seq: int = 0
-    """The seq of the first user message for which the window got quotes from the user's other
-    chats, or 0 if it never did."""
+    """The seq of the user message at which this chat first received quotes from other chats, or 0
+    if it never has."""
     has_no_profile: bool = False
-    """True if this chat has looked for remembered facts about its user to add to the window, and
-    found none."""
+    """Whether an earlier lookup found no remembered facts about this chat's user. If so, later
+    appends can skip the lookup."""
     withheld_seq: int = 0
-    """Messages up to this seq are never quoted in the user's other chats, because they may mention
-    a remembered fact that was deleted or corrected.
+    """Messages up to this seq are never quoted in the user's other chats.
 
-    If the model was still answering when that happened, this value advances to cover the rest of
-    its answer.
+    This is set when a remembered fact about the user is deleted or corrected, so that the model
+    cannot learn it again. It advances to cover any answer that was in progress at the time.
     """
 
 
@@ -107,24 +110,24 @@ NOT_SHARING: Final = Sharing()
 
 
 def continues_withheld_turn(withheld_seq: int, tree: Tree, seq: int, info: Info) -> bool:
-    """When a user asks to forget a fact, the messages up to `withheld_seq` are kept out of their
-    other chats. Return whether the new message `seq` must be kept out too, because it is an answer
-    or a tool result that follows one of them."""
+    """Return whether the new message `seq` must be hidden from the user's other chats.
+
+    Messages up to `withheld_seq` are already hidden from them, because the user asked to forget a
+    fact. An answer or tool result that directly follows such a message is hidden too.
+    """
     is_question = info.role == "user" and bool(info.parts) and info.parts[0].kind != RESULT
     return not is_question and tree.parent(info.precedes or seq) <= withheld_seq < seq
 
 
 class Withdrawal(msgspec.Struct, frozen=True, array_like=True):
-    """A pending cleanup after text in the context `context_id` was erased or may no longer be
-    shared. The chats that may have quoted that context, given by `scopes`, must have those quotes
-    removed."""
+    """A pending task to remove quotes of the chat `context_id` from other chats, for example after
+    its text was erased. `scopes` selects the chats to check, such as all those of the same user."""
 
     context_id: str
     scopes: tuple[RecallScope, ...]
     erased: tuple[int, ...] = ()
-    """The seqs of the erased messages whose copies this cleanup must remove from other contexts. A
-    0 means that the whole source context was erased. Copies can be in tool results, and in facts
-    remembered about the user."""
+    """The seqs of the erased messages whose text must also be removed from other contexts, where it
+    may appear in tool results or remembered facts. The seq 0 stands for the whole chat."""
 
 
 class _Titled(msgspec.Struct):
@@ -136,10 +139,10 @@ _fields = msgspec.json.Decoder(dict[str, Any]).decode
 
 
 def scope_value(metadata: bytes, key: str) -> str | None:
-    """Return the value of the metadata field `key`, such as a user id, which decides with which
-    other chats a context shares memory.
+    """Return the value of the metadata field `key`, such as a user id, as text. Chats with the same
+    value can share memory.
 
-    Return None if the context has opted out of sharing, or if the field is not a number or a
+    Returns None if the chat has opted out of sharing, or if the value is neither a number nor a
     non-empty string.
     """
     fields = _fields(metadata)

@@ -1,8 +1,8 @@
-"""Serves reads that ask for a window with a different budget or policy than the context's own.
+"""Fits a copy of a context's window to a different budget or policy, when a read asks for one.
 
-The stored window is not changed. Its messages are replayed one by one under the requested settings.
-That keeps the start of the result the same from read to read, so the provider's prompt cache stays
-valid (promise W4 in docs/promises.md).
+The copy is built by adding the window's messages one at a time, as if they were being appended
+under those settings. This way, successive reads begin with the same messages, and the provider's
+prompt cache stays valid (promise W4 in docs/promises.md).
 """
 
 from collections.abc import Container, Sequence
@@ -25,24 +25,24 @@ from context_windows.window.window import Window
 
 # Each attempt scans the whole window: thousands of items with a tiny budget took 18 s.
 STUCK_MAX = 8
-"""Limits the work of fitting a window to a budget that is too small for it. Messages are added one
-by one, with an attempt to shrink the window after each. After this many failed attempts, the
-remaining messages are all added before one last attempt."""
+"""How many times compaction may fail to free enough room while a window is being filled. After
+that, it runs only once more, at the end, instead of after each message. This bounds the work when
+the budget is far too small."""
 
 
 class Fitting:
-    """A copy of a context's window, fitted to another budget or policy. The result is in `window`,
-    and `follow` updates it when new messages are appended.
+    """A copy of a context's window, fitted to another budget or policy.
 
-    `batched` holds the seqs of messages that were followed by others in the same append request.
-    The copy is never shortened in the middle of such a batch.
+    Read the result from `window`, and call `follow` after new messages arrive. Compaction never
+    runs in the middle of a multi-message append. To mark those appends, `batched` holds the seqs of
+    all but the last message of each.
     """
 
     def __init__(self, stored: Window, plan: Plan, batched: Container[int] = ()) -> None:
         self.window = Window(rewritten_version=stored.rewritten_version, rewrites=stored.rewrites)
         self.items: list[Item] = []
-        """The entries (messages, summaries and so on) of the original window that have so far been
-        replayed under the other budget or policy."""
+        """The entries of the stored window that have been processed so far. They are added one by
+        one to a copy of the window that has a different budget or policy."""
         self.epoch = object()
         """Lets callers tell whether what they have cached about `window` is still valid. This
         object stays the same while messages are only appended, and is replaced when earlier content
@@ -60,11 +60,11 @@ class Fitting:
         self._join(stored.items)
 
     def follow(self, stored: Window, plan: Plan) -> bool:
-        """Update this refitted copy of a window with the messages that have since been appended to
-        the original, `stored`.
+        """Bring this compacted copy of a window up to date, by adding the new messages of the
+        original (`stored`).
 
-        Return False, and change nothing, if the copy has to be rebuilt from scratch. That happens,
-        for example, if the original has dropped messages or the settings in `plan` have changed.
+        Returns False, and changes nothing, if the copy must be rebuilt instead. For example, the
+        original may have dropped messages, or the settings in `plan` may have changed.
         """
         count = len(self.items)
         new = stored.items[count:]
@@ -89,7 +89,8 @@ class Fitting:
         return True
 
     def _may_repeat(self, new: Sequence[Item]) -> bool:
-        """Return whether `new` may contain another result for a tool call that already has one."""
+        """Return whether the newly appended messages may contain a second result for the same tool
+        call. If so, the window has to be refitted from scratch."""
         ids = {part.call_id for item in new for _, part in item.active_parts() if part.call_id}
         if not ids:
             return False

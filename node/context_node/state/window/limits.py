@@ -16,18 +16,21 @@ from context_windows.compaction.plan import Plan
 from context_windows.window.window import Window
 
 SMALL_SHARE = 0.2
-"""If the number of tokens available for messages changes by no more than this fraction, the window
-is not rebuilt. This preserves the provider's prompt cache."""
+"""A small change to a context's token budget does not rebuild its window, which preserves the
+provider's prompt cache. A change is small if it is at most this fraction of the room for
+messages."""
 
 ROOM_SHARE_MIN = 0.25
-"""A window is rebuilt when its budget changes a lot relative to its room for unpinned messages. If
-pinned messages leave almost no room, every change would look large. The room therefore counts as at
-least this fraction of the budget."""
+"""Keeps small budget changes from rebuilding a window that is nearly full of pinned messages.
+
+A budget change is ignored if it is small compared with the space left for unpinned messages. In
+that comparison, the space counts as at least this fraction of the budget.
+"""
 
 
 class Limits(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A fingerprint of the budget, model and policy with which a window was built. Comparing two of
-    them shows whether the window should be rebuilt."""
+    """A compact record of the budget, model and policy that a window was built for. It is compared
+    with the current settings to decide whether to rebuild the window."""
 
     checksum: int = 0
     """A checksum of the model, tokenizer and policy with which a window was built, used to detect a
@@ -36,11 +39,13 @@ class Limits(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The number of tokens in the window's budget that are available for messages, after
     instructions and tools."""
     margin: int = 0
-    """By how many tokens `budget` may change without the window being rebuilt."""
+    """The tolerance, in tokens, for comparing budgets. A change of budget up to this size is too
+    small to rebuild the window for."""
 
     def outgrows(self, earlier: "Limits") -> bool:
-        """Return whether messages that were evicted under the `earlier` settings might fit now,
-        because the budget is clearly larger or the model or policy has changed."""
+        """Return whether these limits might leave room for messages that did not fit under
+        `earlier`. That is so if the token budget is clearly larger, or the model or policy
+        differs."""
         return self.checksum != earlier.checksum or self.budget > earlier.budget + earlier.margin
 
     def match(self, earlier: "Limits") -> bool:
@@ -50,11 +55,10 @@ class Limits(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 def limits_of(plan: Plan, window: Window, model: str, tokenizer: str, corrected: int = 0) -> Limits:
-    """Return a fingerprint of the settings with which a window is built, so that a later change can
-    be detected.
+    """Return a fingerprint of a window's settings, so that a later change to them can be detected.
 
-    If the provider counts more tokens than we do, `plan.budget` has been lowered to compensate.
-    `corrected` says by how many tokens.
+    `corrected` is the number of tokens taken off the budget because the provider counts more tokens
+    than we do. That adjustment is not a change of settings, so it is added back.
     """
     named = f"{model} {tokenizer} {plan.trigger_ratio} {plan.target_ratio} {plan.strategy.checksum}"
     room = max(plan.room(window), plan.budget * ROOM_SHARE_MIN)

@@ -43,7 +43,8 @@ _MARKUP = re.compile(r"<(?=[^\s\d=]|\s*/|\s*recalled)", re.IGNORECASE)
 message is quoted to a model. It does not match in `a < b` or `<3`."""
 
 _TEMPLATE_TOKEN = re.compile(r"\[(?=/?(?:INST|SYSTEM_PROMPT|TOOL_[A-Z]+|AVAILABLE_TOOLS)\])")
-"""Matches the opening bracket of Mistral's special tokens, such as `[INST]`."""
+"""Matches the opening bracket of Mistral's special tokens, such as `[INST]`, so that it can be
+escaped when a message is quoted to a model."""
 
 NAME_CHARS_MAX = 64
 """When an older message is quoted to the model, its author's name is truncated to this many
@@ -64,7 +65,8 @@ class Quote(msgspec.Struct, frozen=True, gc=False, array_like=True):
     left.`"""
     tokens: int
     day: str
-    """The date heading under which this quote is shown to the model, such as `2026-03-14`."""
+    """The date of the quoted message, such as `2026-03-14`. The model sees quotes grouped by
+    date."""
     day_tokens: int
     is_excerpt: bool = False
     source: str = ""
@@ -78,7 +80,8 @@ class Quote(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 Place = tuple[str, int]
-"""Identifies a quoted message as (context id, seq). The id is empty for the current context."""
+"""The (context id, seq) of an old message that a search has brought back into the window. The id is
+empty if the message is from the same chat."""
 
 
 def quote_line(seq: int, role: str, text: str, speaker: str = "") -> str:
@@ -108,13 +111,14 @@ def _escaped(text: str) -> str:
 def block_item(
     question_seq: int, quotes: Sequence[Quote], frame_tokens: int, version: int
 ) -> RecalledItem:
-    """Build the `<recalled>` message that shows the model quotes of older messages, grouped by day.
+    """Build a `<recalled>` message, which reminds the model of older messages or of facts about the
+    user.
 
     Args:
-        question_seq: The user message that the quotes help to answer. Pass 0 if they are
-            remembered facts about the user instead.
-        quotes: The formatted quotes, in any order.
-        frame_tokens: The size of the fixed text before and after the quotes.
+        question_seq: The user's question that the quotes help to answer, or 0 for facts about the
+            user.
+        quotes: The texts to show, in any order. They are grouped by day.
+        frame_tokens: The size of the fixed text around the quotes.
         version: The context's new version.
     """
     ordered = sorted([each for each in quotes if not each.source], key=lambda each: each.seq)
@@ -153,11 +157,11 @@ def is_copy_of_block(fields: bytes) -> bool:
 def with_shared_blocks(
     items: Sequence[Item], before: Iterable[Item], visible: Sequence[Range]
 ) -> list[Item]:
-    """Carry quotes of the user's other chats over from an old window (`before`) to its replacement
-    (`items`), and return the result.
+    """Return a rebuilt window (`items`), plus the quotes from other chats that the old window
+    (`before`) had.
 
-    Quotes are left behind if their question is no longer in the window, or if they would reveal a
-    hidden message. `visible` lists the seq ranges of this chat that the model may still see.
+    Quotes that were found for a question are kept only while that question is in the window. They
+    are also dropped if they include a message of this chat outside the `visible` seq ranges.
     """
     new, asked = list(items), {item.seq for item in items if type(item) is MessageItem}
     asked -= {item.seq for item in items if type(item) is RecalledItem}
@@ -190,8 +194,8 @@ def without_stale_blocks(items: Sequence[Item]) -> list[Item]:
 
 
 def quoted_seqs(item: RecalledItem) -> list[int]:
-    """Given a group of quotes that was added to a window, return the seqs of the quoted messages in
-    ascending order. Quotes from other chats are not included."""
+    """Return the seqs of the older messages that a window entry quotes, in ascending order.
+    Messages from other chats are not included."""
     return [seq for first, last in item.quoted for seq in range(first, last + 1)]
 
 

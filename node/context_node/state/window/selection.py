@@ -1,9 +1,9 @@
 """Chooses which messages to summarize when a window grows too large.
 
-The oldest turns are chosen first. A *turn* is a user message with everything that answers it, and
-only the current turn may be split. Messages that must stay in the window are never chosen, and the
-range always passes the checks in `spans`. Any earlier summary is included, so that the new summary
-absorbs it.
+- The oldest turns go first. A turn is a user message with everything that answers it.
+- Only the current turn may be split, and never between a tool call and its result.
+- Messages that must stay in the window are never chosen.
+- Any earlier summary is included, so that the new one replaces it.
 """
 
 from collections.abc import Iterator, Sequence
@@ -23,9 +23,9 @@ GAIN_MIN = 0.1
 available for messages."""
 
 STARTS_MAX = 4
-"""The oldest messages in a window cannot always be summarized, for example if a tool call among
-them still awaits its result. This is how many starting points are tried in each run of candidate
-messages."""
+"""How many starting points to try when choosing what to summarize from a series of consecutive
+messages. Starting at the oldest can fail, for example if a tool call there still awaits its
+result."""
 
 TRIES_MAX = 8
 """Limits the search for a range of messages to summarize. If the ideal range would separate
@@ -83,11 +83,10 @@ def result_tokens_max(window: Window, plan: Plan, max_tokens: int) -> int:
 
 
 def first_gap(items: Sequence[Item], evicted: Sequence[Range]) -> tuple[int, list[Range]]:
-    """Find the oldest run of messages that were dropped from the window before they could be
-    summarized.
+    """Find the oldest gap in a window: messages that were dropped and that no summary covers.
 
-    Return (the seq at which their summary should start, their seq ranges), or `(0, [])` if there
-    are none.
+    Returns `(first, ranges)`, or `(0, [])` if there is no gap. `ranges` are the missing seqs, and
+    `first` is the seq at which a new summary should start.
     """
     missing = without(evicted, merged([(item.seq, item.to_seq) for item in items]))
     if not missing:
@@ -102,8 +101,8 @@ def first_gap(items: Sequence[Item], evicted: Sequence[Range]) -> tuple[int, lis
 
 
 def items_in(items: Sequence[Item], first: int, last: int, last_seq: int) -> list[Item]:
-    """Return the messages and earlier summaries in a window that a summary of the seqs `first` to
-    `last` would replace. `last_seq` is the context's newest seq."""
+    """Return the entries of a window that would be replaced by summarizing messages `first` to
+    `last`. They can include older summaries. `last_seq` is the chat's newest seq."""
     # Recalled quotes must stay out of a summary, where an erasure would not find them.
     items = without_blocks(items)
     inside = Spans.of(items, link(items), last_seq).positions_inside(first, last)
@@ -111,8 +110,11 @@ def items_in(items: Sequence[Item], first: int, last: int, last_seq: int) -> lis
 
 
 def _beginnings(analysis: Analysis) -> Iterator[list[list[Unit]]]:
-    """Yield the runs of messages that are candidates for a summary, oldest first. Each run is a
-    list of turns, where a turn is a user message with everything that answers it."""
+    """Yield the sections of a window to try summarizing, oldest first.
+
+    Each section is a list of turns (a user message and its answers). Several starting points are
+    offered: for turns A, B and C, first [A, B, C], then [B, C], and so on.
+    """
     for stretch in _stretches(analysis):
         # The first turns may be tied to an unanswered tool call, which cannot be summarized, so
         # later starting points are tried too.
@@ -146,11 +148,11 @@ def _stretches(analysis: Analysis) -> Iterator[list[list[Unit]]]:
 def _prefix(
     turns: list[list[Unit]], items: Sequence[Item], spans: Spans, wanted: int, result: int
 ) -> Choice | None:
-    """Choose the messages to summarize from the start of `turns`, a list of exchanges between user
-    and assistant.
+    """Choose the oldest turns of a chat to summarize, aiming for a total of at least `wanted`
+    tokens.
 
-    Take just enough to reach `wanted` tokens, or else as many as possible. `result` is the
-    summary's maximum size in tokens. Return None if no range that is tried can be summarized.
+    `result` is the token limit for the summary. Returns None if no clean cut is found, for example
+    because a late tool result ties a turn to later ones.
     """
     count = tokens = 0
     while count < len(turns) and tokens < wanted:

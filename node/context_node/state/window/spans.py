@@ -18,8 +18,8 @@ from context_windows.window.ranges import Range
 from context_windows.window.units import Links, Unit
 
 _ROUNDS_MAX = 64
-"""If a client asks to summarize a range that separates a tool call from its result, the error
-suggests a corrected range. This limits the number of passes spent on correcting it."""
+"""The maximum number of attempts to find a valid range of messages to suggest, when a client asks
+to summarize an invalid one."""
 
 _EDGES_MAX = 12
 """If a client asks to summarize an invalid range of messages, the error may suggest a smaller,
@@ -47,8 +47,9 @@ class _Span(msgspec.Struct, eq=False):
 
 
 class Spans(msgspec.Struct, eq=False):
-    """The groups of a window's messages that a summary must not split. System and pinned messages
-    are left out, because they always stay. `last_seq` is the history's newest seq."""
+    """A window's messages, divided into groups that must be summarized together, such as a tool
+    call and its result. System and pinned messages are excluded, because they are never
+    summarized."""
 
     spans: list[_Span]
     last_seq: int
@@ -138,8 +139,9 @@ class Spans(msgspec.Struct, eq=False):
         return None
 
     def _nearest(self, first: int, last: int) -> list[int] | None:
-        """Return the seq range closest to [first, last] that a summary may replace, to suggest in
-        an error. Return None if none is found."""
+        """Suggest a nearby seq range when the messages `first` to `last` cannot be summarized, for
+        example because that would separate a tool call from its result. Return None if there is no
+        suggestion."""
         found = [
             self._adjusted(first, last, grow_left=grow_left, grow_right=grow_right)
             for grow_left in (True, False)
@@ -159,8 +161,9 @@ class Spans(msgspec.Struct, eq=False):
         return [low, high]
 
     def is_valid(self, first: int, last: int) -> bool:
-        """Return whether a summary may replace the messages [first, last]: they exist, none is
-        unfinished, and no tool exchange or earlier summary would be split."""
+        """Return whether a summary may replace the messages from seq `first` through `last`. They
+        must all exist and be finished. The range must not separate a tool call from its result, or
+        cut through an earlier summary."""
         return 1 <= first <= last <= self.last_seq and self._problem(first, last) is None
 
     def _pieces(self, first: int, last: int) -> list[Range]:
@@ -173,10 +176,10 @@ class Spans(msgspec.Struct, eq=False):
         return [(low, high - 1) for low in edges for high in edges if low < high]
 
     def _adjusted(self, first: int, last: int, *, grow_left: bool, grow_right: bool) -> Range:
-        """Adjust a seq range that is to be summarized, so that it neither splits related messages
-        nor contains an unanswered tool call.
+        """Move the ends of a seq range so that a summary can replace it. The range must not
+        separate a tool call from its result, or contain a call that still awaits one.
 
-        `grow_left` and `grow_right` say whether each end should move outwards rather than inwards.
+        `grow_left` and `grow_right` allow that end to move outwards. Otherwise it moves inwards.
         """
         low, high = first, last
         for _ in range(_ROUNDS_MAX):
@@ -211,9 +214,9 @@ class Spans(msgspec.Struct, eq=False):
         return low, high
 
     def _nearest_through(self, through: int) -> int:
-        """Return the seq nearest to `through` at which a summary of the chat's beginning can end
-        without splitting related messages, such as a tool call and its result. The result may be 0,
-        which covers no messages."""
+        """Choose the last seq for a summary that should cover messages 1 to about `through`. The
+        choice never separates related messages, such as a tool call and its result. A result of 0
+        means that nothing is summarized."""
         low = high = through
         for _ in range(_ROUNDS_MAX):
             touched = [span for span in self.spans if span.is_split(1, low)]

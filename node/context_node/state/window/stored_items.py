@@ -24,8 +24,8 @@ kinds of content and token counts."""
 
 
 def drop_last(extents: list[Extent], count: int) -> None:
-    """Remove the last `count` entries from a stored window, in place. An element of `extents` can
-    stand for a range of messages, each of which counts as one entry."""
+    """Remove the last `count` items, such as messages or summaries, from a stored window, in place.
+    An extent that covers several messages is shortened one message at a time."""
     for _ in range(count):
         last = extents[-1]
         if type(last) is Unchanged and last.first < last.last:
@@ -35,8 +35,11 @@ def drop_last(extents: list[Extent], count: int) -> None:
 
 
 def extents_between(extents: Iterable[Extent], start: int, stop: int) -> list[Extent]:
-    """Return the slice `[start:stop]` of a stored window. An element of `extents` can stand for a
-    range of messages, each of which takes one position."""
+    """Return the slice `[start:stop]` of a window in its compact stored form.
+
+    In that form, one element (an extent) can stand for many consecutive messages. `start` and
+    `stop` count individual messages, not extents.
+    """
     found: list[Extent] = []
     position = 0
     for extent in extents:
@@ -55,8 +58,8 @@ def extents_between(extents: Iterable[Extent], start: int, stop: int) -> list[Ex
 
 
 def extents_upto(extents: Iterable[Extent], last_seq: int) -> list[Extent]:
-    """Truncate a stored window after message `last_seq`, and return the result. Summaries and notes
-    that draw on later messages are removed too."""
+    """Return a stored window (`extents`) without the messages after `last_seq`, and without
+    anything derived from them, such as summaries."""
     kept: list[Extent] = []
     for extent in extents:
         if isinstance(extent, Unchanged):
@@ -75,10 +78,10 @@ def shared_blocks(extents: Iterable[Extent]) -> list[Recalled]:
 
 
 def without_shared(extents: Sequence[Extent], count: int) -> tuple[list[Extent], int]:
-    """Remove the quotes of the user's other chats from a stored window.
+    """Return a stored window without its quotes from the user's other chats.
 
-    `count` is the length of some prefix of the window. Return (the new window, the new length of
-    that prefix).
+    Also returns how many of the window's first `count` items remain, so that the caller can adjust
+    a position in it.
     """
     kept = [each for each in extents if type(each) is not Recalled or not each.sources]
     return kept, count - len(shared_blocks(extents_between(extents, 0, count)))

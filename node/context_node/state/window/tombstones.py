@@ -18,11 +18,10 @@ from context_windows.window.window import Window, joined
 
 
 def without_messages(items: Sequence[Item], is_gone: Callable[[int], bool]) -> list[Item]:
-    """Return a window's contents without the messages for whose seq `is_gone` is true.
+    """Return a window's `items` without the messages for which `is_gone(seq)` is true.
 
-    The reasoning that led to those messages and the results of their tool calls are removed too. If
-    a tool result is removed but its call remains, the call gets a placeholder result, so that the
-    app does not run the tool again.
+    Removing an answer also removes the model's reasoning for it and the results of its tool calls.
+    Removing only a tool result leaves a placeholder, so that the app does not run the tool again.
     """
     mine = {at for at, item in enumerate(items) if type(item) is MessageItem and is_gone(item.seq)}
     changed: dict[int, list[Item]] = {position: [] for position in mine}
@@ -53,10 +52,10 @@ def without_tombstones(items: list[Item]) -> list[Item]:
 
 
 def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
-    """Add placeholder results to the tool calls in a window whose real results may have been
-    erased. Otherwise the calls would look unanswered, and the app would run them again.
+    """Give a window's unanswered tool calls a placeholder result if a later message was erased.
 
-    `messages` are the stored messages from which the window was built.
+    The erased message may have held their results, and the app must not run the tools again.
+    `messages` are those from which the window was built.
     """
     calls = waiting_calls(window.open_calls)
     newest = max([call.item.seq for call in calls], default=0)
@@ -85,8 +84,8 @@ def with_returned(items: Sequence[Item], returned: Sequence[Item]) -> list[Item]
 
 
 def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
-    """Return a window's contents with one message replaced by its updated version, `new`. If the
-    old version is not in the window because it was empty, `new` is inserted in seq order."""
+    """Return a window's contents with `new` in place of the message that has the same seq. If there
+    is no such message, `new` is inserted in seq order."""
     mine = [position for position, item in enumerate(items) if item.is_message(new.seq)]
     position = mine[-1] if mine else position_after(items, new.seq)
     before = [item for item in items[:position] if not item.is_message(new.seq)]
@@ -97,9 +96,10 @@ def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
 
 
 def without_entries(items: Sequence[Item], gone: Range) -> list[Item]:
-    """Remove what a window remembers about the messages in the seq range `gone`, and return the
-    result. This concerns the notes and identifiers, such as order ids, that a window keeps after it
-    has dropped a message."""
+    """Return a window's `items` without the notes taken from the messages in the seq range `gone`.
+
+    A window can keep such notes, for example an order id, after it has dropped the message itself.
+    """
     new = []
     for item in items:
         entries = item.entries if type(item) is ListItem else ()
@@ -131,8 +131,8 @@ def _is_before(returned: Item, item: Item) -> bool:
 
 
 def _blocks(items: Sequence[Item]) -> list[list[Item]]:
-    """Split a window into the shortest runs that keep related messages, such as a tool call and its
-    result, together."""
+    """Split a window into as many consecutive groups as possible, without separating messages that
+    belong together, such as a tool call and its result."""
     blocks: list[list[Item]] = []
     reach = -1
     for position, unit in enumerate(link(items).unit_of):
@@ -144,8 +144,11 @@ def _blocks(items: Sequence[Item]) -> list[list[Item]]:
 
 
 def _without_results(item: Item, call_ids: set[str]) -> Item:
-    """Return a message without its results for the tool calls in `call_ids`. This is needed when
-    those calls are removed, or the results could be matched to older calls with the same ids."""
+    """Return a message without its results for the tool calls in `call_ids`.
+
+    Use this when removing those calls. A result that was left behind could be paired with an older
+    call that has the same id.
+    """
     # A placeholder result needs no change, because joining drops it.
     if type(item) is not MessageItem:
         return item

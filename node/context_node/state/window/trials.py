@@ -36,16 +36,18 @@ class Trial:
         self.sent_tokens = 0
         """The total input tokens of all simulated model calls."""
         self.cached_tokens = 0
-        """The input tokens that a prompt cache could have served from the previous call."""
+        """The total input tokens of the simulated model calls that would have been prompt cache
+        hits."""
         self._plan = plan
         self._replay = Replay(plan)
         self.window = self._replay.window
-        """The window at the end of the conversation."""
+        """The simulated window. Once all messages are replayed, it holds what the policy would keep
+        of the conversation."""
         self._sent: list[Item] = []
         self._is_rewritten = False
         self._tokens_min = 0
-        """After failing to find messages worth summarizing, the simulation does not look again
-        until the window has grown to this many tokens."""
+        """The size, in tokens, that the simulated window must reach before the next attempt to
+        summarize it. It is raised when an attempt finds nothing worth summarizing."""
         for position, item in enumerate(items, 1):
             if is_stopped():
                 raise Stopped

@@ -58,9 +58,12 @@ def _put(connection: apsw.Connection, events: Sequence[AuditEvent], first: int) 
 
 
 def oldest_first(first: int, limit: int, numbers: range = OWN) -> Statement:
-    """Return the SQL and parameters to read up to `limit` audit events in order, starting at the
-    sequence number `first`. `numbers` selects either the shard's own events or those restored from
-    a backup."""
+    """Return the SQL and parameters that read up to `limit` audit events, from event number `first`
+    onwards.
+
+    Events restored from a backup are numbered separately. Pass `numbers=RESTORED` to read those
+    instead.
+    """
     selected = "SELECT number, event FROM audit WHERE number>=? AND number<?"
     return f"{selected} ORDER BY number LIMIT ?", (max(first, numbers.start), numbers.stop, limit)
 

@@ -13,9 +13,11 @@ milliseconds, context id)."""
 
 
 class KeySlice(NamedTuple):
-    """A batch of idempotency keys to check for expiry. It covers the keys of consecutive contexts,
-    up to the context whose primary key is `last`. `oldest_at_ms` is when the batch's oldest key was
-    stored."""
+    """A batch of idempotency keys to check for expiry, taken from consecutive contexts.
+
+    `last` is the database id of the final context. `oldest_at_ms` is when the oldest key was
+    stored.
+    """
 
     last: int
     oldest_at_ms: int
@@ -28,11 +30,11 @@ def has_own_retention(store: StateStore) -> bool:
 
 
 def expired_by_own(store: StateStore, now_ms: int, held_at_ms: int, limit: int) -> list[ContextRow]:
-    """Return up to `limit` contexts that have been idle for longer than the retention period set
-    directly on them.
+    """Return up to `limit` contexts that have their own retention period and have been idle for
+    longer than it.
 
-    Expiry is suspended for a while after a restore, an outage or a clock jump. `held_at_ms` is the
-    time of the last such event.
+    Nothing expires during a grace period after a restore, an outage or a clock jump. `held_at_ms`
+    is when the latest grace period began.
     """
     # The grace period after `held_at_ms` is HOLD_MS or the context's retention period, whichever is
     # shorter.

@@ -1,12 +1,15 @@
-"""Stores the files attached to messages in a shard's database. A file is identified by the hash
-(digest) of its content, so contexts can share it.
+"""Stores message attachments in a shard's database. A file is identified by the hash of its
+content, so contexts can share it.
 
-The table `file_holders` says which contexts use which files. The content is either in
-`file_chunks`, or in object storage under the name in `file_objects`. `pending_file_deletions` lists
-files that may have become unused. Deleting them is slow, so a worker does it later (`sweep`).
+The tables are:
 
-Invariant: the content of a file in use is complete, unless it was restored from a backup that
-lacked it.
+- `file_holders`: which contexts use which files.
+- `file_chunks`: the content of the files kept in the database.
+- `file_objects`: the names of the files kept in object storage instead.
+- `pending_file_deletions`: files that may be unused. Deleting is slow, so `sweep` does it later.
+
+A file in use always has its full content, unless it was restored from a backup that lacked the
+content.
 """
 
 from collections.abc import Callable, Sequence
@@ -93,10 +96,11 @@ class Swept(NamedTuple):
 
 
 def write(connection: apsw.Connection, changes: FileChanges, purged: Sequence[int]) -> list[str]:
-    """Store changes to message attachments in the database, and release the attachments of the
-    deleted contexts whose primary keys are in `purged`.
+    """Save changes to message attachments in the database.
 
-    Return the names of the replaced objects, which can now be deleted from object storage.
+    `purged` holds the database keys of deleted contexts, whose references to files are removed.
+    Returns the names of the files in object storage that are now obsolete, for the caller to
+    delete.
     """
     many, replaced = connection.executemany, []
     many(

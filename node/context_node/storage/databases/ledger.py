@@ -58,10 +58,10 @@ def add_charges(connection: apsw.Connection, charges: Sequence[Charge]) -> None:
 
 
 def sums_by(column: str, first_day: int, prefix: str) -> tuple[str, Sequence[Any]]:
-    """Return the SQL and parameters to total token usage, grouped by `column`.
+    """Return the SQL and parameters that sum token usage from `first_day` on, grouped by `column`.
 
-    The query covers the tenants whose context id prefix starts with `prefix`. It begins on
-    `first_day`, counted in days since 1970.
+    `first_day` is in days since 1970. `prefix` selects tenants: "acme:" also includes "acme:eu:",
+    and "" includes all.
     """
     sums = ", ".join(f"total({name})" for name in _COUNTS)  # `sum` would raise at an overflow.
     wanted = "day>=? AND substr(prefix, 1, ?)=?"

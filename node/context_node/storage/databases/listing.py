@@ -1,15 +1,14 @@
 """Lists and counts the contexts in a shard's database.
 
-Each value that a list can be filtered by, such as `user=42` or an id prefix, is represented by an
-integer called a *term*. The table `listings` maps each term to its contexts, ordered by the time of
-their last message. A page in that order is therefore cheap, however large the shard is. With
-several filters, the query scans the rarest term and checks the others.
+The table `listings` is an index from filters, such as `user=42`, to the matching contexts. Each
+filter is stored as an integer, called a *term*. Matches are ordered by the time of their last
+message, so a page in that order is cheap even in a large shard.
 
 Pages use keyset pagination, so a context is neither repeated nor skipped unless its sort key
-changes. SQLite and Python both sort ids by code point.
+changes.
 
-The number and size of the contexts under an id prefix are computed once, and then updated with each
-write. These totals are kept only in memory, so a crash or a snapshot cannot leave them out of date.
+The number and size of the contexts under an id prefix are cached, and updated with each write. The
+cache is never saved, so it cannot be stale after a crash.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -45,8 +44,8 @@ Size = tuple[int, str, int, int]
 """The size of one context: (primary key, context id, number of messages, bytes)."""
 
 PREFIXES_MAX: Final = 100_000
-"""The maximum number of context id prefixes, such as tenants', whose storage totals are cached. A
-full cache is cleared, so that prefixes that are no longer used do not stay forever."""
+"""The size limit of the cache of storage usage, which has one entry per context id prefix, such as
+`acme:`. The cache is cleared when it is full, to get rid of unused entries."""
 
 _SUM: Final = (
     "SELECT count(*), coalesce(sum(messages), 0), coalesce(sum(size_bytes), 0) FROM contexts"
@@ -78,16 +77,16 @@ class Listings:
     def streams(
         self, wanted: ListFilter, terms: Sequence[int], after: Position | None, batch: int
     ) -> list[Iterator[Position]]:
-        """Find the contexts that match a list request. Return sorted iterators of (sort key,
-        context id) for the caller to merge.
+        """Find the contexts that match a list request.
 
-        The iterators query the database lazily, so later rows may reflect newer writes.
+        This can take several database scans. Each is returned as a sorted iterator of (sort key,
+        context id), and the caller merges them. The scans are lazy, so they may see later writes.
 
         Args:
             wanted: The id prefix, statuses and sort order.
-            terms: Further filters that must all match, such as `user=42`, encoded as integers.
-            after: The cursor at which the previous page ended, if any.
-            batch: How many rows each iterator fetches in its first query.
+            terms: The index keys of further filters, such as `user=42`. All must match.
+            after: Where the previous page ended, if there was one.
+            batch: How many rows each scan fetches at first.
         """
         if wanted.order == "-last_message_at":
             found = [self._by_message(wanted, terms, one, after, batch) for one in wanted.statuses]
@@ -104,8 +103,8 @@ class Listings:
         after: Position | None,
         batch: int,
     ) -> _Scan | None:
-        """Choose the cheapest way to list the matching contexts by the time of their last message.
-        Return the parts of the SQL query, or None if it is already clear that nothing matches."""
+        """Plan the SQL query for listing contexts in order of their last message's time, using the
+        most selective filter. Returns None if nothing can match."""
         prefixes = indexed_prefixes(wanted.prefix)[-1:]
         choices = [*terms, *map(prefix_term, prefixes)] or [EVERY]
         has_own_term = not wanted.prefix or prefixes == [wanted.prefix]
@@ -132,12 +131,10 @@ class Listings:
     def _rarest(
         self, terms: Sequence[int], statuses: Sequence[int], latest_ms: int, limit: int
     ) -> tuple[int, int]:
-        """Pick the most selective filter of a request to list contexts, so that the query scans as
-        little as possible.
+        """Pick the filter that matches the fewest contexts, so that a listing scans as few rows as
+        possible. Returns (the filter, its number of matches up to `limit`).
 
-        Each of `terms` is a filter, such as `user=42`, encoded as an integer. Return (the chosen
-        filter, its number of matches capped at `limit`). Contexts with messages newer than
-        `latest_ms` are not counted.
+        `terms` holds the filters, such as `user=42`, encoded as integers.
         """
         densities = []
         for term in terms:
@@ -186,8 +183,8 @@ class PrefixTotals:
         self._query = query
         self._sums: dict[str, Totals] = {}
         self._lengths: set[int] = set()
-        """The distinct lengths of the id prefixes whose storage totals are cached. To find the
-        totals that a context belongs to, look up `id[:length]` for each length."""
+        """The lengths of the context id prefixes whose storage usage is cached. With these, finding
+        the prefixes that match an id takes one lookup per length."""
 
     def stored(self, prefixes: Sequence[str]) -> list[Totals]:
         """Return, for each id prefix, the number of contexts, messages and bytes that the database
@@ -203,11 +200,11 @@ class PrefixTotals:
         return [self._sums[prefix] for prefix in prefixes]
 
     def growth(self, written: Iterable[Size], deleted: Sequence[int]) -> dict[str, Totals]:
-        """Return by how much a pending write will change the cached storage totals of each context
-        id prefix.
+        """Compute how a write will change the storage used under each tracked context id prefix,
+        such as `acme:`.
 
-        `written` has the new sizes of the changed contexts, and `deleted` the primary keys of the
-        removed ones. Call this before the write, because it reads the old sizes from the database.
+        `written` has the new sizes of the changed contexts. `deleted` has the primary keys of the
+        removed ones. Call this before the write, while the database still has the old sizes.
         """
         if not self._sums:
             return {}
@@ -235,11 +232,13 @@ class PrefixTotals:
 
 
 def _term_scan(term: int, status: int, terms: Sequence[int], *, has_row: bool = False) -> _Scan:
-    """Build the FROM and WHERE clauses to list contexts through the filter index, `listings`.
+    """Build the FROM and WHERE clauses that find contexts in the index table `listings`.
 
-    Filters, such as `user=42`, are encoded as integers. The query scans the contexts that match
-    `term`, and keeps those that also match all of `terms`. Set `has_row` if it needs columns of the
-    `contexts` table too.
+    Args:
+        term: The integer code of the filter to look up first, such as that of `user=42`.
+        status: The status that the contexts must have.
+        terms: The codes of further filters that they must match.
+        has_row: Whether to join the `contexts` table too.
     """
     others = [other for other in terms if other != term]
     source, entry = "listings AS c", "c"
@@ -250,9 +249,11 @@ def _term_scan(term: int, status: int, terms: Sequence[int], *, has_row: bool = 
 
 
 def _context_scan(statuses: Sequence[int], terms: Sequence[int]) -> _Scan:
-    """Build the FROM and WHERE clauses to list contexts by scanning the `contexts` table. A context
-    must have one of `statuses` and match all `terms`, which are filters such as `user=42` encoded
-    as integers."""
+    """Build the FROM and WHERE clauses of a query that scans the `contexts` table.
+
+    The query selects contexts that have one of `statuses` and match all `terms`. A term is the hash
+    of a filter such as `user=42`.
+    """
     status = statuses if len(statuses) < len(STATUSES) else []
     conditions = ["c.status=?"] * len(status) + [_HAS_TERM] * len(terms)
     return _Scan("contexts AS c", conditions, [*status, *terms])

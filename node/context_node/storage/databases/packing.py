@@ -1,10 +1,9 @@
 """Compresses messages for storage in a shard's database.
 
-    unpack(pack(body, info)) == (body, info)
+Each message is compressed separately with Zstandard, so that it can be read or erased alone.
 
-Each message is a separate Zstandard frame (RFC 8878), so that it can be read or erased alone.
-Versions of the library may compress differently, so replicas are compared by the checksum at the
-end of each frame, which depends only on the content (section 3.1.1).
+Do not compare replicas by the compressed bytes, which can differ between Zstandard versions. Use
+the checksum at their end, which depends only on the content (RFC 8878, section 3.1.1).
 """
 
 import threading

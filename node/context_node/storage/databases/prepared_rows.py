@@ -1,11 +1,12 @@
-"""Compresses new messages and hashes their words for search in small steps, before they are written
-to the database. That write (a *flush*) blocks the event loop, so it should have little left to do.
+"""Prepares new messages for the database by compressing them and hashing their words for search.
+
+A database write blocks the event loop, so this work is done beforehand, in small steps:
 
     for step in prepared.steps_for(changes):
         step.run()
         await asyncio.sleep(0)
 
-The results are cached by content, so messages may be added or changed between the steps.
+It is safe to add or change messages between steps, because results are cached by content.
 """
 
 from collections.abc import Callable
@@ -19,17 +20,16 @@ from context_node.state.shard.changes import Changes
 from context_node.storage.databases.packing import pack, unpack, unpacked_bytes
 
 UNPREPARED_BYTES_MAX = 64 << 10
-"""The most bytes of new messages that may be compressed and indexed for search in one go, which
-blocks the event loop for about 4 ms. Larger batches are processed one message at a time before they
-are written to the database."""
+"""How many bytes of new messages a database write may compress and index by itself. This much
+blocks the event loop for about 4 ms, so larger amounts are processed beforehand, in small steps."""
 
 PART_BYTES = 200
-"""The time needed to index a message for search is estimated from its size. Each content block,
-such as a text or a tool call, adds this many bytes to the estimate."""
+"""The bytes added to a message's size for each of its parts (a text, a tool call and so on) when
+estimating how long it will take to index."""
 
 CHECKED_BYTES_MIN = 16 << 10
-"""Large batches of messages are compressed in advance, to keep the database write short. Batches
-smaller than this many bytes skip that step."""
+"""The size in bytes from which pending messages are compressed ahead of their database write, to
+keep that write short."""
 
 Words = tuple[int, bytes]
 """What the search index stores for a message: its word count, and the sorted 32-bit hashes of its
@@ -57,9 +57,8 @@ class PreparedRows:
         self._has_index = has_index
         self._packed: dict[tuple[bytes, bytes], bytes] = {}
         self._words: dict[bytes, Words] = {}
-        """Precomputed search index entries for the messages that are about to be stored. The key is
-        a message's JSON, or its compressed bytes if it was copied from a backup or another
-        context."""
+        """Precomputed search index entries for messages that are about to be stored, keyed by each
+        message's bytes (JSON or compressed)."""
 
     def packed(self, body: bytes, info: bytes) -> bytes:
         return (self._packed and self._packed.get((body, info))) or pack(body, info)
@@ -71,9 +70,11 @@ class PreparedRows:
         return (self._words and self._words.get(packed)) or words_of(unpack(packed)[0])
 
     def steps_for(self, changes: Changes) -> list[Step]:
-        """Return one job for each new message in `changes`, to compress and index it before it is
-        written to the database. Return no jobs if there is so little work that the write can do
-        it."""
+        """Return jobs that compress and index the new messages in `changes` ahead of the database
+        write, one job per message.
+
+        Returns an empty list for a small batch, which is processed during the write instead.
+        """
         if changes.pending_bytes < CHECKED_BYTES_MIN and not changes.loaded:
             return []
         new = [row[1:] for row in changes.messages if row[1:] not in self._packed]

@@ -74,14 +74,14 @@ class ContextRow(NamedTuple):
     messages: int
     """Number of messages in the context's history."""
     size_bytes: int
-    """The context's size, as it counts towards storage limits (`context_size_bytes`)."""
+    """The number of bytes that this context counts towards storage limits."""
     saved_tokens: int
     over_budget: int
     """1 if the context's window exceeds its token budget, otherwise 0."""
     last_message_at: int
     terms: str
-    """The filters under which this context appears in lists of contexts, such as `user=42` or an id
-    prefix. Each is encoded as an integer, and they are stored as a JSON array."""
+    """The keys under which this context is indexed, as a JSON array of integers. Each stands for a
+    filter that the context matches, such as `user=42` or an id prefix."""
     expires_at: int | None = None
     """When the context expires, in Unix milliseconds. None unless a retention period is set
     directly on the context."""
@@ -138,8 +138,8 @@ class StateChanges:
     changes: Changes = field(default_factory=Changes)
     contexts: list[ContextRow] = field(default_factory=list)
     keys: list[tuple[int, str, int, int, bytes, bytes]] = field(default_factory=list)
-    """The new idempotency keys to store. Each row is (context's primary key, idempotency key,
-    sequence number, time in Unix milliseconds, hash of the request, encoded result)."""
+    """The new idempotency keys to store. Each row is (context's primary key, idempotency key, its
+    position among the context's keys, Unix time in ms, hash of the request, encoded result)."""
     policies: list[tuple[str, int, int, bytes]] = field(default_factory=list)
     """The named policies to store, as rows of (name, change counter, deleted flag, encoded
     policy)."""
@@ -181,8 +181,9 @@ def machine_record(data: bytes) -> MachineRecord:
 
 
 def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Applied:
-    """Bundle a Raft log position with the state machine's shard-wide state, such as its clock and
-    counters. The result is stored with every write to the shard's database."""
+    """Build the record of how far a shard has applied its Raft log, which is saved with every
+    database write. It includes shard-wide state, such as the clock and the encoded Raft membership
+    (`conf_state`)."""
     record = MachineRecord(
         next_ordinal=machine.next_ordinal,
         cluster=machine.cluster.encode(),
@@ -239,12 +240,14 @@ def context_row(
     own: Preamble,
     terms: Iterable[int],
 ) -> ContextRow:
-    """Build the row of the `contexts` table for one context.
+    """Build a context's row for the `contexts` table.
 
-    `record` is the encoded context, and `own` holds its system prompt and tools. `terms` are the
-    list filters that it matches, encoded as integers.
-
-    Call `Context.record` first, because that also brings the token count in `meta` up to date.
+    Args:
+        ordinal: The row's primary key.
+        meta: The context's settings and counters. Call `Context.record` first to update them.
+        record: The encoded context.
+        own: The context's system prompt and tools.
+        terms: The hashes under which the context is indexed, for filtering lists of contexts.
     """
     times = meta.created_at_ms, meta.updated_at_ms
     sizes = (
@@ -289,8 +292,9 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
 
 
 def _add_loaded(rows: StateChanges, loaded: LoadedBatch) -> None:
-    """A context that is restored or forked arrives in several batches. If `loaded` is the last one,
-    add the context's own row, and its instructions and tools, to `rows`."""
+    """Finish restoring or forking a context by adding its settings, instructions and tools to the
+    pending database writes, `rows`. Does nothing unless `loaded` is the context's last batch of
+    data."""
     ordinal, batch, meta = loaded
     if (end := batch.end) is None or meta is None:
         return

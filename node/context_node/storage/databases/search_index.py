@@ -43,17 +43,18 @@ _NOTE_MISSING: Final = "UPDATE search_state SET missing_from=0 WHERE missing_fro
 BLOCK_ROWS: Final = 128
 
 BLOCK_WORDS_MAX: Final = 511
-"""The search index merges short messages into shared blocks. A message with more distinct words
-than this keeps its own row, so that blocks are quick to build and their offsets fit into 16
-bits."""
+"""The maximum number of distinct words in a message that counts as short.
+
+The search index packs short messages together, many to a database row. The limit keeps those rows
+quick to build, and offsets within them to 16 bits.
+"""
 
 ROWS_PER_STEP: Final = 4 * BLOCK_ROWS
 """Maximum number of messages that a search examines before it lets other work run."""
 
 _STAGGER: Final = 32
-"""The search index merges every `BLOCK_ROWS` messages of a context into a block. Each context
-delays this by a different number of messages, up to this many, so that contexts which grow together
-do not all merge at once."""
+"""The most messages by which a context delays merging its new search index rows into one. The delay
+varies by context, so that chats that grow at the same pace do not all merge at once."""
 
 _IS_SHORT: Final = f"length(hashes)<={4 * BLOCK_WORDS_MAX}"
 _SHORT_ROWS: Final = f"FROM search_words WHERE row_id BETWEEN ? AND ? AND {_IS_SHORT}"
@@ -72,11 +73,12 @@ class SearchIndex:
         self._query = query
 
     def search(self, found: WordMatches, spans: Sequence[Range]) -> Iterator[None]:
-        """Search the messages in the row id ranges `spans`. `found` holds the query's words and
-        collects the matches. The ranges may cover at most `ROWS_PER_STEP` messages in total.
+        """Search messages for the words of the query `found`, and record the matches in that
+        object.
 
-        The generator yields at intervals so that the caller can let other work run, including
-        database writes.
+        `spans` selects the messages by ranges of row ids, at most `ROWS_PER_STEP` messages in all.
+        Iterate to the end to finish the search. Other work, including database writes, may run
+        between iterations.
         """
         numbers = {
             number
@@ -154,27 +156,33 @@ def add_missing(connection: apsw.Connection, bytes_max: int) -> bool:
 
 
 class _Block(NamedTuple):
-    """One block of the search index. For `BLOCK_ROWS` consecutive messages, it maps each word to
-    the messages that contain it. Within a block, a message is identified by its *offset*: its row
-    id modulo `BLOCK_ROWS`."""
+    """The part of the search index that covers `BLOCK_ROWS` consecutive messages.
+
+    It maps each word to the messages that contain it. Messages are identified by their offset in
+    the block, `row_id % BLOCK_ROWS`.
+    """
 
     number: int
     sizes: bytes = array("i", [-1] * BLOCK_ROWS).tobytes()
     """The word count of each message in this block of the search index, as an array of 32-bit
     integers. A position without a message holds -1."""
     hashes: bytes = b""
-    """The sorted 32-bit hashes of all distinct words in this block of the search index."""
+    """The sorted 32-bit hashes of the distinct words in this block, a run of consecutive messages
+    that are indexed together."""
     ends: bytes = b""
-    """The field `offsets` concatenates one list of matching messages for each indexed word. This
-    array of 16-bit integers says where each word's list ends."""
+    """The position in `offsets` at which each word's list of messages ends, as packed 16-bit
+    integers. (`offsets` stores the lists of all indexed words back to back.)"""
     offsets: bytes = b""
-    """For each indexed word, the list of messages that contain it, with all lists concatenated. A
-    message takes one byte: its position within this block of the search index."""
+    """The posting lists of this search index block, concatenated. Each list names the messages that
+    contain one word, by their one-byte positions in the block."""
 
     def changed(self, removed: bytes, added: Sequence[tuple[int, int, bytes]]) -> "_Block":
         """Return a copy of this block of the search index with some messages removed and others
-        added. `removed` has their positions in the block, and `added` has (row id, word count, word
-        hashes)."""
+        added.
+
+        Each byte of `removed` is the position of a message in the block. Each item of `added`
+        describes a message as `(row id, word count, word hashes)`.
+        """
         sizes = array("i", self.sizes)
         for offset in removed:
             sizes[offset] = -1
@@ -201,11 +209,12 @@ def _put(connection: apsw.Connection, words: dict[int, Words]) -> None:
 def _update_blocks(
     connection: apsw.Connection, replaced: Collection[int], due: Iterable[int] = ()
 ) -> None:
-    """Create or update blocks of the search index, each of which merges the entries of many short
-    messages into one row.
+    """Merge the search index's entries for short messages into blocks, which hold many messages in
+    one database row.
 
-    `due` lists the numbers of the blocks to create. `replaced` lists the row ids of changed or
-    erased messages, whose old words are dropped from any existing block.
+    Args:
+        replaced: The row ids of changed or erased messages. Their old words are removed.
+        due: The numbers of the blocks to create.
     """
     execute = connection.execute
     statement = f"SELECT number FROM search_blocks WHERE number {_IN_LIST}"

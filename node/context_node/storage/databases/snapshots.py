@@ -1,10 +1,11 @@
-"""Takes and receives Raft snapshots. A snapshot is a consistent copy of a shard's database file,
-sent in chunks. A *manifest* gives its position in the Raft log and the checksum of each chunk.
+"""Creates and receives Raft snapshots, which are copies of a shard's database file, sent in chunks.
+
+These rules keep a transfer safe:
 
 - The sender reads the log position and group membership from the copy, never from memory.
-- The receiver installs the file only if it matches the manifest.
-- The receiver syncs the file before recording its name in the Raft log (rule P6 in
-  docs/internals/rules.md). After a crash in between, the next start deletes the file.
+- The receiver verifies every chunk's checksum before installing the file.
+- The receiver syncs the file before recording its name in the Raft log, so that a crash cannot
+  leave the log pointing to an incomplete file.
 """
 
 import os
@@ -147,9 +148,8 @@ class IncomingSnapshot:
         self.manifest = manifest
         self.path = path
         self.is_named = False
-        """True once the node may have recorded this snapshot's file as the shard's current
-        database. From then on the file must not be deleted, even after an error, because a restart
-        may need it."""
+        """Whether a restarted node might open this snapshot as the shard's database. If so,
+        cleaning up after an error must not delete the file."""
         self._options = options
         self._partial = path + ".partial"
         self._missing = set(range(len(manifest.checksums)))
@@ -207,8 +207,11 @@ class IncomingSnapshot:
         disk.sync_directory(os.path.dirname(self.path))
 
     def discard(self) -> None:
-        """Delete the files of a received snapshot. The finished database is kept if the node may
-        already have recorded it as the shard's current one. Idempotent."""
+        """Delete the files of an incoming Raft snapshot. Safe to repeat.
+
+        Once the node has begun to install the snapshot, its database file is kept, because a
+        restart may need it.
+        """
         for path in (self._partial,) if self.is_named else (self._partial, self.path):
             remove_database(path, self._options.disk)
 

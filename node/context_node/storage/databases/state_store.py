@@ -1,26 +1,27 @@
 """The SQLite database in which a replica stores its shard's data.
 
-Raft log entries are applied in memory first. A *flush* then writes their effects and the new
-applied index in one transaction. After a crash, the log is replayed from that index (promise H3 in
-docs/promises.md).
+A change reaches the disk in three steps:
 
-A flush is durable only once `checkpoint` has returned True. Until then, the Raft log must keep its
-entries (rule P7 in docs/internals/rules.md). Opening the database also makes its content durable,
-by rewriting the WAL (P9).
+1. Its Raft log entry is applied in memory.
+2. `flush` writes the changes and the last applied log index in one transaction. After a crash,
+   the log is replayed from that index.
+3. `checkpoint` makes the transaction durable. Until it returns True, the log must keep the entry.
+
+Opening the database also makes its content durable. See docs/internals/rules.md for these rules.
 
 There are three kinds of failure:
 
-- If the disk is full, the flush changes nothing and may be retried.
+- If the disk is full, a flush changes nothing and may be retried.
 - If a page is corrupt, `corruption` is set, and only the calls that need that page fail.
-- If the state of the disk is unknown, the store is *poisoned*: every later call raises (P10).
+- If the state of the disk is unknown, the store is *poisoned*: every later call raises.
 
-Ordinary reads and `flush` run on the event loop. The slow methods run in a worker thread with a
-second connection, so that reads never wait for an fsync:
+Ordinary reads and `flush` run on the event loop. Slow methods use a thread and a second connection,
+so that reads never wait for an fsync:
 
 - `checkpoint`, `vacuum` and `shrink` must not overlap with a flush.
-- `scrub`, `backup`, `read`, `reader` and `digest` may overlap with one.
+- `scrub`, `backup`, `read`, `reader` and `digest` may.
 
-With the option `exclusive` there is only one connection, and no calls may overlap.
+With the option `exclusive` there is only one connection, so no calls may overlap.
 """
 
 import hashlib
@@ -91,8 +92,8 @@ SWEEP_BYTES_PER_FLUSH: Final = 128 << 10
 database. This bounds how long a purge blocks the event loop, and how much the WAL grows."""
 
 STEP_BYTES: Final = 2 << 20
-"""Roughly how many bytes background cleanup may delete or move in a database before it checkpoints.
-The WAL grows by the same amount, so this must be small enough for a nearly full disk."""
+"""Roughly how many bytes one step of database cleanup may delete or move. SQLite's write-ahead log
+grows by as much, so a step must be small enough for a nearly full disk."""
 
 NAME_BYTES: Final = 12
 """Length of the stored hash of a message id or an idempotency key. Among a million of them in one
@@ -164,8 +165,8 @@ class StateStore:
         self.listings = Listings(self.query)
         self.search = search_index.SearchIndex(self.query)
         self.prepared = PreparedRows(has_index=options.has_index)
-        """A cache of compressed messages and their search index entries, filled in advance to keep
-        the next database write short."""
+        """Messages that have been compressed and prepared for the search index ahead of time, so
+        that the next `flush` has less to do."""
         try:
             self._applied = self._initialize()
             self.shard_totals = ShardTotals(*self._execute(sql.SHARD_TOTALS).get)
@@ -226,11 +227,10 @@ class StateStore:
         return NO_PREAMBLE if row is None else decode_preamble(row[0])
 
     def messages(self, ordinal: int, ranges: Iterable[Range]) -> list[BodyInfoRow]:
-        """Read a context's messages in the given inclusive seq ranges, in the order of the ranges.
-        `ordinal` is the context's primary key.
+        """Read the messages in the given inclusive seq ranges, one range after another. `ordinal`
+        is the primary key of their context.
 
-        Each result is (seq, the message's JSON, an encoded description with its role and token
-        counts).
+        Each row is (seq, JSON, info), where `info` encodes the message's role and token counts.
         """
         found: list[BodyInfoRow] = []
         for first, last in ranges:
@@ -240,8 +240,10 @@ class StateStore:
     def page(
         self, ordinal: int, first: int, last: int, limit: int, reverse: bool = False
     ) -> list[BodyRow]:
-        """Return (seq, JSON) for up to `limit` of a context's messages from seq `first` to `last`,
-        newest first if `reverse` is set. `ordinal` is the context's primary key."""
+        """Read up to `limit` messages with seqs from `first` to `last`, as (seq, JSON) pairs.
+
+        `ordinal` is the primary key of their context. With `reverse`, the newest comes first.
+        """
         statement = _MESSAGES + (" DESC LIMIT ?" if reverse else " LIMIT ?")
         found = self._unpacked(statement, (*_rowids(ordinal, first, last), limit))
         return [(seq, body) for seq, body, _ in found]
@@ -258,11 +260,10 @@ class StateStore:
     def patched_rows(
         self, ordinal: int, first: int, last: int, after_revision: int = 0
     ) -> dict[int, PatchedRow]:
-        """Return the edits that clients have made to the metadata of the messages `first` to
-        `last`, by seq.
+        """Return the edits to the metadata of messages `first` through `last`, keyed by seq.
 
-        `ordinal` is the context's primary key. To get only recent edits, pass an earlier value of
-        the context's change counter as `after_revision`.
+        `ordinal` is the context's primary key. Edits made up to the context's revision
+        `after_revision` are skipped.
         """
         rows = self.query(sql.PATCHED, (ordinal, first, last, after_revision))
         return {row[0]: PatchedRow(*row) for row in rows}
@@ -280,8 +281,8 @@ class StateStore:
         return KeyRow(number, at_ms, digest, decode_result(result))
 
     def rewrites(self, ordinal: int, first: int, last: int, limit: int = -1) -> list[RewriteRow]:
-        """Whenever a context's window is compacted or replaced, its new layout is saved. Return the
-        layouts saved from context version `first` to `last`, oldest first.
+        """Return the snapshots of a context's window from version `first` to `last`, oldest first.
+        A snapshot is saved whenever the window is compacted or replaced.
 
         `ordinal` is the context's primary key. A `limit` of -1 means no limit.
         """
@@ -289,9 +290,9 @@ class StateStore:
         return [RewriteRow(*row) for row in rows]
 
     def last_rewrite(self, ordinal: int, version: int) -> RewriteRow | None:
-        """Whenever a context's window is compacted or replaced, its new layout is saved. Return the
-        newest layout saved at or before the context version `version`, or None. `ordinal` is the
-        context's primary key."""
+        """Return the newest snapshot of a context's window at or before `version`, or None. A
+        snapshot is saved whenever the window is compacted or replaced. `ordinal` is the context's
+        primary key."""
         row = self._one(_REWRITES + " DESC LIMIT 1", (ordinal, 0, version))
         return RewriteRow(*row) if row is not None else None
 
@@ -316,8 +317,7 @@ class StateStore:
         return [PolicyRow(*row) for row in rows]
 
     def list_contexts(self, *, after: str | None = None, limit: int) -> list[ContextRow]:
-        """Return the first `limit` contexts whose id sorts after `after`. Use `listings` to
-        filter."""
+        """Return a page of up to `limit` contexts in order of id, starting after the id `after`."""
         rows = self.query(sql.CONTEXTS + " WHERE id>? ORDER BY id LIMIT ?", (after or "", limit))
         return [ContextRow(*row) for row in rows]
 
@@ -326,8 +326,8 @@ class StateStore:
     def flush(self, flush: StateChanges) -> None:
         """Write a replica's accumulated changes to the database in one transaction, without fsync.
 
-        Raises `DiskFull` or `StorageFailed`, with nothing written, and `ValueError` if the applied
-        index would decrease.
+        If the write fails with `DiskFull` or `StorageFailed`, nothing is saved. Raises `ValueError`
+        if the database already reflects a later Raft log entry than these changes do.
         """
         self._check_usable()
         if flush.applied.index < self._applied.index:
@@ -389,9 +389,11 @@ class StateStore:
         return complete
 
     def sweep_files(self, bytes_max: int) -> int:
-        """Delete about `bytes_max` bytes of attachments that the database no longer needs, and
-        return by how many bytes the WAL grew. Nothing else may write to the database during the
-        call."""
+        """Delete about `bytes_max` bytes of unused attachments. Returns the bytes that this added
+        to SQLite's write-ahead log.
+
+        Nothing else may write to the database during the call.
+        """
         with self._worker_connection("sweep") as connection:
             before = pages_written(connection)
             with self._transaction(connection):
@@ -409,11 +411,11 @@ class StateStore:
             self.is_index_due = not is_complete
 
     def vacuum(self, step_bytes: int = STEP_BYTES) -> bool:
-        """Wipe the remains of deleted contexts and files from the database and its WAL, with a
-        checkpoint after about every `step_bytes`.
+        """Overwrite what remains of deleted contexts and attachments in the database and its
+        write-ahead log (WAL). The WAL is checkpointed about every `step_bytes` bytes.
 
-        Returns False if it must be called again, because a reader blocked a checkpoint or more
-        files remain to be deleted.
+        Returns True when done. If work remains or a reader was in the way, it returns False and
+        must be called again.
         """
         for _ in range(_VACUUM_FILE_STEPS):
             if self.has_files_to_sweep and self.sweep_files(step_bytes) and not self.checkpoint():

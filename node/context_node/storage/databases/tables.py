@@ -154,13 +154,12 @@ _SWEPT: Final = (
 key column, expression for a row's size)."""
 
 SWEPT_ROW_BYTES: Final = 64
-"""The estimated fixed overhead of a database row, in bytes. The rows of deleted contexts are
-removed in batches of limited size, and each row counts as this much plus its payload."""
+"""The estimated overhead of a database row, in bytes. Used to size the batches in which a deleted
+context's rows are removed."""
 
 _SWEPT_CONTEXT_BYTES: Final = 8 << 10
-"""The estimated fixed cost, in bytes written, of removing one deleted context from the database. It
-accounts for rewriting the pages that the context shares with others, and helps to limit the size of
-a cleanup batch."""
+"""Deleted contexts are cleaned up in batches that may write only so many bytes. Each context counts
+as this much on top of its rows, for the shared database pages that must be rewritten."""
 
 _GONE: Final = "(SELECT ordinal FROM pending_deletions)"
 _HELD: Final = "(SELECT digest FROM file_holders)"
@@ -185,8 +184,8 @@ DIGESTED: Final = (
         " AND digest NOT IN (SELECT digest FROM file_objects) ORDER BY digest, number"
     ),
 )
-"""The queries whose results are hashed to compare replicas. The results are equal on replicas that
-applied the same log, even if their files differ."""
+"""The SQL queries for checking that a shard's replicas hold the same data. Each replica runs them
+and hashes the results."""
 
 
 def read_meta(connection: apsw.Connection) -> dict[str, Any]:

@@ -70,8 +70,8 @@ class LogFile:
     ) -> None:
         """Open or create the Raft log's SQLite file.
 
-        `first_commit` is called with the new connection, and must commit a transaction. Raises
-        `StorageError` if opening the file or that callback fails.
+        `first_commit` is a set-up callback that receives the new connection. It must commit a
+        transaction. Raises `StorageError` if opening or set-up fails.
         """
         self.path = path
         self._options = options
@@ -129,9 +129,11 @@ class LogFile:
             raise self.fail("write", error) from error
 
     def seal(self) -> int:
-        """Commit the open transaction without an fsync, and return a handle of the WAL file. The
-        caller must fsync that file and call `synced` before it uses the log again. Raises
-        `StorageError`."""
+        """Commit the open transaction without waiting for the disk. Raises `StorageError`.
+
+        Returns a handle to SQLite's WAL file, so that another thread can fsync it. Do not use the
+        Raft log again until that is done and you have called `synced`.
+        """
         self.check_usable()
         try:
             self._begin()
@@ -155,8 +157,8 @@ class LogFile:
             raise self.fail("commit", failure) from failure
 
     def sync(self, file: int) -> None:
-        """Make the last commit durable by fsyncing the WAL, blocking the calling thread. `file` is
-        the WAL's handle, as returned by `seal`. Raises `StorageError`."""
+        """Block until the last commit is on disk, by fsyncing SQLite's write-ahead log. `file` is
+        the handle of that log, from `seal()`. Raises `StorageError`."""
         if self._options.synchronous == "FULL":
             try:
                 _native.sync_file(file)
@@ -166,8 +168,8 @@ class LogFile:
 
     @property
     def wal_bytes(self) -> int:
-        """The bytes written to the WAL since the last complete checkpoint, or 0 if an error has
-        made the database unusable."""
+        """Return the bytes written to SQLite's write-ahead log since its last complete checkpoint.
+        Returns 0 if the database has failed."""
         return (
             0
             if self._poison
@@ -186,11 +188,12 @@ class LogFile:
         self._run_exclusively("scrub", self._check_pages)
 
     def vacuum(self, delete_more: Callable[[], bool]) -> None:
-        """Wipe deleted rows from the log's files with SQLite's VACUUM.
+        """Wipe deleted rows from the Raft log's files with SQLite's VACUUM.
 
-        Before that, `delete_more` is called until it returns False. Each call deletes some obsolete
-        rows, and is followed by a commit. Raises `StorageError`, and `StoreInUse` if there are
-        uncommitted changes.
+        `delete_more` lets the caller delete obsolete rows first, one batch per transaction. It is
+        called until it returns False.
+
+        Raises `StoreInUse` if there are uncommitted changes, and `StorageError` on failure.
         """
 
         def work() -> None:

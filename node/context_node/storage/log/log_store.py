@@ -48,8 +48,8 @@ DELETES_PER_COMMIT = 32
 each commit, so that no commit is slowed down much."""
 
 DELETED_BYTES_PER_COMMIT = 4 << 20
-"""A commit stops deleting obsolete rows of the Raft log once it has deleted this many bytes. Large
-rows are slow to delete, because SQLite overwrites them."""
+"""Roughly the most bytes of obsolete Raft log rows to delete in one commit. SQLite overwrites
+deleted data, so deleting more would slow the commit down."""
 
 _SHARDS = (
     "SELECT shard, replica_id, generation, term, vote, commit_index, truncated_index,"
@@ -67,9 +67,10 @@ class LogStore:
         codec: RecordCodec,
         options: LogOptions = LOG_OPTIONS,
     ) -> None:
-        """Open the Raft log at `path`, or create it with the data directory and cluster ids in
-        `identity_if_new`. An existing log keeps its own ids, which the caller should check in
-        `notes.identity`.
+        """Open or create the Raft log at `path`.
+
+        A log records which data directory and cluster it belongs to. A new log takes this from
+        `identity_if_new`. For an existing log, the caller should check `self.notes.identity`.
 
         Raises `StorageError` if the file cannot be opened or has an unsupported format.
         """
@@ -83,8 +84,8 @@ class LogStore:
         self._counts = BatchCounts()
         self._dead: deque[int] = deque()
         self._large: dict[int, int] = {}
-        """The sizes of the large log rows written since the start, by row number. They are used to
-        limit how many bytes one commit deletes."""
+        """The size in bytes of each large row written since the Raft log was opened, by row number.
+        When old rows are cleaned up, this limits how much one commit deletes."""
         self._next_batch = 0
 
     # --- start --------------------------------------------------------------------------------
@@ -170,12 +171,17 @@ class LogStore:
                 self._release(freed)
 
     def truncate(self, shard: int, index: int, term: int, hard_state: HardState) -> None:
-        """Drop a shard's Raft log entries up to and including `index`, whose term is `term`. This
-        takes effect with the next commit. The effects of those entries must already be fsynced in
-        the shard's database.
+        """Drop a shard's Raft log entries up to and including `index`, as part of the next database
+        commit.
 
-        `hard_state` is the replica's current term, vote and commit index, which need not be durable
-        yet. Raises `ValueError` if it is outdated, or if `index` is beyond the end of the log.
+        The entries must already be applied to the shard's database and fsynced.
+
+        Args:
+            term: The term of the entry at `index`.
+            hard_state: The replica's current term, vote and commit index, whether saved yet or not.
+
+        Raises:
+            ValueError: `hard_state` is outdated, or `index` is past the end of the log.
         """
         self._file.check_usable()
         row, spans = self._row(shard), self._spans[shard]
@@ -211,12 +217,14 @@ class LogStore:
         index: int,
         term: int,
     ) -> None:
-        """Start a shard's Raft log afresh after entry `index` of `term`, for a new replica or a
-        received snapshot. With the next commit, this atomically replaces the shard's earlier
-        entries and Raft state.
+        """Reset a shard's Raft log, for a new replica or after receiving a snapshot. This takes
+        effect atomically with the next commit.
 
-        `generation` is the id in the name of the shard's new database file. That file must already
-        be synced, and contain everything up to `index` (rule P6 in docs/internals/rules.md).
+        The new log continues after the entry with this `index` and `term`. Everything up to that
+        entry must already be synced to the shard's new database file. `generation` is the id in
+        that file's name.
+
+        See rule P6 in docs/internals/rules.md.
         """
         self._file.check_usable()
         newest = self._next_batch - 1
@@ -280,10 +288,10 @@ class LogStore:
         self._file.checkpoint()
 
     def scrub(self) -> None:
-        """Check the Raft log for corruption, and raise `StorageError` if there is any. Also repair
-        the separate file that backs up the node's identity, if necessary.
+        """Check the Raft log for corruption, and raise `StorageError` if there is any.
 
-        This may be called from any thread, but only between commits.
+        Also repairs the spare copy of the node's ids, which is kept in a separate file. May be
+        called from any thread, but only between commits.
         """
         self._file.scrub()
         self.notes.copy_identity()
@@ -299,16 +307,19 @@ class LogStore:
 
     @property
     def is_mark_synced(self) -> bool:
-        """Whether `log.db-mark` has been fsynced since it last changed. That small file counts the
-        Raft log's commits so that lost ones can be detected."""
+        """Whether the file `log.db-mark` has been fsynced since it last changed.
+
+        The file holds a count of the log database's commits. Comparing it with the database at
+        startup reveals whether corruption has lost any.
+        """
         return self._file.mark.is_synced
 
     def vacuum(self) -> None:
-        """Physically erase truncated entries from the Raft log's files, so that no deleted chat can
-        be recovered from them.
+        """Wipe deleted entries from the Raft log's files, so that no erased chat can be recovered
+        from them.
 
-        Truncate every shard's log and commit first, because all remaining entries are kept and
-        copied through memory. This may be called from any thread, but only between commits.
+        This copies all remaining entries through memory, so first truncate every shard's log and
+        commit. It may run on any thread, but only between commits.
         """
         self._file.vacuum(lambda: self._delete_dead(1024))
 
@@ -435,8 +446,8 @@ def read_log(database: apsw.Connection, path: str, codec: RecordCodec) -> FoundL
 
 @dataclass(slots=True)
 class _FoundRecord:
-    """One shard's write to the Raft log, as read back at startup. `first` and `last` are the
-    indexes of the entries in it that are still needed, or both 0 if none are."""
+    """A record read from the Raft log at startup, holding one write by one shard. Its entries with
+    indexes from `first` to `last` are still needed. Both are 0 if none is."""
 
     batch: int
     slot: int

@@ -1,8 +1,8 @@
-"""The metadata about a node that is stored with its Raft log, such as its identity, its cluster's
-members, and how its last run ended. Changes become durable with the log's next commit.
+"""The node metadata stored with the Raft log: for example the node's identity, the cluster's
+members, and how the node last stopped. Changes become durable with the log's next commit.
 
-The identity and the member list are also copied to the file `log.db-identity`. A node whose log is
-corrupt uses that copy to rejoin its cluster as the same member, but with no data.
+The identity and members are also copied to the file `log.db-identity`, so that a node whose log is
+corrupt can still rejoin as the same member, without its data.
 """
 
 import os
@@ -31,13 +31,13 @@ IDENTITY_SUFFIX = "-identity"
 
 
 class LogNotes:
-    """The metadata about a node that is stored in the database of its Raft log.
+    """What a node remembers across restarts, stored alongside its Raft log.
 
     - `boot`: how many times the node has started, including this time.
-    - `was_clean`: whether the previous run wiped all purged data from disk. True for a new log.
+    - `was_clean`: whether the last run left no erased data on disk. True for a new log.
     - `shards`: the number of shards in the cluster, or None for a new log.
     - `nodes`: the encoded list of the cluster's last known members, which may be empty.
-    - `level`: the cluster's last known protocol version. Releases without it cannot open the log.
+    - `level`: the cluster's protocol version. A release must support it to open the log.
     - `is_removed`: whether the cluster has removed this node.
     - `starts`: the start times since the last clean shutdown, in Unix milliseconds.
     """
@@ -96,8 +96,8 @@ class LogNotes:
         self.is_removed = True
 
     def note_clean(self) -> None:
-        """Record at shutdown that no file holds remains of a purged context, so that the next start
-        need not wipe them."""
+        """Record at shutdown that all permanently deleted contexts have been wiped from the disk,
+        so that the next start can skip that cleanup."""
         self._note("scrubbed", 1)
 
     def note_start(self, at_ms: int) -> None:
@@ -133,8 +133,8 @@ class LogNotes:
 
 
 class MemberIdentity(msgspec.Struct, frozen=True):
-    """What a node needs to rejoin its cluster after losing its log: its identity, the number of
-    shards, and the packed member list."""
+    """The data that a node needs to rejoin its cluster after losing its Raft log. `shards` is the
+    number of shards, and `nodes` is the encoded list of the cluster's members."""
 
     identity: LogIdentity
     shards: int

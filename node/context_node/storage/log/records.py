@@ -1,17 +1,16 @@
-"""The format of the Raft log on disk, and its index in memory.
+"""The on-disk format of the Raft log, which all shards on a node share.
 
-A *record* is one shard's write to the log: new entries, its term and vote, or both. A *batch* is
-one database row with the records of several shards. Its layout is little-endian:
+A *record* is one write by one shard: new log entries, its term and vote, or both. Several records
+are stored together in a database row, called a *batch* (little-endian):
 
     header:       crc32 (u32), format (u8), number of records (u16)
     each record:  shard (u32), replica id (u64), length (u32), data
 
-The checksum covers the rest of the row and also the batch's number, so that a misplaced row is
-detected. Decoding returns exactly the records that were written, or raises `BatchDamaged`.
+The checksum covers the row's content and its number, so decoding a corrupt or misplaced row raises
+`BatchDamaged`.
 
-The index tracks which batches hold each shard's entries, in order and without gaps. A batch can be
-deleted once no shard needs it. The index takes about 25 bytes per record and 2 per batch, or a few
-MiB for a hundred thousand small batches.
+An in-memory index, of about 25 bytes per record, tracks which batches each shard still needs. The
+others can be deleted.
 """
 
 import struct
@@ -86,8 +85,8 @@ class RecordCodec:
 RAFT_RECORDS = RecordCodec(
     bounds=record_bounds, hard_state=lambda record: unpack_log_record(record).hard_state
 )
-"""The functions that decode writes to the Raft log in production. Tests of the log store substitute
-a simpler encoding."""
+"""The functions with which the log store decodes Raft log records. They are passed in so that tests
+can use a simpler format."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,23 +98,26 @@ class RecoveredShard:
     generation: str
     """The random id in the name of the replica's database file, `state/SHARD-GENERATION.db`."""
     hard_state: HardState
-    """The replica's newest term, vote and commit index. Use these rather than the possibly older
-    values in the recovered log writes (`records`)."""
+    """The replica's latest Raft term, vote and commit index. The copies of these values in
+    `records` may be outdated."""
     truncated_index: int
     truncated_term: int
     """The term of entry `truncated_index`, the last entry that was dropped from the start of the
     Raft log."""
     records: list[bytes]
-    """The replica's encoded writes to the Raft log, to be replayed in this order. A write that
-    starts at index i replaces all earlier entries from i on. The first write may include entries
-    that have already been truncated."""
+    """The encoded Raft log writes that were recovered from disk, in the order in which to replay
+    them. A write that starts at index i overwrites the log from i on. The first write may include
+    old entries that the log has since dropped."""
 
 
 @dataclass(frozen=True, slots=True)
 class ShardRow:
-    """A row of the Raft log's `shards` table. It names a shard's replica and database file, and
-    says how far its log is truncated. It also keeps the term and vote from the time of that
-    truncation."""
+    """The starting point for recovering one replica after a restart, as stored in the Raft log's
+    `shards` table.
+
+    It identifies the replica's database file, and records the Raft state from when old log entries
+    were last dropped.
+    """
 
     replica_id: int
     generation: str
@@ -197,8 +199,8 @@ class BatchCounts:
         self._oldest = 0
 
     def add(self, batch: int, records: int = 1) -> None:
-        """Raise the reference count of the log row `batch` by `records`. Rows must be added in
-        ascending order."""
+        """Record that row number `batch` of the Raft log's table holds `records` more writes that
+        are still needed. Rows must be added in ascending order."""
         if not self._counts:
             self._base = self._oldest = batch
         missing = batch + 1 - self._base - len(self._counts)
@@ -207,8 +209,8 @@ class BatchCounts:
         self._counts[batch - self._base] += records
 
     def release(self, batch: int) -> bool:
-        """Lower the reference count of the log row `batch` by one. Returns whether it has reached
-        zero, so that the row can be deleted."""
+        """Record that one of the writes in the Raft log's database row `batch` is no longer needed.
+        Returns True if it was the last one, so that the row can be deleted."""
         location = batch - self._base
         self._counts[location] -= 1
         if self._counts[location]:
@@ -217,7 +219,8 @@ class BatchCounts:
         return True
 
     def _forget_released(self) -> None:
-        """Free memory by dropping the leading zeros from the array of reference counts."""
+        """Stop tracking the oldest rows of the Raft log that no shard needs any more, to free
+        memory."""
         end = self._base + len(self._counts)
         while self._oldest < end and self._counts[self._oldest - self._base] == 0:
             self._oldest += 1
@@ -229,11 +232,11 @@ class BatchCounts:
 
 
 class ShardSpans:
-    """An in-memory index of where one shard's writes are stored in the Raft log that all shards
-    share.
+    """An in-memory index of which database rows hold one shard's Raft log.
 
-    Methods that discard writes return the numbers of the database rows that held them, oldest
-    first, so that the caller can delete unused rows.
+    All shards on a node store their logs in the same database. Methods that discard log entries
+    return the affected row numbers, oldest first, so that the caller can delete rows that are no
+    longer used.
     """
 
     def __init__(self, last_index: int) -> None:
@@ -247,11 +250,14 @@ class ShardSpans:
         return len(self._locations) - self._start
 
     def append(self, batch: int, slot: int, bounds: RecordBounds) -> Sequence[int]:
-        """Record that a new write to the shard's Raft log is stored at position `slot` of the
-        database row `batch`. `bounds` is its range of entries, which must have passed
-        `check_follows`.
+        """Remember where a new Raft log record is stored.
 
-        If it overwrites earlier writes, return the numbers of the rows that held them.
+        If it supersedes earlier records, returns the numbers of their database rows.
+
+        Args:
+            batch: The number of the database row that holds the record.
+            slot: The record's position within that row.
+            bounds: Its range of log entries, already validated by `check_follows`.
         """
         first, last, has_hard_state = bounds
         # A record replaces all earlier entries from its first index on (P5).
@@ -264,10 +270,11 @@ class ShardSpans:
         return freed
 
     def truncate(self, index: int) -> list[int]:
-        """Forget the shard's oldest writes to the Raft log, up to entry `index`, and return the
-        numbers of the database rows that held them.
+        """Stop tracking the shard's Raft log records up to entry `index`. Returns the numbers of
+        the database rows that hold them.
 
-        Those writes may include the latest term and vote, so the caller must save these elsewhere.
+        The caller must save the current term and vote separately, because their only copy may be in
+        a dropped record.
         """
         freed: list[int] = []
         start, end = self._start, len(self._locations)
@@ -284,20 +291,24 @@ class ShardSpans:
         return freed
 
     def batches(self) -> list[int]:
-        """Return the numbers of the Raft log's database rows that this shard still needs, oldest
-        first. A row that holds several of the shard's writes is listed once for each."""
+        """Return the database row number of each Raft log write that this shard still needs, oldest
+        first. Numbers can repeat, because one row can hold several writes."""
         return [location >> 16 for location in self._locations[self._start :]]
 
     def with_entries(self) -> Iterator[tuple[int, int]]:
-        """Yield where the shard's current Raft log entries are stored, oldest first, as (database
-        row number, position in the row)."""
+        """Yield the location of each write that holds some of the shard's current Raft log entries,
+        oldest first. One database row can hold several writes, so a location is (row number,
+        position in the row)."""
         for at in range(self._start, len(self._locations)):
             if self._lasts[at]:
                 yield self._locations[at] >> 16, (self._locations[at] & 0xFFFF) >> 1
 
     def _cut_from(self, first: int) -> list[int]:
         """Forget the shard's Raft log entries from index `first` on, because a new leader is
-        overwriting them. Return the database row number of each write that is no longer needed."""
+        overwriting them.
+
+        Returns the numbers of the database rows whose reference counts the caller should decrement.
+        """
         freed: list[int] = []
         kept: list[tuple[int, int, int]] = []
         while len(self) and (self._lasts[-1] >= first or not self._lasts[-1]):

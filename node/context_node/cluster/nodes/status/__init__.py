@@ -1,1 +1,1 @@
-"""The state of the nodes and shards: what a node reports, and how it sees the whole cluster."""
+"""Collects this node's status, and builds its view of the whole cluster's nodes and shards."""

@@ -51,7 +51,7 @@ class MemberCondition(NamedTuple):
 
 
 class MemberAbsence(NamedTuple):
-    """Why a member does not respond."""
+    """The reason why another node of the cluster is not responding."""
 
     condition: NodeCondition
     reason: str
@@ -149,10 +149,11 @@ class MembersWatch:
         }
 
     def unreachable_s(self) -> dict[int, float]:
-        """Return the members that no node can reach, as `{node number: seconds unreachable}`.
+        """Return `{node number: seconds unreachable}` for the nodes that no other node can reach.
+        This determines when a dead node is replaced.
 
-        This is used to decide when to replace a dead node. Time is not counted during a wider
-        outage, in which the Raft group that stores the member list has no leader.
+        The count pauses while the Raft group for cluster metadata has no leader, since that
+        indicates a wider outage.
         """
         return self._unreachable_s
 
@@ -251,7 +252,8 @@ class MembersWatch:
         return self._reported_replicas.get(shard, wanted)
 
     def count_reachable(self, leader: Replica) -> int:
-        """Count the up-to-date voters on reachable nodes, for a shard that this node leads."""
+        """Count a shard's voting replicas that are reachable and have caught up with `leader`,
+        which must be on this node."""
         voters = leader.members.voters
         reached = {
             voter

@@ -55,8 +55,8 @@ class LocalStatus:
         return {service.value: health.view for service, health in self.services.items()}
 
     def describe(self, number: int) -> NodeStatus:
-        """Return this node's status, labelled with the node number `number`. Cluster-wide fields,
-        such as the replication factor, keep their defaults."""
+        """Return this node's status. `number` is its id in the cluster. The caller must fill in
+        cluster-wide fields, such as the replication factor."""
         is_ready, reason = self.ready()
         return NodeStatus(
             number=number,
@@ -88,8 +88,8 @@ class LocalStatus:
 
 @dataclass(eq=False)
 class StatusReporter:
-    """Provides this node's status to other nodes and to the admin API. It also tells the other
-    nodes when this node has failed, and records when they announce a failure."""
+    """Reports this node's status to other nodes and to the admin API. It also sends and receives
+    the notices with which a node announces its own fatal error."""
 
     store: ReplicaStore
     members: Members
@@ -178,9 +178,11 @@ class StatusReporter:
         return await self.endpoint.call(number, rpc.describe, timeout_s=1.0)
 
     async def _policies(self) -> NodePolicies:
-        """Report how far each named window policy has been rolled out on this node. For each
-        policy, the result has the oldest version found among the node's working replicas, or 0 if
-        one of them does not have the policy."""
+        """Report which version of each named policy this node uses.
+
+        If its working replicas disagree, the oldest version is reported. A replica that lacks the
+        policy counts as version 0.
+        """
         held = [one.machine.policies for one in self.store.shards.replicas() if not one.failure]
         generations = {
             name: min(_generation(policies.get(name)) for policies in held)

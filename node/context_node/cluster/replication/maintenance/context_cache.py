@@ -14,9 +14,9 @@ from context_node.cluster.replication.replica import Replica
 from context_node.state.shard.context import Context
 
 CONTEXT_BYTES, ITEM_BYTES, EXTENT_BYTES = 3_000, 550, 200
-"""Measured overheads of Python objects in bytes, for estimating how much memory a cached context
-uses apart from its text. They apply per context, per message in its window, and per entry in the
-list that says which stored messages make up the window."""
+"""Measured sizes of Python objects in bytes, for estimating a cached context's memory use. They are
+the overhead of a context, of a message in its window, and of an `Extent` (a reference to stored
+messages)."""
 
 Key = tuple[int, str]
 """Identifies a context in the cache, as (shard number, context id)."""
@@ -49,11 +49,10 @@ class _Queue:
 
 
 class ContextCache:
-    """Keeps the estimated memory of a node's loaded contexts below `bytes_max`, by unloading the
-    least recently used ones.
+    """Limits the memory of a node's loaded contexts to about `bytes_max`.
 
-    For the metrics, `contexts` and `bytes` give the cache's size at the last `shrink`. `unloaded`
-    and `evicted` count how often a context was partly or entirely dropped from memory.
+    The least recently used contexts first have their older messages dropped from memory, and are
+    later dropped entirely. `unloaded` and `evicted` count these two steps for the metrics.
     """
 
     def __init__(self, replicas: Mapping[int, Replica], bytes_max: int) -> None:
@@ -64,8 +63,8 @@ class ContextCache:
         self._known: dict[int, Replica] = {}
         self._used = _Queue()
         self._unloaded = _Queue()
-        """The contexts that are next in line to be evicted from the cache. They have already had
-        their older messages dropped from memory, and have not been used since."""
+        """The contexts that are halfway out of the cache. Eviction first frees a context's older
+        messages and queues the context here. If it stays unused, it is later evicted completely."""
 
     @property
     def contexts(self) -> int:

@@ -9,8 +9,7 @@ It repeats these tasks:
 - Remove the remains of permanently deleted contexts from the disk.
 - Return free database pages to the file system.
 
-A log entry is removed only after its effects have been fsynced in the database (rule P7 in
-`docs/internals/rules.md`).
+A log entry is removed only after its effects have been fsynced in the database.
 """
 
 import asyncio
@@ -39,17 +38,15 @@ from context_node.storage.errors import StorageError
 
 # After a power cut, damage to commits that the file has not counted looks like a torn write.
 MARK_SYNC_S = 0.5
-"""A node counts its writes to the Raft log in a separate small file, so that it can tell at startup
-whether the log has lost any. This is the minimum number of seconds between two fsyncs of that
-file."""
+"""The minimum number of seconds between fsyncs of the file that counts the Raft log's commits. At
+startup, that count reveals whether the log has lost any."""
 
 SPARE_SHARE = 1 / 32
 """A database file is shrunk once this fraction of it consists of free pages. When disk space is
 low, the node does not wait for this threshold."""
 
 SMALL_BYTES = 64 << 10
-"""A size threshold below which database maintenance is not worth its cost. A database is not shrunk
-to free fewer bytes than this, and the size limit of its write-ahead log is not lowered below it."""
+"""The least amount of disk space worth reclaiming from a database file or its write-ahead log."""
 
 LONG_FLUSH_BYTES, PAUSE_S = 256 << 10, 0.005
 """Writing buffered changes to a database blocks the event loop. After writing more than
@@ -57,8 +54,8 @@ LONG_FLUSH_BYTES, PAUSE_S = 256 << 10, 0.005
 waiting requests can run."""
 
 INDEXED_BYTES = 512 << 10
-"""Messages that were stored while search was turned off are indexed later, in the background. This
-is how many bytes of them are indexed in each pass of the maintenance loop."""
+"""How many bytes of messages to add to the search index in each maintenance pass, when catching up
+after search was turned off."""
 
 UPLOAD_INTERVALS = 0.2
 """While files are being uploaded, the maintenance loop's sleep time is multiplied by this. Uploaded
@@ -174,11 +171,11 @@ class Maintenance:
         return self._fitting(STEP_BYTES, wals=1)
 
     def _fitting(self, size_bytes: int, wals: int) -> int:
-        """Reduce a size limit for SQLite's write-ahead log (WAL) files if the disk is nearly full.
+        """Return how large each of SQLite's write-ahead logs may grow. `wals` is the number of
+        logs.
 
-        `size_bytes` is the normal limit per file, and `wals` is the number of files. The returned
-        limit keeps them within a quarter of the free disk space, but is not reduced below
-        `SMALL_BYTES`.
+        The limit is normally `size_bytes`. It is lower on a nearly full disk, so that the logs do
+        not use up the remaining space.
         """
         if (found := self._space.found) is None:
             return size_bytes

@@ -1,15 +1,13 @@
-"""Decides when each shard's disk maintenance runs, so that the shards do not all do it at once.
+"""Schedules three kinds of disk maintenance, so that the shards do not all run them at once.
 
-A *flush* writes a shard's in-memory changes to its SQLite database, and blocks the event loop.
-`FlushSchedule` therefore picks only a few shards at a time, starting with the oldest changes.
+A *flush* writes a shard's in-memory changes to SQLite. It blocks the event loop, so only a few
+shards flush at a time.
 
-A *checkpoint* copies SQLite's write-ahead log (WAL) into the database file, which keeps the disk
-busy and delays other writes. `CheckpointSchedule` spaces checkpoints out, and shifts them so that
-different nodes run theirs at different times.
+A *checkpoint* copies SQLite's write-ahead log into the database file. It delays other writes, so
+checkpoints are staggered across shards and nodes.
 
-*Truncation* drops old Raft log entries, but only those whose effects have been fsynced in the
-database (rule P7 in `docs/internals/rules.md`). A leader also tries to keep the entries that its
-followers still need, since they would otherwise need a whole snapshot.
+*Truncation* drops old Raft log entries, but only after their effects have been fsynced in the
+database. A leader tries to keep the entries that its followers still need.
 """
 
 from collections.abc import Mapping, Sequence
@@ -19,9 +17,11 @@ from context_node.raft import HardState
 from context_node.storage.log.log_store import LogStore
 
 WAL_BYTES_MIN = 256 << 10
-"""The lower bound for the size at which a SQLite write-ahead log (WAL) must be checkpointed. That
-size is proportional to the databases' size, so tiny databases would otherwise be checkpointed
-constantly."""
+"""The lowest size limit for a SQLite write-ahead log (WAL).
+
+A WAL is checkpointed when it reaches a limit that scales with database size. This floor keeps tiny
+databases from being checkpointed constantly.
+"""
 
 WAL_SHARE = 0.25
 """How large a SQLite write-ahead log (WAL) may grow before it must be checkpointed, as a fraction
@@ -45,8 +45,8 @@ class FlushSchedule:
     def __init__(self, age_s: float, bytes_max: int) -> None:
         self._age_s, self._bytes_max = age_s, bytes_max
         self._share = 0.0
-        """A token bucket that spreads the shards' database writes over time. It fills steadily, and
-        each whole token lets one shard write its buffered changes before their deadline."""
+        """How many shards may now flush their changes to the database ahead of their deadline. The
+        number grows steadily with time, so that the shards do not all flush at once."""
         self._looked_at = 0.0
 
     def due(self, waiting: Sequence[tuple[float, int]], now: float) -> list[int]:
@@ -91,8 +91,8 @@ class CheckpointSchedule:
         self._phase = phase
         self._seen: dict[int, int] = {}
         self._share = 0.0
-        """A token bucket that spaces out SQLite checkpoints. Every byte written to any shard's
-        write-ahead log adds a token, and each checkpoint uses up a fixed number of tokens."""
+        """Credit towards the next early SQLite checkpoint, in bytes. Writes to any shard earn
+        credit and each checkpoint spends some, so that the shards do not all checkpoint at once."""
         self._has_begun = False
 
     def due(self, sizes: Mapping[int, int], bytes_max: int) -> list[int]:
@@ -146,11 +146,11 @@ def truncation_index(replica: Replica, log_bytes_max: int, durable_index: int) -
 
 
 def would_shrink(replica: Replica, log_bytes_max: int, durable_index: int) -> bool:
-    """Return whether truncating a replica's Raft log is worthwhile, meaning that it would remove at
-    least a quarter of the entries.
+    """Return whether truncating a replica's Raft log would remove at least a quarter of its
+    entries.
 
-    `durable_index` is the newest entry that may be removed. Entries that followers need do not
-    count, unless the log is larger than `log_bytes_max`.
+    Truncation never goes past `durable_index`. It also keeps what followers still need, unless the
+    log exceeds `log_bytes_max`.
     """
     status = replica.group.status()
     entries = status.last_index - status.first_index + 1

@@ -24,9 +24,8 @@ between. This is the time budget for one such step, in seconds. A step always cl
 shard."""
 
 STEPS_MAX = 32
-"""Deleted data is wiped from the disk in short steps, with pauses in between. This is roughly the
-most steps that one pass over all shards may take. A node with many shards cleans several per step
-to stay within it."""
+"""To wipe deleted data from disk, a node works through its shards in batches, pausing in between.
+This is the approximate maximum number of batches."""
 
 
 class Vacuum:
@@ -47,7 +46,8 @@ class Vacuum:
         step_bytes: Callable[[], int],
     ) -> None:
         self.count = 0
-        """Number of times that purged data has been wiped from the node's files since the start."""
+        """How many times this node has wiped the remains of deleted data from its files since it
+        started."""
         self._engine = engine
         self._worker = worker
         self._loop = loop
@@ -61,9 +61,8 @@ class Vacuum:
         self._shards_per_step = 0
         self._is_complete = True
         self._has_skipped = False
-        """Whether the last attempt to wipe deleted data had to skip some files, because a replica
-        or the Raft log had failed. Those files are wiped after the node's next start, since an
-        earlier retry would fail too."""
+        """Whether deleted data may remain on disk because the last cleanup had to skip a failed
+        replica or a failed Raft log. The skipped files are cleaned after the node restarts."""
         # With two concurrent steps, one could find no shards left and rewrite the log before the
         # other has truncated it.
         self._lock = asyncio.Lock()
@@ -87,8 +86,8 @@ class Vacuum:
 
     @property
     def is_clean(self) -> bool:
-        """Whether the node's files are free of the remains of permanently deleted contexts, as far
-        as this process knows."""
+        """Whether all permanently deleted contexts are known to have been wiped from the node's
+        files."""
         return not (self.is_due or self._has_skipped or self._engine.is_failed)
 
     async def run(self) -> None:

@@ -82,8 +82,8 @@ from context_windows.window.items import Info, timestamp
 from context_windows.window.preambles import NO_PREAMBLE
 
 ReadArchive = Callable[[str, int, int, int], Awaitable[list[StoredMessage]]]
-"""An async function that reads a range of a context's messages from Postgres. Its arguments are the
-context's primary key (id and incarnation), then the first and last seq."""
+"""A function that reads messages from Postgres: `await read(context_id, incarnation, first_seq,
+last_seq)`. The incarnation number tells a context apart from deleted ones with the same id."""
 
 LOST_TEXT = "[This message was lost.]"
 LOST_FILE_TEXT = "[This file was lost.]"
@@ -105,8 +105,8 @@ NO_BUCKET = (
 
 
 class Replay:
-    """Applies Raft log entries to a shard's database without a running node. All methods raise
-    `StorageError`."""
+    """Applies Raft log entries to a shard's database without a running node. Database failures
+    raise `StorageError`."""
 
     def __init__(self, store: StateStore) -> None:
         self.machine = read_machine(store.applied(), store.policies())
@@ -114,10 +114,10 @@ class Replay:
         self._index, self._term = store.applied().index, store.applied().term
 
     def run(self, entries: Iterable[LoggedEntry], *, rebuilt: Collection[str] = ()) -> None:
-        """Apply Raft log entries to the shard's database.
+        """Replay Raft log entries on the shard's database.
 
-        Some logged writes are valid only if their context's window has not changed. That check is
-        skipped for the context ids in `rebuilt`, whose windows had to be repaired.
+        `rebuilt` has the ids of the contexts whose windows were repaired. Writes to them are
+        applied even if they expected a different window.
 
         Raises `BackupRefused` for an entry that needs another release, and `msgspec.DecodeError`
         for an unknown command.
@@ -155,7 +155,8 @@ class Replay:
         return result
 
     def flush(self) -> None:
-        """Write all pending changes to the database, and unload the contexts."""
+        """Write all pending changes to the shard's database, and clear the in-memory cache of
+        contexts."""
         conf_state = self._store.applied().conf_state
         self._store.flush(state_changes(self.machine, self._index, self._term, conf_state))
         self.machine.changes = Changes()
@@ -170,8 +171,8 @@ class Replay:
 class Repair:
     """Copies everything readable from a damaged shard database into a new one.
 
-    `lost_files` holds the digests of attachments that are known to be lost. After `write`, `losses`
-    describes for the user what could not be saved.
+    Pass the digests of any attachments known to be lost as `lost_files`, then call `write`.
+    Afterwards, `losses` has messages for the user about what could not be saved.
     """
 
     def __init__(
@@ -245,7 +246,8 @@ class Repair:
     async def _copy_context(
         self, source: apsw.Connection, target: apsw.Connection, row: ContextRow
     ) -> bool:
-        """Copy all rows of a context to `target`. Returns False if a row or a file is lost."""
+        """Copy a context from a damaged database to `target`. Returns False if any of its rows or
+        attached files cannot be recovered."""
         for table in (*_LOADED_TABLES, "preambles", "file_holders"):
             if not _copy_rows(source, target, table, f"ordinal={row.ordinal}"):
                 return False
@@ -367,8 +369,11 @@ async def find_lost(connection: apsw.Connection, bucket: Destination | None) -> 
 
 
 def _copy_load(source: apsw.Connection, target: apsw.Connection, ordinal: int) -> bool:
-    """Copy the rows of a half-created context, whose fork or restore was in progress when the node
-    stopped. Replaying the Raft log may still complete it. Returns False if any row is damaged."""
+    """Copy an incomplete context into the repaired database. Returns False if any row is damaged.
+
+    The context, whose numeric id is `ordinal`, was being copied or restored when the node stopped.
+    It is worth keeping because replaying the Raft log may complete it.
+    """
     span = f"row_id BETWEEN {rowid(ordinal, 0)} AND {rowid(ordinal, SEQ_MASK)}"
     return _copy_rows(source, target, "messages", span) and all(
         _copy_rows(source, target, table, f"ordinal={ordinal}") for table in _LOADED_TABLES
@@ -387,7 +392,8 @@ def _copy_rows(source: apsw.Connection, target: apsw.Connection, table: str, whe
 
 
 def _copy_contents(source: apsw.Connection, target: apsw.Connection) -> None:
-    """Copy all readable file chunks, and the references to files in object storage."""
+    """Copy the message attachments that can still be read from a damaged database to `target`. For
+    files kept in object storage, only the references are copied."""
     _copy_rows(source, target, "file_objects", "1")
     with suppress(apsw.CorruptError, apsw.IOError):
         for (number,) in source.execute("SELECT rowid FROM file_chunks"):
@@ -453,9 +459,11 @@ def _loss(context_id: str, lost: set[int], meta: ContextMeta, result: object) ->
 
 
 def _for_any_window(command: PreparedCommand) -> PreparedCommand:
-    """Return a copy of a Raft command that applies even if its context's window has changed.
-    Repairing a damaged context can change its window, and acknowledged writes must still be
-    replayed afterwards."""
+    """Return a Raft command without its precondition that the window is unchanged.
+
+    Repairing a context can change its window, which would otherwise make acknowledged writes fail
+    when the log is replayed.
+    """
     if command.basis is None:
         return command
     return replace(command, basis=replace(command.basis, epoch=None, version=None))

@@ -1,8 +1,8 @@
 """Recovers each shard from the disks of stopped nodes, and reports what may be missing.
 
-It prefers the most up-to-date Raft log, as an election would (Raft thesis, section 3.6.1). Even
-entries that are not known to be committed are applied, because the lost leader may have
-acknowledged them to clients.
+If several replicas survive, the most up-to-date Raft log wins, as in an election (Raft thesis,
+section 3.6.1). Its entries are applied even if they are not marked as committed, because clients
+may have been told that those writes succeeded.
 
 All databases are copied before they are opened, so the originals never change.
 """
@@ -41,8 +41,8 @@ the files to use:
 """
 
 LOSSES_MAX = 1_000
-"""Maximum number of warnings about damaged contexts that a recovery from stopped nodes lists. The
-rest are only counted."""
+"""Maximum number of warnings about damaged contexts in a recovery report. The rest are only
+counted."""
 
 
 @dataclass(slots=True)
@@ -54,12 +54,16 @@ class Directory:
     cluster_id: str = ""
     shards: int = 0
     replicas: dict[int, RecoveredShard] = field(default_factory=dict)
-    """The Raft state of each shard, as far as the node's log is readable."""
+    """The Raft state of each shard, by shard number, recovered from the readable part of a stopped
+    node's log."""
     has_whole_log: bool = False
 
     def state_files(self) -> Iterator[tuple[int, Path]]:
-        """Yield (shard, path) for each shard database in the directory. Outdated copies are skipped
-        if the node's Raft log, which names the current ones, is intact."""
+        """Yield (shard number, path) for each shard database in a node's data directory.
+
+        Outdated databases are skipped. If the Raft log is damaged, they cannot be identified, so
+        all are yielded.
+        """
         for path in sorted(self.path.glob("state/*")):
             if name := STATE_NAME.fullmatch(path.name):
                 replica = self.replicas.get(shard := int(name[1]))
@@ -69,7 +73,7 @@ class Directory:
 
 @dataclass(frozen=True, slots=True)
 class StateCopy:
-    """An open, temporary copy of a shard's database from a stopped node."""
+    """A temporary copy of a stopped node's shard database, opened to recover its data."""
 
     store: StateStore
     is_whole: bool
@@ -109,23 +113,24 @@ def open_state(original: Path, shard: int, copy: Path) -> StateCopy | None:
 
 @dataclass(frozen=True, slots=True)
 class _Choice:
-    """One way to recover a shard: a replica's database, and later log entries from any replica."""
+    """A candidate for recovering a shard from stopped nodes: one replica's database, plus the Raft
+    log entries to replay on it. The entries may come from another replica."""
 
     state: StateCopy
     entries: list[LoggedEntry]
 
     @property
     def end(self) -> tuple[int, int]:
-        """The (term, index) of the last Raft log entry that the shard will have if it is recovered
-        this way."""
+        """The (term, index) of the last Raft log entry that this recovery candidate includes. Used
+        to pick the most up-to-date candidate."""
         applied = self.state.store.applied()
         index, term = self.entries[-1][:2] if self.entries else (applied.index, applied.term)
         return term, index
 
 
 class Survivors:
-    """Recovers shards from a cluster's surviving data directories. Call `recover` for each shard in
-    `groups`."""
+    """Recovers shards from the data directories that remain of a cluster. Call `recover` for each
+    shard number in `self.groups`."""
 
     def __init__(self, directories: Sequence[Directory], scratch: Path) -> None:
         """Find the shard databases in the data directories of stopped nodes. Raises `BackupRefused`
@@ -153,11 +158,11 @@ class Survivors:
     async def recover(
         self, shard: int, archive: ReadArchive | None = None, bucket: Destination | None = None
     ) -> Path:
-        """Recover a shard into a new database file, and return its path. The database is empty if
-        no replica survived.
+        """Rebuild a shard from its surviving replicas, and return the path of the new database
+        file. The database is empty if none survived.
 
-        `archive` reads missing messages from Postgres, and `bucket` holds the attachments. Their
-        errors propagate, as do `StorageError` and `OSError`.
+        `archive` supplies missing messages from Postgres, and `bucket` is the object storage for
+        attachments. Raises `StorageError`, `OSError`, or any error from those two sources.
         """
         path = await self.recover_state(shard, archive)
         # Files are checked after the log is replayed, because logged messages may have lost files
@@ -165,8 +170,8 @@ class Survivors:
         return Path(await self._without_lost_files(str(path), shard, bucket))
 
     async def recover_state(self, shard: int, archive: ReadArchive | None = None) -> Path:
-        """Recover a shard's newest state into a new database, without checking its attached
-        files."""
+        """Rebuild a shard's database from the disks of stopped nodes, and return the new database's
+        path. Attachments are not checked for damage."""
         copies = [
             copy
             for number, path in enumerate(self._files.get(shard, ()))
@@ -201,8 +206,8 @@ class Survivors:
         return bool(self._absent or self._uncertain or self._damaged)
 
     def warnings(self) -> list[str]:
-        """Describe for the user what the recovered shards may lack. Empty if they have every
-        acknowledged write."""
+        """Return warnings about data that may be missing from a backup made from stopped nodes'
+        disks. The list is empty if every acknowledged write was recovered."""
         said = [
             f"The log in {one.path} is damaged or missing."
             for one in self._directories
@@ -262,8 +267,10 @@ class Survivors:
         return store
 
     async def _without_lost_files(self, path: str, shard: int, bucket: Destination | None) -> str:
-        """Check the attached files of a recovered shard database. Returns `path` if all are intact,
-        or else the path of a repaired database with notes in place of the lost files."""
+        """Replace lost attachments in a shard's database with notes that say they were lost.
+
+        Returns the path of the repaired database, or `path` itself if all attachments are intact.
+        """
         with closing(connect(path, REAL_DISK)) as connection:
             lost = await find_lost(connection, bucket)
         if not lost:
@@ -277,10 +284,11 @@ class Survivors:
         return new.path
 
     def _has_all_writes(self, shard: int, chosen: _Choice) -> bool:
-        """Return whether a recovered shard is certain to have every acknowledged write.
+        """Return whether a shard recovered from the surviving disks is certain to have every
+        acknowledged write.
 
-        Each such write is on a majority of the replicas. So none can be missed unless the
-        unreadable replicas form a majority by themselves.
+        Every such write is on a majority of the replicas. With three replicas, for example, two
+        must be readable to be certain.
         """
         members = ConfState.decode(chosen.state.store.applied().conf_state)
         if any(kind != EntryKind.NORMAL for _, _, kind, _, _ in chosen.entries):
