@@ -533,6 +533,9 @@ def _check_filled(window: Message, context: Message, history: list[Message]) -> 
     }
     has_limit = "limit" in context["policy"].get("config", {})
     lost = [each for each in history if each["parts"] and states.get(each["seq"]) == "evicted"]
+    calls, _ = _links(history)
+    # A result whose call was erased must leave with it (W2), however much room there is.
+    lost = [each for each in lost if _links([each])[1] <= calls]
     if all(each.get("hidden") for each in lost) or has_limit or "'compaction'" in str(history):
         return
     size = window["used_tokens"]
