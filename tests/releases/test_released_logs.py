@@ -11,6 +11,7 @@ from typing import get_args
 
 import pytest
 
+from context_node import __version__
 from context_node.cluster.transport import handshake
 from context_node.state.shard.commands import NEWEST, SINCE, Command, decode_command
 from context_windows.compaction import previous_rules
@@ -18,7 +19,14 @@ from context_windows.compaction.revisions import OLDEST_REVISION, REVISION
 from support.contexts.planted import module_with
 from support.releases.builds import PREVIOUS, ROOT
 from support.releases.frozen import RELEASES
-from support.releases.logs import FrozenLog, differences, digests, read_logs, under_revision
+from support.releases.logs import (
+    FILE_NAME,
+    FrozenLog,
+    differences,
+    digests,
+    read_logs,
+    under_revision,
+)
 
 GATES = [
     (str(path), number)
@@ -69,6 +77,15 @@ def first_difference(*edits: tuple[str, str]) -> str:
 
 def test_w5_the_logs_of_a_release_replay_byte_for_byte(logs: list[FrozenLog]) -> None:
     assert list(differences(logs)) == []
+
+
+@pytest.mark.slow
+def test_w5_the_frozen_logs_of_this_version_replay_too() -> None:
+    """A patch release shares a cluster with its predecessor, under the same revision."""
+    folder = RELEASES / ".".join(__version__.split(".")[:2])
+    if not (folder / FILE_NAME).exists():
+        pytest.skip(f"{folder} has no logs yet; `support.releases.freeze_logs` writes them")
+    assert list(differences(read_logs(folder))) == []
 
 
 def test_the_logs_have_every_type_of_command(logs: list[FrozenLog]) -> None:
