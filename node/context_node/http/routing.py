@@ -179,7 +179,7 @@ def _read_signature(handler: RouteHandler) -> dict[str, Any]:
         "handler": handler,
         "name": re.sub(r"_(.)", lambda found: found[1].upper(), handler.__name__),
         "summary": summary.replace("\n", " ").removesuffix("."),
-        "description": description.replace("\n", " "),
+        "description": re.sub(r"(?<!\n)\n(?!\n)", " ", description),  # Paragraphs are kept.
         "parameters": tuple(types),
         "query": types.get("query"),
         "body": types.get("body"),
