@@ -23,7 +23,9 @@ function open(given: any): JsonObject[] {
       'A text has no role; append { role: "user", content: text } for a question.',
     );
   }
-  if (typeof given !== "object" || !given) throw new TypeError(`${given} is no message.`);
+  if (typeof given !== "object" || !given) {
+    throw new TypeError(`Expected a message such as { role, content }, but got ${given}.`);
+  }
   if (typeof given.then === "function") throw new TypeError("Await the message, then append it.");
   if (given[Symbol.asyncIterator]) {
     throw new TypeError("Read the stream to its end, then append the whole answer.");

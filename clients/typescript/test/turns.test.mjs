@@ -52,7 +52,7 @@ test("answers belong to their question, also when others come in between", async
 test("a turn whose worker failed goes on at once", async () => {
   const chat = newChat();
   for (const message of [CALL, RESULT]) {
-    const turn = await chat.turn(QUESTION); // does not wait for `answerMs`, which is two minutes
+    const turn = await chat.turn(QUESTION); // does not wait for `answerMs`, which is ten minutes
     await turn.append(message);
     await turn.leave();
   }
