@@ -1,10 +1,12 @@
 """Loads tokenizer vocabularies without blocking the event loop, and keeps them compact in memory.
 
     await load(tokenizer)
-    cost = tokens.count_text(tokenizer, text)    # in a thread, if `needs_thread` says so
+    count = tokens.count_text(tokenizer, text)
 
-OpenAI's encodings use tiktoken, and all others use our native `TokenTable`. Importing this module
-installs these token counters in the `context_windows` library for the whole process.
+Use `needs_thread` to check whether a count is too slow for the event loop.
+
+OpenAI's tokenizers run on tiktoken, and all others on our native extension (`TokenTable`).
+Importing this module makes the `context_windows` library count the same way throughout the process.
 """
 
 import codecs

@@ -85,8 +85,11 @@ class Applier:
         return await self._each([(wished, access.disruption_budget(cluster, may_lose(observed)))])
 
     async def pull_secrets(self, cluster: Cluster, secrets: tuple[str, ...]) -> list[str]:
-        """Copy image pull secrets from the operator's namespace to the cluster's. Returns error
-        messages. Raises `KubeError`."""
+        """Copy image pull secrets from the operator's namespace to the cluster's.
+
+        Returns a message for each secret that could not be copied, such as a missing one. Other
+        Kubernetes failures raise `KubeError`.
+        """
         problems = []
         for name in secrets:
             assert self._operator_namespace is not None
@@ -140,9 +143,11 @@ class Applier:
         return await self._each(wished)
 
     async def _fail_closed(self, cluster: Cluster, wished: list[tuple[bool, Object]]) -> None:
-        """Apply the cluster's NetworkPolicies, with a fallback if Kubernetes refuses to create one.
-        The fallback is the same policy without the user's custom rules, so that the pods are never
-        left open to everyone."""
+        """Apply the cluster's NetworkPolicies. If Kubernetes refuses to create one, retry without
+        the user's custom rules, so that the pods are not left unprotected.
+
+        `wished` lists the desired Kubernetes objects as (enabled, manifest) pairs.
+        """
         for closed in access.closed_network_policies(cluster, self._operator_namespace):
             at = self._at(closed)
             body = next((one for is_on, one in wished if is_on and self._at(one) == at), None)

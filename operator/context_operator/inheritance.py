@@ -27,8 +27,8 @@ class Inheritance:
         """Sync the labels and annotations in `spec.inheritedMetadata` to the cluster's Kubernetes
         objects. Raises `KubeError`.
 
-        Call this before applying other changes to those objects. Applying overwrites an object's
-        record of what it inherited, which is needed to remove obsolete entries.
+        Each object lists the keys that it was given, so that obsolete ones can be removed. The
+        operator's other updates overwrite that list, so call this first.
         """
         # Skip the work if it was done recently for the same spec and pods. The pods matter because
         # a new one may have a new volume claim, made from an outdated template.

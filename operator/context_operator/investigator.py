@@ -27,8 +27,8 @@ PODS_MAX = 3
 because pods usually fail for the same reason."""
 
 POD_CREATION = Backoff(first_s=5.0, max_s=300.0)
-"""How long the operator waits for a missing pod or volume claim before it prompts Kubernetes to try
-creating it again."""
+"""The delays between attempts to get a missing pod or volume claim created. In each attempt, the
+operator annotates the StatefulSet, which makes Kubernetes retry."""
 
 
 class Investigator:

@@ -51,7 +51,7 @@ class Lease:
         renewed its Lease by then."""
 
     async def acquire(self) -> None:
-        """Wait until this operator holds the Lease."""
+        """Wait until this operator process becomes the leader by acquiring the Kubernetes Lease."""
         while True:
             if await self._renew():
                 break

@@ -13,8 +13,8 @@ from context_operator.resources.spec import Cluster, Object
 
 
 class MachineProbe:
-    """Tests whether Kubernetes has a spare machine for a node whose own machine is lost, by trying
-    to schedule a temporary pod."""
+    """Checks whether a node on a failed machine could run elsewhere, by asking Kubernetes to
+    schedule a temporary pod."""
 
     def __init__(self, kube: KubeClient) -> None:
         self._kube = kube

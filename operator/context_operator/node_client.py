@@ -45,11 +45,13 @@ class OperatorAdmin(balancer.ShardAdmin, Protocol):
 
 
 class NodeClient:
-    """The operator's connections to the nodes of one cluster. Call `close` when done.
+    """The operator's client for the nodes of one cluster. Call `close` when done.
 
-    `key` is the operator's API key. `epoch` is a fencing token, with which nodes reject changes
-    from an operator that was replaced. Addresses are URLs. With HTTPS, a node's certificate must be
-    valid for `host` and signed by a CA in `trust` (PEM).
+    Args:
+        key: The operator's API key.
+        epoch: A fencing token, which lets nodes reject a replaced operator's changes.
+        trust: The CA certificates to trust for HTTPS, as PEM.
+        host: The host name for which the nodes' certificates must be valid.
     """
 
     def __init__(self, key: str, epoch: int, trust: str = "", host: str = "") -> None:
@@ -133,9 +135,11 @@ class NodeClient:
         return best
 
     def raise_epoch_above(self, epoch: int) -> None:
-        """Raise this operator's fencing token above `epoch`, the highest token that the nodes have
-        seen. Nodes reject changes with a lower token, to lock out operators that have been
-        replaced."""
+        """Make sure that this operator's epoch is higher than `epoch`.
+
+        The epoch is a number sent with each change. Nodes reject any epoch below the highest that
+        they have seen, which locks out replaced operators.
+        """
         # Tokens are start times, so an earlier operator with a fast clock may have used a higher
         # one.
         if epoch >= self._epoch:

@@ -146,10 +146,10 @@ class PolicyKeeper:
         return found
 
     async def _share_keys(self, cluster: Cluster, policies: list[ContextPolicy]) -> dict[str, str]:
-        """Give the nodes the API keys that policies need to call a summary model or a webhook, by
-        copying the keys into a Secret that the pods mount.
+        """Copy the policies' API keys into a Secret that the nodes mount. Nodes need these keys to
+        call the model or webhook that writes a policy's summaries.
 
-        Returns an error message for each policy whose key is unavailable, keyed by policy name.
+        Returns `{policy name: error message}` for the keys that could not be copied.
         """
         keys: dict[str, str] = {}
         missing: dict[str, str] = {}
@@ -227,11 +227,11 @@ class PolicyKeeper:
         reports: list[NodePolicies],
         first: str,
     ) -> bool:
-        """Update a ContextPolicy's status with whether the cluster accepted the policy, and which
-        nodes have loaded it.
+        """Update a ContextPolicy's status to show whether the cluster accepted it, and which nodes
+        have loaded it.
 
-        Returns False while some nodes have yet to load an accepted policy. `first` is the name of
-        the ContextPolicy that serves as the cluster's default.
+        Returns True if there is nothing left to wait for: either all nodes have the policy, or it
+        was not accepted. `first` is the name of the cluster's default ContextPolicy.
         """
         status = policy_status(policy, response, reports, first, self._now())
         await self._write(policy, status)
@@ -266,9 +266,11 @@ class AcceptedPolicy:
 
 
 def newest(reports: list[NodePolicies]) -> list[NodePolicies]:
-    """Filter the nodes' reports of which policies they have loaded, keeping only the newest node of
-    each pod. A pod can appear twice because it rejoins the cluster as a new node when its volume is
-    replaced."""
+    """Keep one policy report per pod, the one with the highest node number.
+
+    A pod whose volume is replaced rejoins the cluster under a new node number, so it can appear
+    twice.
+    """
     by_name = {one.name: one for one in sorted(reports, key=lambda one: one.node)}
     return list(by_name.values())
 
@@ -369,11 +371,11 @@ def policy_status(
 
 
 def _node_status(report: NodePolicies, policy: str, stored: int, accepted: int) -> Object:
-    """Build one node's entry in a ContextPolicy's status, which shows whether the node has loaded
-    the policy.
+    """Build the entry of a ContextPolicy's status that shows whether one node has loaded the
+    policy.
 
-    `stored` and `accepted` both identify the policy's latest valid version. `stored` is its version
-    number on the nodes, and `accepted` is its `metadata.generation` in Kubernetes.
+    The nodes and Kubernetes number a policy's versions separately. The version to check for is
+    `stored` on the nodes, and `accepted` in Kubernetes (`metadata.generation`).
     """
     # Policies are stored in the shards, so a node without replicas has nothing to load.
     is_current = report.policies.get(policy, 0) >= stored or not report.replicas

@@ -17,8 +17,11 @@ namespace."""
 
 
 def with_pull_secrets(cluster: Cluster, secrets: Sequence[str]) -> Cluster:
-    """Return a copy of the ContextCluster that also uses the operator's image pull `secrets`. Pods
-    cannot use Secrets from another namespace, so the new entries refer to per-cluster copies."""
+    """Return `cluster` with the operator's image pull `secrets` added to its spec.
+
+    Pods cannot use Secrets from another namespace, so the spec names the copies that the operator
+    makes in the cluster's namespace.
+    """
     added = [{"name": names.pull_secret(cluster.metadata.name, name)} for name in secrets]
     spec = replace(cluster.spec, image_pull_secrets=[*cluster.spec.image_pull_secrets, *added])
     return replace(cluster, spec=spec)

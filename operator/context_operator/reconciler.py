@@ -80,8 +80,8 @@ JOB_S = 3.0
 class OperatorEnvironment:
     """The Kubernetes client, clocks and settings that all reconcilers share.
 
-    `epoch` grows each time an operator starts, so that nodes can reject requests from a replaced
-    one. `clock` is monotonic, and `now` returns the time in RFC 3339.
+    `epoch` is a fencing token: each new operator process has a higher one, so nodes can reject
+    requests from its predecessor. `clock` is monotonic, and `now` returns the time in RFC 3339.
     """
 
     kube: KubeClient
@@ -368,11 +368,10 @@ class ClusterReconciler:
     async def _prepare(
         self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
     ) -> tuple[Object, Credentials | None, list[str]]:
-        """Make sure that the cluster has an id and credentials, and connect to its nodes. Changes
-        nothing if the cluster is paused.
+        """Make sure that the cluster has an id and credentials, and connect to its nodes.
 
-        Returns the ConfigMap with the id, the credentials, and error messages. The credentials are
-        None if the cluster is paused or they could not be prepared.
+        Returns `(ConfigMap that holds the id, credentials or None on failure, error messages)`.
+        With `spec.paused`, nothing is created and the credentials are None.
         """
         identity_map: Object = {"data": {}}
         try:
@@ -573,9 +572,11 @@ class ClusterReconciler:
     async def _deliver_credentials(
         self, cluster: Cluster, credentials: Credentials, observed: Observed, pods: list[Object]
     ) -> str:
-        """Push a cluster's newest keys and certificates to its pods, then write apps' API keys to
-        their Secrets. Returns a status message if some pods are not using the new credentials yet,
-        or else ""."""
+        """Deliver the latest credentials, first to the cluster's pods and then to the Secrets that
+        apps read.
+
+        Returns a message that says what is still pending, or "" if nothing is.
+        """
         gateways = await gateway_pods(self._kube, cluster)
         await self._applier.update_files([*pods, *gateways], credentials.files)
         keys, addresses = self._credentials.context_keys, pod_addresses(self._name, pods)

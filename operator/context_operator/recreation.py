@@ -27,11 +27,8 @@ def is_recreated(cluster: Cluster, now: str) -> bool:
 
 
 def is_recent(meta: Meta, now: str) -> bool:
-    """Return whether a Kubernetes resource is less than `WAIT_S` seconds old.
-
-    Such a resource may come from a namespace restore that is still running, so its Secrets may not
-    exist yet.
-    """
+    """Return whether a Kubernetes resource is less than `WAIT_S` seconds old. If so, a backup tool
+    such as Velero may still be restoring the Secrets that belong to it."""
     return age_s(meta.creation_timestamp, now) < WAIT_S
 
 
@@ -60,11 +57,11 @@ async def await_objects(kube: KubeClient, cluster: Cluster, now: str) -> str:
 
 
 def waiting_for(what: str, annotation: str) -> str:
-    """Build the status message shown while the operator waits for a backup tool to restore an
-    object.
+    """Build the status message shown while the operator waits for a Kubernetes backup tool to
+    restore an object.
 
-    `what` names the object, such as "Secret demo-api-key". `annotation` is the one that the user
-    can remove to skip the wait.
+    `what` names the object, such as "Secret demo-api-key". The message tells the user to remove
+    `annotation` in order to skip the wait.
     """
     return (
         f"This resource is a saved copy, so it waits up to {WAIT_S / 60:.0f} minutes for {what} to"

@@ -52,8 +52,8 @@ class Reporter:
     async def report(
         self, cluster: Cluster, desired: Desired, observed: Observed, outcome: ReconcileOutcome
     ) -> None:
-        """Write the fields of the status that have changed, and create events. Raises
-        `KubeError`."""
+        """Update a ContextCluster's `status` after a reconcile, and create Kubernetes events for
+        what has changed. Raises `KubeError`."""
         meta = cluster.metadata
         status = build_status(cluster, desired, observed, outcome, self._now())
         changes = {
@@ -146,8 +146,8 @@ class Reporter:
             await self.event(cluster, "Warning", FOREIGN_BACKUPS, sentence)
 
     async def _report_step(self, cluster: Cluster, decision: Decision) -> None:
-        """Announce `decision` as a Kubernetes event if it is a repair, or removes a pod, volume or
-        node."""
+        """Emit a Kubernetes event if the operator has decided to make a repair, or to remove a pod,
+        volume or node."""
         is_removal = isinstance(decision.step, DeletePod | DeleteVolume | RemoveNodes)
         if (is_removal or decision.operation == "Repair") and decision.sentence != self._step:
             self._step = decision.sentence

@@ -21,8 +21,8 @@ class TransientProblem(str):
 
 
 class StallTimer:
-    """Measures how long a cluster's problems have lasted, to decide when its status should ask the
-    user to act. `clock` is monotonic."""
+    """Times a cluster's problems, so that the operator can mark it `Stalled` when one lasts long
+    enough to need a human."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._cause, self._errors, self._full = (Stopwatch(clock) for _ in range(3))
@@ -60,10 +60,11 @@ class StallTimer:
 
 
 def _lasted_s(stopwatch: Stopwatch, cluster: Cluster, reason: str) -> float:
-    """Return how many seconds the cluster has had the problem `reason` under its current spec.
+    """Return how many seconds the cluster has had the problem `reason`. Editing the cluster's spec
+    restarts the count.
 
-    Returns a huge value if the cluster is already marked `Stalled` for this problem, so that
-    restarting the operator does not clear the mark.
+    If the cluster's `Stalled` condition already reports this problem, the result is effectively
+    infinite. Otherwise an operator restart would reset the count and clear the condition.
     """
     generation, stalled = cluster.metadata.generation, find_condition(cluster, "Stalled")
     lasted_s = stopwatch.read(reason and f"{reason} {generation}")

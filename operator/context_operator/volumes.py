@@ -24,9 +24,12 @@ StatefulSet."""
 async def keep_template(
     kube: KubeClient, applier: Applier, cluster: Cluster, seen: Object, image: str
 ) -> bool:
-    """Recreate the StatefulSet if the storage size or class has changed, because Kubernetes does
-    not allow editing its volume claim template. Pods and volumes stay. Returns whether the template
-    is now up to date. Raises `KubeError`."""
+    """Recreate the StatefulSet `seen` if the cluster's storage size or class has changed, keeping
+    its pods and volumes.
+
+    Kubernetes does not allow editing these settings in place. Returns whether they are now up to
+    date. Raises `KubeError`.
+    """
     if not storage.has_outdated_template(seen, cluster.spec.storage):
         return True
     at = "StatefulSet", cluster.metadata.namespace, cluster.metadata.name

@@ -326,9 +326,9 @@ class AsyncStore:
     async def forget(self, user: Mapping[str, Any], id: int) -> None:
         """Erase a remembered fact about a user (`DELETE /profile/{id}`).
 
-        To keep the model from learning the fact again, its source is no longer quoted in the user's
-        other chats. This covers the answer that saved the fact, and all earlier messages of that
-        chat.
+        The model could learn the fact again from the chat where it came up. To prevent that, the
+        user's other chats can no longer recall that chat's messages, up to and including the answer
+        that saved the fact.
 
         Raises:
             NotFound: The user has no fact with this `id`.
@@ -759,23 +759,25 @@ class AsyncContext:
         if_version: int | None = None,
         if_seq: int | None = None,
     ) -> ContextInfo:
-        """Switch to another branch of the chat (`PUT /contexts/{id}/branch`). A chat gets branches
-        when a message is edited or regenerated, and reads and appends use the active one. Give a
-        seq or message id as exactly one of `head`, `before` and `through`.
+        """Switch to another branch of the chat (`PUT /contexts/{id}/branch`).
+
+        Editing or regenerating a message starts a new branch of the conversation. Reads and appends
+        use the active branch. To choose it, pass a seq or message id as exactly one of `head`,
+        `before` and `through`.
 
             await chat.switch_branch(before=answer_seq)  # to ask the model again
 
         Args:
             head: The branch ends at this message.
             before: The branch ends just before this message.
-            through: The branch passes through this message, such as one of `Page.siblings`, and
-                ends at its newest descendant.
+            through: Use the most recently extended branch that contains this message.
+                `Page.siblings` lists a message's alternative versions to choose from.
             if_version: The version that the window must have.
             if_seq: The last seq that the context must have.
 
         Raises:
             NotFound: There is no such context or message.
-            Conflict: A condition fails.
+            Conflict: `if_version` or `if_seq` does not match.
         """
         return await self._store._run(
             self._calls.switch_branch(
@@ -987,25 +989,28 @@ class AsyncContext:
             async for message in chat.follow(after_seq=page.head_seq):
                 print(message["seq"], message["parts"])
 
-        An answer that is still streaming is yielded again whenever it grows, with the same `seq`,
-        even after later messages. Its `revision` increases with each save, and `live` marks text
-        that is not saved yet. The stream reconnects by itself, and ends only if the context is
-        permanently deleted.
+        A streaming answer is yielded again whenever it grows, with the same `seq`, even after later
+        messages. Its `revision` field increases each time the server saves it. Its `live` field
+        marks text that is not saved yet.
+
+        The stream reconnects by itself, and ends only if the context is permanently deleted.
 
         Args:
-            after_seq: The last message that you have, 0 for none. -1 begins with the next new one.
-            format: As in `history`.
-            media: As in `history`.
-            on_delta: Gets `{"seq", "revision", "changes"}` when the server sends only the changes
-                to a message, just before the updated message is yielded. Some updates arrive whole.
-            on_branch: Gets `{"head_seq", "keep_seq", "version"}` when another branch is active.
-                Drop your messages after `keep_seq`; those of the new branch follow.
-            on_metadata: Gets `{"seq", "metadata"}` for each patch while the stream is connected.
-            on_erased: Gets the seq of each erased message. After a new connection a seq may come
-                again.
-            on_hidden: Gets `{"hidden", "cleared_seq"}` once the stream has caught up, and after
-                each change. `hidden` has the first and last seq of each range of messages that
-                `hide` or `clear` has hidden from the model.
+            after_seq: The last message that you have. Pass 0 for all messages, or -1 for
+                new ones only.
+            format: The format of the messages, as in `history`.
+            media: How attached files are returned, as in `history`.
+            on_delta: Gets `{"seq", "revision", "changes"}` just before an updated message
+                is yielded. Not called if the server sent the whole message again.
+            on_branch: Gets `{"head_seq", "keep_seq", "version"}` when the chat switches
+                branches, as after an edit. Drop your messages after `keep_seq`. Their
+                replacements are yielded next.
+            on_metadata: Gets `{"seq", "metadata"}` when a message's metadata changes while
+                the stream is connected.
+            on_erased: Gets the seq of each erased message, possibly again after a reconnect.
+            on_hidden: Gets `{"hidden", "cleared_seq"}`, which says what `hide` or `clear`
+                has hidden from the model. `hidden` lists ranges as first and last seq.
+                Called once the stream has caught up, and after each change.
         """
         follower = Follower(
             self._store._shared.exchange,
@@ -1300,15 +1305,15 @@ class AsyncContext:
 
 @checked_methods
 class AsyncTurn:
-    """The work of answering one question, which only one worker of your app does at a time. Get one
-    from `AsyncContext.turn`.
+    """A context manager for answering one user question. It ensures that only one worker of your
+    app answers at a time. Get one from `AsyncContext.turn`.
 
         async with await chat.turn(question) as turn:
             while turn.answer is None:
                 await turn.append(await ask_the_model(await chat.window("openai")))
 
-    If the block raises an error, a partial answer is marked `failed`. If the block is cancelled, it
-    is marked `stopped`. In both cases the question can be retried immediately.
+    If the block raises an error, a partial answer is marked `failed`. If the block is cancelled,
+    the answer is marked `stopped`. In both cases the question can be retried immediately.
     """
 
     def __init__(self, store: AsyncStore, calls: TurnCalls) -> None:
@@ -1317,8 +1322,8 @@ class AsyncTurn:
 
     @property
     def answer(self) -> str | None:
-        """The text of the final answer, or None if there is none yet. Keep calling the model while
-        this is None."""
+        """The text of the model's final answer to the user's question. While this is None, as after
+        a tool call, keep calling the model."""
         return self._calls.answer
 
     @property
@@ -1357,14 +1362,14 @@ class AsyncTurn:
         await self._store._run(self._calls.write(text or "", window, finish_reason))
 
     async def append(self, *messages: Any, window: Window | None = None) -> None:
-        """Store the model's output or tool results as part of the answer to this question. See
+        """Store the model's output or tool results while answering a user's question. See
         `AsyncContext.append` for the arguments.
 
         Raises:
             TurnTaken: Another worker of your app has taken over answering the question.
             Stopped: The answer was stopped, for example by the user.
-            Conflict: An earlier attempt already stored these messages, and they were erased since.
-                Pass `regenerate` to `AsyncContext.turn` to get a new answer.
+            Conflict: An earlier attempt stored these messages, and they have since been
+                erased. Pass `regenerate` to `AsyncContext.turn` to get a new answer.
         """
         await self._store._run(self._calls.append(messages, window))
 
@@ -1412,10 +1417,10 @@ class AsyncTurn:
         return await self._store._run(self._calls.step(messages, read, window))
 
     async def leave(self) -> None:
-        """Stop answering the user's message. If it has no answer yet, another worker can then take
-        over.
+        """Give up answering the user's message.
 
-        Any text streamed so far stays in the history, marked as `stopped`.
+        If the message is still unanswered, another process of your app can take over. Any text
+        streamed so far stays in the history, marked as `stopped`.
         """
         await self._leave(None)
 

@@ -61,11 +61,11 @@ class StrategyConfig(TypedDict, total=False):
     """The number of messages at the start of the chat that always stay, not counting system
     messages; 0 (the default) to 100."""
     keep_question: bool
-    """Decides what is truncated first when a long new user message does not fit. If true, it is the
-    chat's opening messages (see `keep_first`). By default, it is the new message."""
+    """Whether to make room for a long new user message by truncating the chat's opening messages
+    (see `keep_first`). By default, the new message is truncated first."""
     identifiers: bool
-    """Whether the window keeps a list of the ids, paths and similar values from removed
-    messages."""
+    """Whether the model still sees a list of the ids, file paths and similar values from messages
+    that were dropped from the window."""
     compress: Literal["json", "toon"] | None
     """How to rewrite JSON tool results in the window to save tokens. `json` minifies them. `toon`
     uses TOON, a compact tabular notation, where that is smaller still."""
@@ -89,8 +89,8 @@ class AutoConfig(StrategyConfig, total=False):
     """The lifetime of the provider's prompt cache, in seconds. Unset by default; 300 suits a coding
     agent.
 
-    Shrinking a window invalidates that cache. So if a chat is idle until the cache expires anyway,
-    the store takes the chance to shrink the window early.
+    When a chat has been idle for this long, the store compacts its window early. Compaction
+    normally invalidates the cache, but by then the cache has expired anyway.
     """
     exclude_tools: list[str]
     """The names of tools whose results stay in the window when other old results are dropped, such
@@ -102,8 +102,8 @@ class LastNConfig(StrategyConfig, total=False):
     window is full."""
 
     limit: int | None
-    """Maximum number of messages in the window, 1 to 1,000,000. The last question and the messages
-    that always stay at the start, such as system messages, do not count."""
+    """Maximum number of messages in the window, 1 to 1,000,000. The user's latest question does not
+    count. Neither do opening messages that are always kept, such as the system prompt."""
 
 
 class SemanticConfig(LastNConfig, total=False):
@@ -190,15 +190,14 @@ class Recall(TypedDict, total=False):
     - `always`: for every question.
     """
     tokens: int
-    """Maximum tokens of old messages to quote for one question, 64 to 32,000. The default depends
-    on the window's budget."""
+    """The maximum tokens of earlier messages that recall adds to the window for one question, 64 to
+    32,000. The default depends on the window's budget."""
     ratio: float
-    """The threshold for quoting an old message back into the window, with `when="auto"`.
+    """With `when="auto"`, how much better an old message must match the user's question than
+    anything in the window, in order to be recalled.
 
-    Messages are scored by how well they match the user's new question. An old message is quoted if
-    its score beats the best score in the window by this factor.
-
-    The default is 1.5, or 1 for budgets of 8,000 tokens and more.
+    At 1.5, its search score must exceed 1.5 times the best score in the window. The default is 1.5,
+    or 1 for budgets of 8,000 tokens and more.
     """
     scope: str
     """The metadata field that identifies a chat's user, such as `user`. Setting it turns on memory
@@ -267,5 +266,7 @@ to a stored policy."""
 
 
 def policy_named(name: str) -> dict[str, str]:
-    """Convert the name of a strategy or a stored policy to the object that the HTTP API expects."""
+    """Convert a policy's name to the object that the HTTP API expects. A built-in name such as
+    `auto` gives `{"strategy": name}`. Any other gives `{"ref": name}`, which refers to a policy
+    stored on the server."""
     return {"strategy": name} if name in SIMPLE_STRATEGIES else {"ref": name}

@@ -25,18 +25,20 @@ SLICE_S = 0.001
 not run by then wait for a later iteration."""
 # Below the log writer's `QUIET_TURNS`, so that writes before and after the break share one fsync.
 REST_TURNS = 2
-"""How many event loop iterations busy clients must wait after requests have used up one iteration's
-time budget. This lets running requests make progress."""
+"""The length of a pause under heavy load, in event loop iterations. During the pause, queued
+requests of busy clients wait, so that requests already running can make progress."""
 LONG_REST_TURNS = 10
-"""How many event loop iterations to hold back busy clients' requests while a quiet client is being
-served. This gives the quiet client's write time to reach the Raft log."""
+"""How many event loop iterations high-traffic clients must wait while a request from a low-traffic
+client is running. The pause gives that request time to reach the Raft log."""
 LONG_TURN_S, OVERTAKERS_MAX = 0.02, 4
 """When the event loop is slow, up to `OVERTAKERS_MAX` small requests may skip the queue, to keep
 their latency low. Slow means that an iteration takes more than `LONG_TURN_S` seconds."""
 BUSY_TURN_S = 0.004
-"""An event loop iteration longer than this many seconds suggests background work, such as
-replication. The time measured per request is then unreliable, so a client with a single request is
-not throttled for it."""
+"""The node counts as busy if an event loop iteration takes more than this many seconds.
+
+A busy node does not throttle clients that have only one request, because most of the time measured
+for that request is unrelated work.
+"""
 BURST_FACTOR, OVERLOAD_FACTOR, WAIT_MAX_FACTOR = 4, 0.2, 10
 """Multipliers of the setting `queue_wait_s` that decide when a queued request is refused.
 
@@ -52,13 +54,13 @@ JOBS_MAX = 8
 further requests of that kind wait in the queue."""
 REJECTIONS_PER_TURN_MAX = 8
 REJECTIONS_PER_S, REJECTED_BYTES_PER_S = 20, 4 * MIB
-"""How many of one client's requests, and how many body bytes, an overloaded node is willing to
-reject per second. Even rejecting costs CPU time, so a client that sends more gets a longer
-`Retry-After`."""
+"""The rates, in requests and in body bytes per second, at which an overloaded node asks a rejected
+client to retry. `Retry-After` values are staggered to match, because even rejecting a request costs
+CPU time."""
 REJECTED_SHARE = 0.1
-"""How many rejected requests per accepted one an overloaded node tolerates from a client. Beyond
-that, it slows the client down with a longer `Retry-After`. A rate up to `REJECTIONS_PER_S` is
-always tolerated."""
+"""An overloaded node slows a client down with a longer `Retry-After` if the client's ratio of
+rejected to accepted requests exceeds this. Up to `REJECTIONS_PER_S` rejections a second are always
+tolerated."""
 RETRY_AFTER_S_MAX = 10
 REQUEST_BYTES = 32 * KIB
 """Estimated memory of a request in progress, excluding its body."""
@@ -74,8 +76,8 @@ Memory counts as short if less than `min(PEAK_FACTOR * request size, PEAK_BYTES_
 free.
 """
 FREE_BYTES_MIN = 40 * MIB
-"""A request with a very large body waits until the process has at least this much free memory. The
-value is enough for two copies of the largest window."""
+"""The free memory required before a request with a very large body may start. It is enough for two
+copies of a window of the maximum size."""
 
 
 class Lane(IntEnum):
@@ -87,8 +89,8 @@ class Lane(IntEnum):
     UPLOADS = 2
     """Requests with large bodies."""
     STREAMS = 3
-    """The request category for open event streams. Their buffers count towards the client's memory
-    limit."""
+    """Long-lived requests that stream events. Their buffers count towards the memory that the node
+    allows each client."""
 
 
 FlowId = tuple[str, Lane]
@@ -98,10 +100,11 @@ API key, or by its network address if it has no key."""
 
 @dataclass(slots=True, eq=False)
 class Flow:
-    """The queues and resource usage of one client for one kind of request."""
+    """One client's waiting requests of one kind, such as reads or writes. Also tracks the time and
+    memory that such requests use, so that clients get fair shares."""
 
     new: "OrderedDict[Ticket, None]" = field(default_factory=OrderedDict)
-    """Requests that wait to start, oldest first."""
+    """The client's queued requests that have not started yet, oldest first."""
     paused: "OrderedDict[Ticket, None]" = field(default_factory=OrderedDict)
     """Long-running requests that have paused to let others run, and are waiting to resume."""
     prefers_new: bool = False
@@ -118,19 +121,20 @@ class Flow:
     waiting_streams: int = 0
     """Number of this client's event streams that are paused until memory becomes free."""
     late_since_s: float = 0.0
-    """When this client's requests began to wait too long in the queue, in monotonic seconds."""
+    """When this client's current spell of long queueing delays began, in monotonic seconds. Used to
+    tell a short burst from lasting overload."""
     starts: int = 0
-    """How many of this client's requests have left the queue and started since `late_since_s`. This
-    gives the rate at which the client is served, for estimating `Retry-After`."""
+    """How many of this client's requests have started since its queue began to back up. Used to
+    estimate `Retry-After`."""
     late_at_s: float = -math.inf
-    """When one of this client's requests was last found to have been queued for too long, in
-    monotonic seconds."""
+    """When a request of this client was last seen overdue in the queue, in monotonic seconds. Used
+    to tell when an overload has ended."""
     is_overloaded: bool = False
     """Whether this client is persistently sending requests faster than the node serves them. A
     short burst does not set this flag, and a briefly empty queue does not clear it."""
     return_at_s: float = 0.0
-    """The latest retry time given to this client through `Retry-After`, in monotonic seconds. Each
-    refused request gets a later time, so that the retries do not arrive together."""
+    """The time at which this client should retry its last refused request, in monotonic seconds.
+    Each refusal names a later time in `Retry-After`, so that the retries are spread out."""
 
 
 @dataclass(slots=True, eq=False)
@@ -175,8 +179,8 @@ class FairQueue:
         """Whether requests are running or ready to run. While this is true, `next_turn` must be
         called in every event loop iteration."""
         self.large_bytes = limits.in_flight_bytes_max // 4
-        """The size in bytes above which a request counts as large. A large request waits until it
-        can run and still leave memory for small ones."""
+        """Requests above this many bytes count as large. They are held back while running them
+        would leave too little memory for small requests."""
         self.free_bytes: Callable[[], float] = lambda: math.inf
         """A function that returns how many more bytes of memory the process may use."""
         self._large_at_s: float | None = None
@@ -188,30 +192,30 @@ class FairQueue:
         self._backlogged: dict[Flow, None] = {}
         self._buffered_bytes = 0
         self._floor_s = 0.0
-        """A lower bound on each client's recorded use of the event loop, in seconds.
+        """Keeps an idle client from saving up priority.
 
-        The client that has used the least time is served first. This bound rises as clients are
-        served, so that a client cannot build up priority by staying idle.
+        The client that has used the least event loop time is served first. Every client counts as
+        having used at least this many seconds, and the value rises as requests are served.
         """
         self._is_contended = False
         """Whether queued requests are ready to run, so that new arrivals must queue too."""
         self._running: Ticket | None = None
-        """The request that most recently got its turn to run in this event loop iteration, if any.
-        The time that passes until the next turn is charged to it."""
+        """The request that was last allowed to run in this event loop iteration, if any. Used to
+        measure how much time each client consumes."""
         self._running_since_s = 0.0
         self._slice_ends_s = 0.0
         self._runs = 0
         """Number of requests that ran in this event loop iteration."""
         self._calls = 2
-        """How many queued requests to wake in the next event loop iteration: slightly more than
-        recent iterations managed to run."""
+        """How many queued requests to wake in the next event loop iteration. It is kept slightly
+        above the number that recent iterations had time for."""
         self._rest_turns = 0
         self._light: Ticket | None = None
-        """The latest request that skipped the queue because its client causes little load, or None
-        once it has ended. Busy clients are slowed down until then."""
+        """The latest request from a low-traffic client that was allowed to skip the queue. Busy
+        clients are slowed down while it runs. None once it has ended."""
         self._turn_ended_s = math.inf
         """When the previous event loop iteration ended, for measuring how long iterations take. It
-        is infinity if no request was queued at that time."""
+        is infinity if the queue was empty, so that idle time is not counted."""
         self._turn_s = 0.0
         """How many seconds the previous event loop iteration took. This is measured only while
         requests are queued, and is 0 otherwise."""
@@ -227,8 +231,8 @@ class FairQueue:
     def arrive(self, id: FlowId, body_bytes: int, now_s: float, is_new: bool = True) -> Ticket:
         """Register an incoming request, and return the `Ticket` that represents it in the queue.
 
-        Pass `is_new=False` to continue work that has already begun. Such work reserves no memory
-        and is never refused.
+        Pass `is_new=False` for work that must never be refused, such as sending events on an open
+        stream. No memory is reserved for such work.
         """
         flow = self.flow(id)
         flow.tickets += 1

@@ -33,21 +33,22 @@ class KeyReport(msgspec.Struct, array_like=True):
     """An API key's usage on one node since that node last reported it to the others."""
 
     spent_s: float = 0.0
-    """The number of requests accepted for the API key, divided by its rate limit. For example, 5
-    requests at a limit of 10 per second use up 0.5 seconds of its allowance."""
+    """How much of its rate limit the API key has used, in seconds. For example, 5 requests at a
+    limit of 10 per second use 0.5 seconds."""
     rate_limited: int = 0
     storage_limited: int = 0
 
 
 class KeyRates:
-    """One node's token buckets and request counts for all API keys. Times are monotonic seconds."""
+    """Enforces the API keys' rate limits on one node, and counts each key's requests. Times are in
+    seconds on a monotonic clock."""
 
     def __init__(self) -> None:
         self.counts: defaultdict[str, KeyCounts] = defaultdict(KeyCounts)
         """Each API key's request counts on this node since it started."""
         self.reported: defaultdict[str, KeyCounts] = defaultdict(KeyCounts)
-        """The requests that other nodes have reported refusing for rate or storage limits, counted
-        by API key since this node started."""
+        """For each API key, how many requests the other nodes have refused because of its rate or
+        storage limit. Counting begins when this node starts."""
         # A bucket is stored as the time at which it is full again (the generic cell rate algorithm,
         # ITU-T I.371).
         self._full_at_s: dict[str, float] = {}

@@ -1,10 +1,10 @@
 """Makes requests take turns, so that clients share the node fairly.
 
 A request waits for its turn before it starts, and again at intervals during long work. `FairQueue`
-decides the order. The current request is tracked in a `ContextVar`.
+decides the order.
 
-A running request is refused only when it asks for more memory, through `grow_body` or
-`reserve_memory`.
+Once a request has started, an overloaded node rejects it only if it asks for more memory (see
+`grow_body` and `reserve_memory`).
 """
 
 import asyncio
@@ -25,8 +25,7 @@ POLL_S = 0.05
 """How often, in seconds, to check on requests that are waiting for free memory or a free thread."""
 THREADS_PER_FLOW_MAX = 2
 LARGE_WORK_BYTES = MIB
-"""The size from which a read of stored data counts as large. A request must reserve memory from the
-scheduler before a large read."""
+"""A request must reserve memory before it reads this many bytes of stored data or more."""
 COPIES = 4
 """Multiplier for estimating the memory needed to read stored data. The data is in memory several
 times at once: as database rows, as Python objects and in encoded form."""
@@ -62,8 +61,9 @@ class Admission:
         """The future that each queued request is waiting on. Its result is True if the request may
         try to run, or False if the request has been refused."""
         self._siblings: dict[Ticket, asyncio.Event] = {}
-        """Lets the asyncio tasks of one request share a single place in the queue. One task queues,
-        and the others wait on the event stored here."""
+        """The event on which a request's other asyncio tasks wait while one of them is in the
+        scheduler's queue. This way, a request takes only one place in the queue, however many tasks
+        it has."""
         self._threads: WeakValueDictionary[FlowId, asyncio.Semaphore] = WeakValueDictionary()
         self._is_turn_due = False
         self._poll: asyncio.TimerHandle | None = None
@@ -108,8 +108,8 @@ class Admission:
         return admitted
 
     async def resume(self, ticket: Ticket) -> None:
-        """Wait for a paused request's next turn on the event loop. `ticket` is the request's place
-        in the scheduler's queue."""
+        """Wait until a request that has yielded to other requests may continue. `ticket` identifies
+        the request in the scheduler's queue."""
         while not self.queue.try_run(ticket, self.clock()):
             # Concurrent tasks of one request share its place in the queue, and its time slice.
             if ticket not in self._waiters:
@@ -119,8 +119,11 @@ class Admission:
 
     @asynccontextmanager
     async def thread_job(self, id: FlowId, flow: Flow) -> AsyncIterator[None]:
-        """Reserve a worker thread for a client during an `async with` block. Waits if the client
-        already uses too many. `id` identifies the client, and `flow` tracks its usage."""
+        """Limit how many worker threads one client uses at once. Wrap each threaded job in this
+        context manager, which waits while the client is at its limit.
+
+        `id` identifies the client, and `flow` holds its usage counters.
+        """
         threads = self._threads.setdefault(id, asyncio.Semaphore(THREADS_PER_FLOW_MAX))
         flow.thread_jobs += 1
         try:
@@ -196,21 +199,21 @@ class Admission:
 
 @dataclass(slots=True, eq=False)
 class Admitted:
-    """A context manager for a request that the scheduler has allowed to start.
+    """A request that has passed the node's overload protection and may run.
 
-    Inside the `with` block, this module's functions treat it as the current request. Leaving the
-    block releases the memory reserved for the request.
+    Handle the request inside `with admitted:`, which makes it the current request. Leaving the
+    block releases its reserved memory.
     """
 
     admission: Admission
     flow: FlowId
     ticket: Ticket
     may_be_refused: bool = True
-    """Whether another node may reject this request because of overload. Only the request's first
-    call to another node may be rejected, because after that it may have written data."""
+    """Whether an overloaded node may reject work that this request forwards to it. This turns false
+    after the first forwarded call, because the request may have written data by then."""
     has_ended: bool = False
-    """Whether the request has finished. Background tasks that outlive the request are then no
-    longer scheduled as part of it."""
+    """Whether the request has finished. From then on, the scheduler ignores any background tasks
+    that the request started."""
     room_bytes: int | None = None
     """How many more bytes this request may store before its API key's storage limit is reached, or
     None if there is no limit."""
@@ -358,11 +361,11 @@ def grow_body(size: int) -> None:
 
 
 def next_caller() -> Caller | None:
-    """Describe the current request's client and its limits, for a call to another node. Returns
+    """Return the client's identity and limits, to send along with a call to another node. Returns
     None outside a request.
 
-    Do not reuse the result. It also says whether an overloaded node may refuse the call, which is
-    safe only for a request's first call, before anything has been written.
+    Get a fresh result for each call. Only a request's first result lets the other node refuse the
+    call for overload, because a refusal tells the client that nothing was written.
     """
     if (request := _current()) is None:
         return None

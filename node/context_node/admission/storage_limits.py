@@ -19,21 +19,22 @@ from context_node.admission.scheduler import Admitted
 from context_node.state.api.errors import StorageLimitExceeded
 
 MEASURED_FOR_S = 1.0
-"""How long a measurement of an API key's stored bytes stays valid."""
+"""For how many seconds a node reuses its measurement of an API key's storage usage when checking
+the key's quota."""
 UNMEASURED_SHARE = 0.01
-"""After a node has accepted writes amounting to this fraction of an API key's storage limit, it
-stops relying on its estimate and measures the key's actual usage again."""
+"""The fraction of an API key's storage limit that may be written through a node before the node
+measures the key's usage again. Between measurements, usage is estimated."""
 WRITE_BYTES = 1024
 """Estimated overhead of storing one write, in bytes. It is added to the size of the request body
 when checking an API key's storage limit."""
 RECOUNTS_MAX = 20
 RECOUNT_PAUSE_S = 0.1
-"""Seconds to wait before rechecking a write that seems to exceed its storage limit. Other writes
-may be counted twice while they are in progress, so there may be room once they finish."""
+"""Seconds to wait before checking again whether a write fits an API key's storage limit. Usage can
+be overestimated while other writes are in progress, so a later check may succeed."""
 
 Reserve = Callable[[int], Awaitable[None]]
-"""A callback that adjusts how much of an API key's storage quota is reserved for a request. Call it
-with the body's size in bytes, once that is known."""
+"""A callback that sets how many bytes of an API key's storage quota are reserved for a write. Call
+it once the size of the request body is known."""
 
 
 @dataclass(slots=True)
@@ -57,8 +58,11 @@ class _Usage:
 
 
 class StorageLimits:
-    """Enforces API keys' storage limits on one node. `measure` returns the bytes that the cluster
-    stores under an id prefix, and `clock` returns monotonic seconds."""
+    """Refuses writes on this node that would exceed an API key's storage quota.
+
+    A quota covers all contexts whose ids start with a given prefix. `measure(prefix)` returns their
+    size in bytes across the cluster. `clock` returns monotonic seconds.
+    """
 
     def __init__(
         self, measure: Callable[[str], Awaitable[int]], clock: Callable[[], float]

@@ -35,8 +35,11 @@ file, and the copies made while encoding it."""
 
 @dataclass(slots=True, eq=False)
 class StreamBudget:
-    """Tracks the memory used by all the event streams of a node. Streams share one memory limit
-    with ordinary requests, so `bytes_max` must equal the setting `in_flight_bytes_max`."""
+    """Tracks the memory used by a node's event streams.
+
+    Streams count against the same memory limit as ordinary requests. Pass that limit, the setting
+    `in_flight_bytes_max`, as `bytes_max`.
+    """
 
     admission: Admission
     bytes_max: int
@@ -55,8 +58,8 @@ class StreamBudget:
 
 
 class StreamMemory:
-    """Tracks how many bytes of memory one event stream uses, and pauses the stream when its client
-    exceeds its share. Call `close` when the stream ends."""
+    """Accounts for the memory that one event stream uses. The stream is paused while its client
+    uses too much of the node's memory. Call `close` when the stream ends."""
 
     def __init__(self, budget: StreamBudget, client: str) -> None:
         self._budget, admission = budget, budget.admission
@@ -77,8 +80,8 @@ class StreamMemory:
             budget.released.set()
 
     def keep(self, size: int) -> bool:
-        """Ask to keep `size` bytes of data cached while this stream waits for new messages. Returns
-        False if memory is too scarce, in which case the caller must discard the data."""
+        """Reserve `size` bytes for data that an idle event stream wants to keep cached. Returns
+        False if memory is scarce, in which case the caller must drop the data."""
         budget = self._budget
         self.hold(0)
         if budget.kept_bytes + size > budget.bytes_max // 8:
@@ -135,10 +138,10 @@ class StreamMemory:
         self._budget.admission.leave(self._ticket)
 
     async def _wait(self, queue: str, fits: Callable[[], bool]) -> None:
-        """Wait until `fits()` returns True, meaning that there is enough memory for this stream.
+        """Wait until there is enough memory for this event stream, as reported by `fits()`.
 
-        `queue` says what the memory is for: "read" or "file". A client's streams that wait for the
-        same purpose are served in order of arrival.
+        A client's streams wait in order of arrival. `queue` selects one of two separate waiting
+        lines: "read" or "file".
         """
         budget = self._budget
         self.flow.waiting_streams += 1

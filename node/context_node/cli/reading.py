@@ -410,9 +410,12 @@ def window_texts(window: dict[str, Any], is_unfolded: bool) -> Iterator[str]:
 
 
 def explanation_text(found: dict[str, Any], following: dict[str, Any] | None = None) -> str:
-    """Format one line of `window --explain`, such as "#3 to #9: left out, because the window was
-    full". `found` describes the range of messages. `following` is the next message in the window,
-    which may be their summary."""
+    """Format one line of `contextstore window --explain`, such as "#3 to #9: left out, because the
+    window was full".
+
+    `found` is the server's explanation for those messages. If they were summarized, pass the
+    summary as `following`.
+    """
     first, last = found["from_seq"], found["to_seq"]
     messages = f"#{first}" if first == last else f"#{first} to #{last}"
     text = f"── {messages}: {STATES.get(found['state'], found['state'])}"

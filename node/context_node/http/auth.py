@@ -93,8 +93,8 @@ class Access:
         """Identify a request's API key, and check that it may call `route`. Raises
         `Unauthenticated` or `Forbidden`.
 
-        If the request has a temporary stream token instead of a key, verify the token first. Then
-        pass the id of the key that issued it as `ticket_key`.
+        A browser may open a stream with a temporary token instead of a key. The caller must verify
+        that token, and pass the id of the key that issued it as `ticket_key`.
         """
         if self.keyring is None:
             if "Origin" in request.headers:

@@ -46,9 +46,8 @@ TICKET = web.RequestKey("ticket", Ticket)
 """The key under which an aiohttp request stores its verified ticket, if it has one. A ticket is a
 signed token that lets a browser open an event stream without an API key."""
 RESERVE: web.RequestKey[Reserve] = web.RequestKey("reserve")
-"""The key under which an aiohttp request stores a callback for reserving storage quota. The
-callback is given the size of the body once that has been read. It is set only for writes whose API
-key has a quota."""
+"""The key under which an aiohttp request stores a callback that charges the body's size to the
+client's storage quota. It is set only for writes by clients that have a quota."""
 CONTEXT_ID = web.RequestKey("context_id", str)
 """The key under which an aiohttp request stores the id of the context being accessed. The id is
 used to name the leader of that context's shard in the `X-Context-Leader` response header."""

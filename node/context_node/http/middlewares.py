@@ -220,11 +220,11 @@ class Middlewares:
         route: Route,
         admitted: Admitted,
     ) -> Admitted | None:
-        """Count the connection's unsent response bytes against the client's memory limit.
+        """Make the connection's unsent bytes count towards the client's memory limit.
 
-        Returns `admitted`, the request's slot among the running requests, for the caller to
-        release. Streams and long polls are mostly idle, so their slot is released here and None is
-        returned.
+        The node also limits concurrent requests, and `admitted` is this request's permit to run. It
+        is returned for the caller to release. For streams and long polls, which are mostly idle, it
+        is released at once and None is returned.
         """
         if not route.is_waiting:
             if connection is not None:
@@ -240,7 +240,8 @@ class Middlewares:
     async def _run_with_timeout(
         self, request: web.Request, handler: Handler, route: Route, admitted: Admitted | None
     ) -> web.StreamResponse:
-        """Run a handler within the request timeout and the API key's storage limit."""
+        """Run a request's handler, and cancel it if it times out. For requests that may add data,
+        also enforce the API key's storage quota."""
         task = asyncio.current_task()
         assert task is not None
         self._deadlines.begin(task)

@@ -285,8 +285,8 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
         """Whether the connection was upgraded to a WebSocket. Its incoming bytes then no longer
         count against the limits on HTTP headers."""
         self.flow: Flow | None = None
-        """Tracks this client's memory use, including responses that are not sent yet. None if the
-        current request is exempt from memory limits, as health probes are."""
+        """The account of how much of the node's memory this client is using, including unsent
+        responses. None for requests without a memory limit, such as health probes."""
         self.response_bytes = 0
         """The size of the response being sent, or 0 if unknown. A slow client keeps the whole
         response in memory, so this size counts towards that client's memory limit."""
@@ -516,8 +516,9 @@ async def _discard(body: StreamReader) -> None:
 
 
 def _log_only_bugs(record: logging.LogRecord) -> bool:
-    """A logging filter that suppresses all of aiohttp's log records, because those about invalid
-    requests may contain API keys. Unexpected exceptions are logged again through our own logger."""
+    """A logging filter that drops all of aiohttp's records, because they may quote a request's API
+    key. If a record holds an unexpected exception, our own logger reports that exception
+    instead."""
     if record.exc_info and not isinstance(
         record.exc_info[1], HttpProcessingError | ConnectionError
     ):

@@ -26,11 +26,12 @@ ACCESS_S = 3600.0
 including reconnects. After that it needs a new ticket."""
 
 _FIELDS = struct.Struct(">ddq")
-"""The binary layout of the numbers in a signed stream token.
+"""The binary layout of the numbers in a ticket, the signed token that lets a browser stream a
+context's events.
 
-1. The Unix time after which the token cannot open new streams.
-2. The Unix time at which its open streams are closed.
-3. A number that distinguishes the context from others that have had its id, or -1 if unknown.
+1. The Unix time after which the ticket cannot open new streams.
+2. The Unix time at which open streams are closed.
+3. A number that changes if the context is erased and recreated, or -1 if unknown.
 """
 _SIGNATURE_BYTES = 16
 
@@ -42,22 +43,22 @@ class Ticket:
 
     context_id: str
     incarnation: int | None
-    """Tells the ticket's context apart from any later one with the same id, which the ticket must
-    not open. None if the context did not exist when the ticket was issued."""
+    """Tells apart contexts that have had the same id, so that this access token cannot open a
+    context that was deleted and created again. None if the context did not exist when the token was
+    issued."""
     key_id: str
-    """The id of the API key that created the ticket."""
+    """The id of the API key on whose behalf a browser may open an event stream with this ticket."""
     expires_at: float
     """The Unix time after which this access token can no longer open a stream. Streams that are
     already open continue."""
     ends_at: float
-    """The Unix time at which all access through this token ends, and any streams still open are
-    closed."""
+    """The Unix time at which this access token stops working entirely. Even streams that are
+    already open are closed then."""
 
     @property
     def origin(self) -> tuple[str, str, float]:
-        """An identifier shared by this access token and all its renewed copies. Open streams are
-        counted under it, so that renewing a token does not bypass the limit on streams per
-        token."""
+        """An identifier for this access token that stays the same when the token is renewed. It
+        keeps a client from bypassing the limit on streams per token by renewing."""
         return self.context_id, self.key_id, self.ends_at
 
 
@@ -92,9 +93,11 @@ class Tickets:
         return self._sign(Ticket(context_id, incarnation, key_id, now + self.ttl_s, now + ACCESS_S))
 
     def renew(self, ticket: Ticket) -> str:
-        """Return a new signed copy of a browser's stream token with a later expiry, so that the
-        browser can reconnect. Renewal never extends access beyond `ACCESS_S` seconds after the
-        original was issued."""
+        """Return a newly signed ticket with a later expiry, so that a browser can reconnect.
+
+        A ticket lets a browser open a chat's event stream without an API key. Even with renewals,
+        access ends `ACCESS_S` seconds after the first ticket was issued.
+        """
         expires_at = ticket.ends_at
         # A ticket issued before its context existed would open any later context with this id, so
         # it must stay short-lived.
@@ -113,8 +116,8 @@ class Tickets:
         return None
 
     def check_not_ended(self, ticket: Ticket) -> None:
-        """Raise `Unauthenticated` if a stream opened with this temporary token has reached its time
-        limit and must be closed."""
+        """Raise `Unauthenticated` if an open event stream has outlived its `ticket`, the temporary
+        token that authorized it."""
         if self._now() >= ticket.ends_at:
             raise Unauthenticated("The ticket has ended; open the stream with a new one.")
 
@@ -141,7 +144,8 @@ class Tickets:
 
 
 def seq_in(last_event_id: str) -> str:
-    """Return the seq from an event id of the form `SEQ` or `SEQ~TICKET`."""
+    """Extract the seq from the `Last-Event-ID` of a client that resumes an event stream. The id is
+    either `SEQ` or `SEQ~TICKET`, where the ticket is a browser's access token."""
     return last_event_id.partition(SEPARATOR)[0]
 
 
@@ -154,9 +158,9 @@ def ticket_in(last_event_id: str) -> str:
 class EventIds:
     """Generates the `id:` field of the server-sent events in one stream.
 
-    A browser sends the last id back when it reconnects, so the id holds the seq at which to resume.
-    If the browser authenticates with a temporary token, the id also holds a renewed token:
-    `SEQ~TOKEN`.
+    A browser sends the last id back when it reconnects, so the id is the seq at which to resume.
+    For a browser with a short-lived access token, the id is `SEQ~TOKEN`, which gives it a fresh
+    token to reconnect with.
     """
 
     def __init__(self, renew: Callable[[], str] | None, last_seq: str) -> None:
@@ -174,9 +178,9 @@ class EventIds:
     def for_seq(self, seq: int, is_branch: bool = False) -> bytes:
         """Return the `id` field for a server-sent event about message `seq`.
 
-        A client resumes from this id when it reconnects, so the id holds the highest seq sent so
-        far. Pass `is_branch=True` if the chat has switched branches, for example after a message
-        was edited. The id is then reset to `seq`, even if that is lower.
+        Clients resume from this id when they reconnect, so it normally never decreases. Pass
+        `is_branch=True` to rewind it to `seq` when the user switches to another version of an
+        edited chat.
         """
         # An update to an old message must not make a reconnecting client replay the later ones.
         self._highest = seq if is_branch else max(self._highest, seq)

@@ -207,7 +207,7 @@ class LogRecord(NamedTuple):
     """The replica's new term, vote and commit index, or None if this write to the log leaves them
     unchanged."""
     first_index: int
-    """The index of the first entry, or 0 if there are no entries."""
+    """The Raft log index of the first item in `entries`, or 0 if that list is empty."""
     entries: list[LoggedEntry]
 
 
@@ -227,9 +227,8 @@ class ConfState:
     - Ids are in `[1, 2**64)`.
     - A group with any members has at least one voter.
     - No replica is both a voter and a learner.
-    - A replica that is being demoted to a learner was a voter before the change.
-    - The flag that completes a membership change automatically (`auto_leave`) is set only during
-      one.
+    - Only voters can be demoted to learners.
+    - `auto_leave` is false unless a membership change is in progress.
     """
 
     voters: tuple[int, ...] = ()
@@ -256,8 +255,8 @@ class ConfState:
         return frozenset((*self.voters, *self.learners, *self.voters_outgoing, *self.learners_next))
 
     def encode(self) -> bytes:
-        """Encode the group's membership as the bytes that `Group` takes. Raises `ValueError` for an
-        invalid membership, such as a replica that is both voter and learner."""
+        """Serialize this Raft membership for passing to a `Group`. Raises `ValueError` if it is
+        invalid, for example if a replica is both voter and learner."""
         return encode_conf_state(
             self.voters, self.learners, self.voters_outgoing, self.learners_next, self.auto_leave
         )

@@ -56,9 +56,11 @@ def connect_archive(node: Node, registry: CollectorRegistry) -> Archiver:
 
 
 def _postgres_options(archive: ArchiverOptions) -> Callable[[], PostgresOptions]:
-    """Return a function that builds the options for connecting to Postgres. It rereads the URI's
-    file on every call, to pick up changes. It also warns, once per host, if TLS certificates will
-    not be verified."""
+    """Return a function that builds the options for connecting to Postgres.
+
+    If the connection URI is kept in a file, that function rereads the file on every call. It also
+    warns once for each host whose TLS certificate will not be verified.
+    """
     warned: set[str] = set()
 
     def read() -> PostgresOptions:

@@ -98,8 +98,9 @@ class HealthWatch:
         self._logged: frozenset[tuple[str, str]] = frozenset()
 
     def use(self, refused: Callable[[], int], credentials: Iterable[Credentials]) -> None:
-        """Supply two inputs for the health checks. `refused` returns how many requests have been
-        rejected for overload so far. `credentials` are the TLS certificates to watch for expiry."""
+        """Enable the health checks for overload and for expiring TLS certificates. `refused`
+        returns how many requests the node has rejected for overload so far. `credentials` are the
+        certificates to watch."""
         self._refused = refused
         self._credentials = credentials
 
@@ -144,8 +145,9 @@ class HealthWatch:
         return 0 if log is None else log.notes.crashes_since(self.clock.own_ms() - CRASHES_MS)
 
     def _has_future_times(self) -> bool:
-        """Return whether a wrong clock has left a future timestamp in one of this node's shards. In
-        a cluster, "future" means ahead of most nodes' clocks."""
+        """Return whether any shard on this node holds a timestamp in the future, which means that a
+        clock was wrong. In a cluster, the other nodes' clocks help to decide what time it is
+        now."""
         passed_ms = self.clock.passed_ms()
         latest_ms = max(passed_ms, self.clock.now_ms()) + 2 * SKEW_MS
         return passed_ms > 0 and self.store.logged_ms() > latest_ms
@@ -221,8 +223,11 @@ class HealthWatch:
             await asyncio.to_thread(self.disk.hold_ballast, self.data_dir)
 
     def _limit_shards(self) -> None:
-        """Tell each shard how much new data it may accept: as much as still fits on the disks of a
-        majority of its voters. So a full disk on one of three nodes does not stop writes."""
+        """Limit each shard's writes according to free disk space.
+
+        A write must fit on a majority of the shard's voting replicas. So one full disk among three
+        nodes does not stop writes.
+        """
         space, full, rooms = self.store.space, set(self.full_nodes()), self.disk_rooms()
         for replica in self.store.shards.all():
             if replica.failure is not None:

@@ -154,8 +154,8 @@ def _raft_metrics(node: Node, engine: Engine) -> Iterator[Metric]:
 
 
 def _cluster_metrics(node: Node) -> Iterator[Metric]:
-    """Yield the metrics on freezes of this process, and on Raft snapshots sent between nodes. They
-    are 0 on a standalone node."""
+    """Yield the metrics that count process stalls and Raft snapshot transfers. All are 0 on a
+    standalone node."""
     cluster = node.cluster
     pauses = cluster.heartbeat.pauses.count if cluster is not None else 0
     yield counter(
@@ -424,11 +424,10 @@ def _compactor_metrics(compactors: Compactors, due: DueContexts) -> Iterator[Met
 
 
 def _key_metrics(keyring: KeyRing, rates: KeyRates, shards: ShardDirectory) -> Iterator[Metric]:
-    """Yield request counts and storage usage for the tenants' API keys, meaning those with a quota
-    or a context id prefix.
+    """Yield request and storage metrics for each API key that has a quota or is limited to a
+    context id prefix.
 
-    If several keys share a metric label, their requests are summed and their lowest storage limit
-    is reported.
+    Keys with the same metric label are reported as one, with the lowest of their storage limits.
     """
     # The last key with a label wins below, so the lowest limit must sort last.
     known = sorted(keyring.identities(), key=lambda key: -(key.storage_bytes or math.inf))
@@ -468,8 +467,11 @@ def _key_metrics(keyring: KeyRing, rates: KeyRates, shards: ShardDirectory) -> I
 
 
 def _sizes(shards: ShardDirectory, prefixes: list[str]) -> list[int]:
-    """Return the stored bytes under each id prefix, in the shards that this node leads. Returns an
-    empty list if that takes longer than `MEASURE_S_MAX`."""
+    """For each prefix, return the total bytes of the contexts whose ids start with it. Only shards
+    that this node leads are counted.
+
+    Returns an empty list if counting takes more than `MEASURE_S_MAX` seconds.
+    """
     sizes, until_s = [0] * len(prefixes), time.monotonic() + MEASURE_S_MAX
     for replica in shards.all():
         if time.monotonic() > until_s:

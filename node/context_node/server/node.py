@@ -159,9 +159,11 @@ class Node:
         self._recovery = Recovery(self.store, self.cluster, self.health, options, now_ms)
 
     def signing_keys(self) -> tuple[bytes, ...]:
-        """Return the secret keys with which the node signs tokens for clients, such as a ticket to
-        read a stream. The newest key is first. All nodes of a cluster share a key, so each accepts
-        the others' tokens. Raises `OSError`."""
+        """Return the secret keys for signing clients' access tokens, newest first.
+
+        The nodes of a cluster share a key, so a token issued by one node works on the others.
+        Raises `OSError`.
+        """
         if self.cluster is not None:
             return self.cluster.connections.secrets.keys(b"ctxp signing")
         return (self._own_key,)
@@ -471,9 +473,11 @@ class Node:
             await self.cluster.connections.stop()
 
     def _log_failed(self, error: BaseException) -> None:
-        """Handle a storage error in the Raft log. After a full disk or corruption, the node reloads
-        its state from disk. Any other error ends the process (rule P10 in
-        docs/internals/rules.md)."""
+        """Handle a storage error in the Raft log.
+
+        If the disk is full or the log is corrupt, the node reloads its state from disk. Any other
+        error ends the process (see docs/internals/rules.md, P10).
+        """
         is_full = isinstance(error, DiskFull)
         self.state.close(
             "The disk is full; writes are refused until there is space."

@@ -63,7 +63,8 @@ class NodeOptions(Settings):
     log_synchronous: Synchronous = "FULL"
     state_synchronous: Synchronous = "NORMAL"
     exclusive_state: bool = False
-    """Whether the shards' SQLite databases use exclusive locking. See `StateOptions`."""
+    """Whether to open each shard's SQLite database with a single, exclusive connection. This is
+    needed for a SQLite VFS that does not support shared memory."""
 
     @property
     def rules(self) -> Rules:
@@ -121,9 +122,9 @@ class CacheShares(NamedTuple):
     windows: int
     """The bytes for caching windows that are already formatted for a model."""
     contexts: int
-    """The bytes for keeping recently used contexts in memory."""
+    """The maximum size of the cache of recently used contexts, in bytes."""
     pages: int
-    """The bytes for SQLite's page caches, of all shards together."""
+    """The maximum combined size of all shards' SQLite page caches, in bytes."""
     archive: int
     """The bytes for caching old messages that were read back from Postgres."""
 

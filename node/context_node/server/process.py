@@ -213,7 +213,8 @@ def now_ms() -> int:
 
 
 async def warm_up(node: Node) -> None:
-    """Load the data that would otherwise delay the first requests."""
+    """Preload the table of known models and, in a cluster, the default tokenizer, so that the first
+    requests do not wait for them."""
     model_profile("any")  # The first call reads the table of models, for 0.1 s.
     if node.cluster is not None:
         # At the first write, loading the vocabulary would slow all other requests, just
@@ -436,8 +437,8 @@ def notify_systemd() -> None:
 
 
 def banner(settings: Settings, url: str, contexts: int, *, is_all: bool) -> str:
-    """Return the text that `contextstore dev` prints when the node is ready. `is_all` is False if
-    the node has more contexts than were counted."""
+    """Return the text that `contextstore dev` prints when the node is ready. `contexts` is the
+    number of stored contexts: exact if `is_all`, and otherwise a lower bound."""
     held = f"{contexts:,}" if is_all else f"more than {contexts - 1:,}"
     word = "context" if contexts == 1 and is_all else "contexts"
     access = "clients with an API key"
@@ -522,8 +523,8 @@ class Reloaded:
     name: str
     held: Reloadable
     complaint: str = ""
-    """The message of the last failed reload, kept so that the same error is not logged
-    repeatedly."""
+    """The error from the last attempt to reload a key or certificate file, or empty if it
+    succeeded. Kept to avoid logging the same error repeatedly."""
 
     def reload(self, *, only_if_changed: bool) -> None:
         """Reload the keys, certificate or secret from disk, and log whether that worked."""

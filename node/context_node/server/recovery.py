@@ -1,7 +1,7 @@
 """Loads a node's replicas from its data directory, at startup and after a disk fault.
 
-Everything loaded is made durable before the node serves requests (rule P9 in
-docs/internals/rules.md).
+The loaded data is synced to disk before the node serves it, so that a power failure cannot undo
+what clients have seen (rule P9 in docs/internals/rules.md).
 """
 
 import asyncio
@@ -80,11 +80,12 @@ class Recovery:
         return engine, log.notes
 
     def replace_corrupt_log(self, error: StorageCorrupt) -> bool:
-        """Replace the node's corrupt Raft log with an empty one, so that it can rejoin its cluster.
+        """Replace a corrupt Raft log with an empty one, so that the node can rejoin its cluster.
+        Return whether the log was replaced.
 
-        The node gives up its replicas, because their Raft votes and entries were lost with the log
-        (rule P14 in docs/internals/rules.md). Returns False, with nothing replaced, if `error`
-        concerns another file or no other node has the data.
+        The node gives up its replicas, because it has lost their Raft votes and entries (rule P14
+        in docs/internals/rules.md). The log is kept if no other node has the data, or if `error` is
+        about another file.
         """
         directory = self.store.directory
         if error.path != directory.log_path:

@@ -148,8 +148,11 @@ class HistoryReader:
     async def cold_messages(
         self, replica: Replica, context: Context, first: int, last: int, *, descending: bool = False
     ) -> list[StoredMessage]:
-        """Read a batch of messages in [first, last] from the archive, without erased content.
-        Returns an empty list if the context is purged during the read."""
+        """Read a batch of messages with seqs from `first` through `last` from the Postgres archive.
+
+        Erased text is removed, even if Postgres still has it. Returns an empty list if the context
+        is permanently deleted during the read.
+        """
         if self.cold is None:
             raise ArchiveUnavailable(
                 NO_ARCHIVE.format(first=first, last=last), first_seq=first, last_seq=last

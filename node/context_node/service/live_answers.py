@@ -1,11 +1,12 @@
 """Tracks, in a node's memory, the answers that apps are currently streaming.
 
-A *draft* is an unfinished answer, as far as it has been saved. Every replica knows the drafts. A
-*lease* shows that the app is still writing, and expires unless the app renews it. Only the shard's
-leader knows the leases, so a new leader gives each draft a fresh one, as etcd does.
+Every replica tracks the saved part of each unfinished answer, called a *draft*.
 
-Timeouts count one-second ticks instead of reading a clock. Otherwise, a node that was paused would
-expire leases before it had read the renewals waiting in its sockets.
+To show that it is still writing, the app keeps renewing a *lease*. Only the shard's leader tracks
+leases. After a failover, the new leader gives each draft a fresh lease, as etcd does.
+
+Leases expire by counting one-second ticks, not by the clock. Otherwise, a node that froze for a
+while would expire them before reading the renewals that arrived meanwhile.
 """
 
 import asyncio
@@ -37,8 +38,8 @@ Spawn = Callable[[Coroutine[Any, Any, None], str], None]
 node stops."""
 
 UNLEASED_TICKS = OPEN_MS // 1000
-"""Seconds without a save after which a streaming answer counts as abandoned, if its app sends no
-heartbeats. Clients of release 0.2 send none. One tick is one second."""
+"""How many seconds a streaming answer may go without being saved before it counts as abandoned.
+Applies only to clients that send no heartbeats, such as those of release 0.2."""
 
 
 @dataclass(slots=True)
@@ -47,34 +48,35 @@ class Lease:
     the node assumes that the app has died and ends the answer."""
 
     status: LeaseStatus = "held"
-    """Whether the app may keep streaming its answer. `held` means yes, `stopped` that the app was
-    told to stop, and `lost` that the lease was released or has expired."""
+    """Whether the app may keep streaming its answer into the chat.
+
+    - `held`: it may.
+    - `stopped`: it was told to stop.
+    - `lost`: it gave up its permission, or did not renew it in time.
+    """
     idle_ticks: int = 0
     seq: int = 0
-    """The seq of the newest saved message of a streaming answer. If none is saved yet, it is the
-    seq of the user's question."""
+    """The seq of the last message that the app has saved while answering a question, such as a tool
+    call or partial text. Before the first save, it is the question's seq."""
     waiting: set[str] = field(default_factory=set)
-    """The lease ids of the app's other workers that asked to answer the same question. They were
-    refused, because only one worker may answer at a time."""
+    """The app's other workers that are waiting to take over this answer, identified by their lease
+    ids. Only one worker may answer a question at a time."""
     stopped_waiting: set[str] = field(default_factory=set)
-    """The ids of the app's workers that must not restart this answer, because the user has stopped
-    it.
-
-    Only one worker writes an answer, while others may wait to take over. These are the ones that
-    were waiting when it was stopped.
-    """
+    """The ids of the app's workers that were waiting to take over this answer when the user stopped
+    it. They must not start generating it again."""
     is_revoked: bool = False
     """Whether the answer is no longer wanted, for example because its question was edited or
     purged."""
 
     def stop(self) -> None:
-        """Record that the app must stop streaming its answer. The app learns this from the response
-        to its heartbeat."""
+        """Mark a streaming answer as stopped. The app that generates the answer keeps polling the
+        node, and learns of the stop from the response."""
         self.status, self.stopped_waiting = "stopped", set(self.waiting)
 
     def revoke(self) -> None:
-        """Cancel an app's permission to write an answer. The app is told to stop streaming, and may
-        append no new messages to that answer."""
+        """Cancel a streaming answer that is no longer wanted, for example because its question was
+        edited. The app that is writing it is told to stop, and may not continue it with further
+        messages."""
         if self.status != "lost":
             self.stop()
             self.is_revoked = True
@@ -82,7 +84,7 @@ class Lease:
 
 @dataclass(slots=True)
 class Draft:
-    """A streaming answer that has been saved, but is not finished."""
+    """The node's in-memory state for an answer that an app is still streaming."""
 
     lease_id: str
     """The id under which the app sends heartbeats (lease renewals) while it streams this answer.
@@ -93,9 +95,8 @@ class Draft:
     """Whether the node may save the streamed but unsaved text of this answer if the app crashes.
     The app chooses this."""
     watched_ticks: int = 0
-    """A countdown, in seconds, that restarts whenever another node polls for this answer's new
-    text. While it is above zero, the app that writes the answer is told that someone is
-    watching."""
+    """For how many more seconds this streaming answer counts as watched by a reader on another
+    node. Each poll from that node restarts the countdown."""
 
 
 class LiveContext:
@@ -104,7 +105,7 @@ class LiveContext:
     def __init__(self, replica: Replica, context_id: str) -> None:
         self.replica, self.id = replica, context_id
         self.drafts: dict[int, Draft] = {}
-        """The unfinished answers, keyed by seq."""
+        """The chat's answers that have been partly streamed but not finished, by seq."""
         self.leases: dict[str, Lease] = {}
         """Tracks whether each app that is streaming an answer into this context is still alive.
         Keyed by the lease id that the app sends with its heartbeats."""
@@ -165,11 +166,12 @@ class LiveContext:
                 done.set()
 
     def tick(self, *, has_leases: bool) -> list[str]:
-        """Return the ids of the context's expired leases. Call this once a second.
+        """Advance the context's lease timers by one second, and return the ids of the expired
+        leases.
 
-        An app holds a lease while it streams an answer, and renews it to show that it is alive.
-        Pass `has_leases=False` to allow more time when renewals may not get through, as after an
-        election.
+        An app keeps renewing a lease while it streams an answer, to show that it is alive.
+        `has_leases=False` selects a longer timeout, for when renewals may not get through, as after
+        a Raft election.
         """
         for draft in self.drafts.values():
             draft.watched_ticks = max(0, draft.watched_ticks - 1)
@@ -220,8 +222,7 @@ class LiveAnswers:
         return sum([len(live.drafts) for live in self.contexts.values() if live.replica.leads])
 
     def of(self, replica: Replica, context_id: str) -> LiveContext:
-        """Return the object that tracks a context's answers in progress. Creates an empty one if
-        there is none for this replica yet."""
+        """Return the in-memory state of a context's streaming answers, creating it if needed."""
         live = self.contexts.get(context_id)
         if live is None or live.replica is not replica:
             live = self.contexts[context_id] = LiveContext(replica, context_id)
@@ -255,10 +256,11 @@ class LiveAnswers:
         return live.drafts[seq].piece if live is not None and seq in live.drafts else None
 
     def discover(self, replica: Replica, context: Context, read: Iterable[BodyRow] = ()) -> None:
-        """Find a context's unfinished answers and start tracking them, for example after a restart.
-        An untracked answer would never time out, so clients could wait for it forever.
+        """Start tracking a context's unfinished answers, for example after a restart. An untracked
+        answer would never time out, so clients could wait for it forever.
 
-        `read` gives additional stored messages to check.
+        Pass any messages that you have just read as `read`. Unfinished answers that were imported
+        or copied from another chat are found only that way.
         """
         if context.meta.status != ACTIVE:
             return

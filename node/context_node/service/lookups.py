@@ -43,8 +43,8 @@ from context_windows.window.items import timestamp
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
 LOCAL_WAIT_S = 2.0
-"""A client may ask to read at least a certain version of a context. This is how long such a read
-waits for this node's replica to reach that version."""
+"""How many seconds a read waits for this node's replica to catch up, when the client asks for newer
+data than the replica has."""
 
 NOT_REFILLED = (
     "The window may lack older messages that its present settings would keep. They return with the"
@@ -61,8 +61,8 @@ async def find_context(
 ) -> tuple[Replica, Context]:
     """Look up a context on this node, and return it with the replica that holds it.
 
-    By default the result reflects every acknowledged write (promise H5 in docs/promises.md). With
-    `local=N` it may be stale, but the context's version is at least N.
+    By default the result reflects every acknowledged write (promise H5 in docs/promises.md). Pass
+    `local=N` to accept a stale copy, provided that its change counter (`version`) has reached N.
 
     Raises `ContextNotFound` if there is no such context, and `Unavailable` if the replica cannot
     catch up.
@@ -246,10 +246,11 @@ def context_view(
 def window_members(
     meta: ContextMeta, plan: Plan, model: str | None, needs_refill: bool
 ) -> dict[str, Any]:
-    """Return the model information and the warnings for a window response. One such warning is that
-    summaries are failing.
+    """Return the JSON fields of a window response that describe the model and give warnings, such
+    as that summaries are failing.
 
-    Set `needs_refill` to warn that dropped messages may fit again but have not been put back yet.
+    `needs_refill` adds a warning that the window lacks older messages for which there may now be
+    room.
     """
     members, run = model_members(meta.config, model), meta.window.run
     if needs_refill:
@@ -270,10 +271,10 @@ def window_members(
 
 
 def model_members(config: Config, model: str | None = None) -> dict[str, Any]:
-    """Return the model's name and any warnings about it, as fields for a window response. An
-    unknown model causes a warning, for example.
+    """Return the fields of a window response that name the context's model and give warnings, such
+    as that the model is unknown.
 
-    Pass `model` if the request overrides the context's model. It affects only the warnings.
+    If the request asks for a different `model`, the warnings are about that one.
     """
     names = {"model": config.alias, "model_family": config.model}
     if not config.alias:
@@ -285,11 +286,11 @@ def model_members(config: Config, model: str | None = None) -> dict[str, Any]:
 
 
 def about_model(name: str, token_budget: int, has_own_budget: bool = False) -> dict[str, Any]:
-    """Return the response fields `model_known` and `warnings` for the model `name`, or an empty
-    dict if `name` is empty.
+    """Build the response fields `model_known` and `warnings` for the model `name`. Returns {} if
+    `name` is empty.
 
-    The client is warned if `token_budget` exceeds the model's limit. It is also warned if that
-    limit is uncertain, unless it has chosen the budget itself (`has_own_budget`).
+    Warns if `token_budget` exceeds the model's token limit, or if that limit is only a guess. The
+    second warning is skipped if the client chose the budget (`has_own_budget`).
     """
     if not name:
         return {}

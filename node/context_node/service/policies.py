@@ -193,9 +193,8 @@ class NamedPolicies(Operations):
         await self._copy_on_other_leaders()
 
     async def _copy_on_other_leaders(self) -> None:
-        """Ask every shard's leader to fetch the latest policies now, so that the client's next
-        request sees its change. Failures and timeouts are ignored, because `keep_copying` catches
-        up later."""
+        """Ask every shard's leader to fetch the latest policies, so that a policy change takes
+        effect at once. Failures are ignored, because the leaders also do this periodically."""
         if self.router is None:
             return
         with suppress(TimeoutError):
@@ -263,8 +262,8 @@ def _lacks(replica: Replica, record: PolicyRecord) -> bool:
 
 
 def _check_key(compactor: Compactor | None, keys_dir: Path | None) -> None:
-    """Raise `InvalidPolicy` if this node lacks a usable secret for the policy's summarizer or
-    webhook."""
+    """Check that this node has the secret that a policy needs to call its summary model or webhook.
+    Raises `InvalidPolicy` if the secret is missing or unusable."""
     if isinstance(compactor, Summarize | Webhook) and compactor.key is not None:
         try:
             key = HttpCalls(keys_dir).key(compactor.key)
@@ -279,10 +278,10 @@ def _check_key(compactor: Compactor | None, keys_dir: Path | None) -> None:
 
 
 def _with_retention_dates(system: Replica, record: PolicyRecord, now_ms: int) -> PolicyRecord:
-    """Return the policy `record` with the start times of its grace periods filled in.
+    """Return the policy `record`, stamped with when its retention period or its status as the
+    default last changed.
 
-    A grace period keeps a mistaken edit from deleting idle chats at once. One starts when a
-    policy's retention changes, or when it becomes or stops being the default.
+    Deletion of idle chats is delayed after such a change, which leaves time to undo a mistake.
     """
     present = system.machine.policies.get(record.name)
     old = present.record if present else msgspec.structs.replace(record, deleted=True)
@@ -350,8 +349,11 @@ def policy_spec(choice: PolicyChoice | None) -> PolicySpec | None:
 
 
 def policy_config(config: Mapping[str, Any]) -> bytes:
-    """Encode a policy's config as JSON for storage. Raises `TooLarge` above
-    `POLICY_CONFIG_BYTES_MAX`, because every shard or context with the policy keeps a copy."""
+    """Encode a policy's settings as JSON for storage. Raises `TooLarge` if the result exceeds
+    `POLICY_CONFIG_BYTES_MAX`.
+
+    The size matters because the settings are copied into every context that uses the policy.
+    """
     data = encode_json(config)
     if len(data) > POLICY_CONFIG_BYTES_MAX:
         raise TooLarge(

@@ -14,7 +14,8 @@ from context_node.state.shard.context import ContextMeta, read_meta
 from context_node.state.shard.list_filter import ListFilter, Position, Search, position
 
 READS_PER_SLICE = 32
-"""How many contexts a listing checks against its filter before it lets other requests run."""
+"""A request to list contexts yields to the event loop each time it has read this many, so that
+other requests can run."""
 
 
 async def find_positions(
@@ -24,12 +25,11 @@ async def find_positions(
     count: int,
     before: Position | None = None,
 ) -> list[Position]:
-    """Find up to `count` contexts in one shard that match the filter `wanted`, and return their
-    positions in the listing as `(sort value, context id)`. `after` and `before` are exclusive
-    bounds for pagination.
+    """Return up to `count` of a shard's contexts that match `wanted`, as `(sort value, context id)`
+    pairs.
 
-    Other requests may run during a long scan, so the result can include a context that has just
-    stopped matching. Raises `Unavailable` if the replica stops.
+    `after` and `before` are exclusive bounds for pagination. Writes continue during a long scan, so
+    a returned context may no longer match. Raises `Unavailable` if the replica stops.
     """
     began_ms, found, has_paused = replica.machine.clock_ms, list[Position](), False
     for one in _scan(replica, wanted, after, count, before):
@@ -56,11 +56,10 @@ def _scan(
     count: int,
     before: Position | None,
 ) -> Iterator[Position | None]:
-    """List up to `count` contexts that match `wanted`, between the pagination bounds `after` and
-    `before`.
+    """Find up to `count` matching contexts in one shard, for a page of the context list.
 
-    Yields `(sort value, context id)` in order. An occasional None tells the caller to let other
-    requests run.
+    Yields their sort keys in order, as `(sort value, context id)`, between `after` and `before`. A
+    long scan also yields None now and then, so that the caller can let other requests run.
     """
     changes, streams = replica.machine.changes, list[Iterable[tuple[Position, bool]]]()
     changed = {*changes.contexts, *changes.purged_ids}
@@ -92,8 +91,12 @@ def _matches(replica: Replica, wanted: ListFilter, context_id: str) -> bool:
 def _pending(
     replica: Replica, wanted: ListFilter, search: Search, after: Position | None
 ) -> Iterator[Position]:
-    """Find the contexts that match `wanted` among those with unsaved changes, which a database
-    query could miss. Yields `(sort value, context id)` in no particular order."""
+    """Yield `(sort value, context id)` for each context with unsaved changes that matches the
+    filter `wanted`, in no particular order.
+
+    A listing needs these because its database query could miss them. `after` is where the previous
+    page ended.
+    """
     terms, prefix = frozenset(search.terms), wanted.prefix
     for context_id, context in replica.machine.changes.contexts.items():
         if (terms and not terms <= context.index_terms()) or not context_id.startswith(prefix):
@@ -108,8 +111,8 @@ def _pending(
 
 
 def stored_meta(replica: Replica, context_id: str) -> ContextMeta | None:
-    """Read a context's settings and counters as they were last written to the database. Returns
-    None if the context is not there, or has been permanently deleted since."""
+    """Read a context's settings and counters from the database, ignoring newer values in memory.
+    Returns None if the context has no row, or its row is about to be deleted."""
     if context_id in replica.machine.changes.purged_ids:
         return None
     row = replica.store.context_by_id(context_id)

@@ -1,8 +1,7 @@
 """Prepares messages for the Raft log by counting their tokens and encoding them.
 
-It also counts the tokens of system instructions and tool definitions. When these come from a
-policy, they may be used with many models. To save memory, a shard counts them only with the
-tokenizers that its own contexts use.
+System instructions and tool definitions are counted here too. Those of a policy need one count per
+tokenizer. To save memory, a shard counts only with the tokenizers that its own contexts use.
 """
 
 import asyncio
@@ -86,10 +85,11 @@ class MessagePreparer:
         """Count the tokens of new messages, and encode them for the Raft log.
 
         Args:
-            has_key: Whether the request has an idempotency key.
-            strategy: The policy's strategy, which may ask for tool results to be compressed.
-            tools: The context's tool definitions, as JSON. If a message loads a tool on demand,
-                the tool's definition counts towards that message's tokens.
+            has_key: Whether the request has an idempotency key. If so, the messages are
+                hashed so that a retry can be recognized.
+            strategy: The policy's rules, which may ask to compress tool results.
+            tools: The context's tool definitions, as JSON. They are needed to count a
+                message that loads a tool on demand.
         """
         deferred = NO_COSTS
         if defers(tools) and any(referenced_tools(list(each.parts)) for each in messages):
@@ -207,10 +207,10 @@ async def _count_deferred(tools: bytes, tokenizer: str) -> Mapping[str, int]:
 async def preamble_change(
     old: Preamble, new: Preamble, tokenizer: str, *, recount: bool
 ) -> PreambleChange | None:
-    """Compare a context's `old` and `new` instructions and tools, and return the change to write to
-    the Raft log, or None if there is none.
+    """Describe how a context's instructions and tools change from `old` to `new`, for use in a Raft
+    command. Returns None if there is nothing to update.
 
-    Normally only the text that has changed gets new token counts. With `recount`, all of it does.
+    The result includes token counts. Those of unchanged text are reused, unless `recount` is true.
     """
     instructions = None if new.instructions == old.instructions else new.instructions
     tools = None if new.tools == old.tools else new.tools
@@ -237,9 +237,9 @@ async def counted_copy(record: PolicyRecord, tokenizers: Iterable[str], at_ms: i
 
 
 async def count_policy(replica: Replica, ref: str | None, tokenizer: str, at_ms: int) -> None:
-    """Count the tokens in the instructions and tools of the policy named `ref`, unless the shard
-    already has the counts for `tokenizer`. A context needs these counts before it can use the
-    policy."""
+    """Ensure that the shard knows how many tokens a policy's instructions and tools take with
+    `tokenizer`. Until then, contexts with that tokenizer cannot use the policy. `ref` is the
+    policy's name."""
     policy = None if ref is None else replica.machine.policies.get(ref)
     if policy is not None and policy.record.preamble and tokenizer not in policy.sizes:
         accepted(await replica.propose(await counted_copy(policy.record, [tokenizer], at_ms)))
@@ -253,12 +253,11 @@ async def count_open_cuts(
     rules: Rules,
     replaced_id: str | None = None,
 ) -> None:
-    """Recount the tokens of a context's unfinished streamed message, if release 0.2 wrote it. That
-    release stored only estimates for some counts.
+    """Replace estimated token counts with exact ones in an answer that is still streaming. Only
+    answers written by release 0.2 have such estimates.
 
-    Does nothing if the message's id is `replaced_id`, which the caller passes when it is about to
-    overwrite a message. Raises `Stale` if the message grows during the count, and any error of
-    `Replica.propose`.
+    If a message is about to be overwritten anyway, pass its id as `replaced_id` to skip it. Raises
+    `Stale` if the answer grows during the count, and any error of `Replica.propose`.
     """
     context = replica.context(context_id)
     opened = context and context.meta.open_message(context.meta.open_seq)
@@ -277,8 +276,8 @@ async def count_open_cuts(
 
 
 def are_long(messages: Sequence[NewMessage], chars_max: int = tokens.THREAD_CHARS_MIN) -> bool:
-    """Return whether tokenizing these messages would block the event loop for too long, meaning
-    longer than `chars_max` characters of plain text would."""
+    """Return whether these messages are too long to tokenize on the event loop. The limit is
+    `chars_max` characters of text, or an equivalent amount of other content."""
     characters = 0
     for message in messages:
         for part in message.parts:

@@ -37,8 +37,8 @@ from context_node.state.shard.sharing import RecallScope
 from context_windows.preparation.new_messages import NewMessage
 
 SOURCES_MAX = 5_000
-"""The maximum number of links from a user's remembered facts to the chats they came from. The limit
-keeps the facts quick to load."""
+"""Each fact remembered about a user lists its sources, the chats that it came from. This limits the
+total number of sources per user, to keep the facts quick to load."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -56,11 +56,13 @@ class Profiles(Operations):
 
     @read(On.SHARD_REPLICA)
     async def scope_of(self, context_id: str) -> tuple[RecallScope, Source]:
-        """Return the owner and the source to record for a fact that was learned in this chat.
+        """Identify a chat's user and its newest message, as `(user, message reference)`.
 
-        The owner is the user named in the chat's metadata. The source is the chat's last message.
-        Raises `ContextNotFound` for an unknown chat, and `Unprocessable` if memory is turned off
-        for it.
+        A fact that is remembered from the chat, such as "Lives in Oslo", is saved for that user
+        with that message as its source.
+
+        Raises `ContextNotFound` for an unknown chat, and `Unprocessable` if the chat has memory
+        turned off.
         """
         replica, context = await find_context(self.shards, context_id)
         if (peers := peers_of(context, replica.machine.policies, self.tenants)) is None:
@@ -72,9 +74,11 @@ class Profiles(Operations):
 
     @read(On.SHARD_REPLICA)
     async def has_new_erasure(self, context_id: str) -> bool:
-        """Return whether an erasure has taken place in this chat since the user last asked a
-        question. If so, the model that is now answering may have seen the erased text. Raises
-        `ContextNotFound`."""
+        """Return whether a message of this chat has been erased since the user's latest question.
+
+        If so, the model may have read the erased text, and must not save it as a fact about the
+        user. Raises `ContextNotFound`.
+        """
         history = (await find_context(self.shards, context_id))[1].meta.history
         return any(history.erased_version > version for _, version in history.questions[-1:])
 
@@ -136,9 +140,9 @@ class Profiles(Operations):
         """Erase a fact that is remembered about a user. Raises `MessageNotFound` if no fact has
         this `id`.
 
-        The messages that the fact came from are also hidden from searches by the user's other
-        chats. So is the user's request to forget it. `asking` says where in a chat that request was
-        made.
+        To keep the fact from resurfacing, the messages that it was learned from are hidden from
+        searches in the user's other chats. The same goes for `asking`, the messages in which the
+        user asked to forget it.
         """
         async with self._turns.setdefault(profile_id, asyncio.Lock()):
             entries = await self.entries(profile_id)
@@ -165,11 +169,12 @@ class Profiles(Operations):
         asking: Sequence[Source],
         actor: Actor,
     ) -> None:
-        """Guard against an erasure that races with saving a fact about a user.
+        """Take back a newly saved fact about a user (`entry`) if its sources were erased while it
+        was being saved.
 
-        The new fact, `entry`, may repeat text from the facts that it replaces (`old`) or from the
-        chat where it was learned (`asking`). If anything there has just been erased, erase `entry`
-        too and raise `Unprocessable`.
+        The sources are the facts that it replaces (`old`) and the chat where it was learned
+        (`asking`). The new fact could repeat their text, so it is erased too and `Unprocessable` is
+        raised.
         """
         kept = await self.entries(profile_id)
         is_lost = any(each not in kept for each in old)

@@ -43,16 +43,15 @@ from context_node.state.shard.commands import Rules
 # Not 1, because some appends need a second attempt even without competition, to load an old tool
 # call.
 FREE_ATTEMPTS = 2
-"""How many times a write is tried while other writes to the same context may run concurrently.
+"""How many times a write is tried optimistically, without locking its context.
 
-If all these attempts conflict, the write blocks the others while it retries, so that it is not
-starved.
+If every attempt conflicts with another write, it retries with the other writes blocked, so that it
+cannot starve.
 """
 
 RETRIES_MAX = 8
-"""The maximum number of further attempts at a conflicting write once it has been given priority.
-Priority holds back new writes to the same context, but those already under way can still
-conflict."""
+"""How many more times to try a write that keeps conflicting with other writes to its context, after
+the first `FREE_ATTEMPTS` tries."""
 
 
 class On(Enum):
@@ -62,17 +61,17 @@ class On(Enum):
     """A method decorated with this option, as in `@write(On.SHARD_LEADER)`, runs on a shard's
     leader. Its first argument, a context id or shard number, selects the shard."""
     SHARD_REPLICA = auto()
-    """Run the method on this node if it has a working replica of the shard, and otherwise on the
-    shard's leader. The method's first argument, a context id or a shard number, selects the
-    shard."""
+    """A method decorated with `@read(On.SHARD_REPLICA)` runs locally if this node has a working
+    replica of the shard, and otherwise on the shard's leader. Its first argument, a context id or
+    shard number, selects the shard."""
     SYSTEM_LEADER = auto()
     """Run the method on the leader of the Raft group that holds cluster-wide data, such as
     policies."""
     SYSTEM_REPLICA = auto()
-    """Run the method on a replica of the Raft group that holds cluster-wide data, such as policies.
-    This node is used if it has a working replica, and otherwise the group's leader."""
+    """Route a call to any node that has the cluster-wide data, such as policies. It runs locally if
+    this node has a working replica of that data, and otherwise on the data's Raft leader."""
     NODE = auto()
-    """Run the method on a specific node, whose number is the method's first argument."""
+    """Route a service call to the node whose number is the call's first argument."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -86,7 +85,7 @@ class Operations:
     proposer: "Proposer"
     rules: Rules
     now_ms: Callable[[], int]
-    """Returns the current Unix time in milliseconds, with which commands are stamped."""
+    """Returns the current Unix time in milliseconds, for timestamping writes."""
 
 
 Self = TypeVar("Self", bound=Operations)
@@ -182,7 +181,7 @@ class OperationRouter:
         return await self.endpoint.call_leader(shard, operation.call, next_caller(), *arguments)
 
     def serve(self, groups: Iterable[Operations]) -> None:
-        """Register the operations of `groups` as handlers for calls from other nodes."""
+        """Let other nodes call the `@read` and `@write` methods of the objects in `groups`."""
         for group in groups:
             for operation in _OPERATIONS[type(group).__name__]:
                 self.endpoint.serve(operation.call, partial(self._handle, operation, group))
@@ -231,22 +230,20 @@ class OperationRouter:
 class Proposer:
     """Retries writes that lose a race with another write to the same context.
 
-    A Raft command is rejected with `Stale` if its context changed while the command was being
-    prepared. In a busy context, a slow write could lose every time. So after two rejections, other
-    writes must wait for it.
+    A write fails with `Stale` if the context changed while the write was being prepared. A slow
+    write could starve that way, so after two failures it locks out new writes until it finishes.
     """
 
     def __init__(self) -> None:
         self._retrying: dict[str, asyncio.Event] = {}
-        """Locks, by context id, that hold back new writes so that a write which keeps hitting
-        conflicts can finish. Setting the event releases the lock."""
+        """A lock for each context id, released by setting the event. A write that keeps losing
+        races with other writes takes the lock, so that they wait until it is done."""
 
     async def repeat(self, name: str, attempt: Callable[[], Awaitable[Result]]) -> Result:
-        """Run the write `attempt`, retrying if it raises `Stale` because another write got there
-        first. `name` is the id of the context being written.
+        """Call `attempt` to write to the context `name`, and return its result.
 
-        Returns the write's result, or raises `Unavailable` after too many retries. Nested calls can
-        deadlock.
+        If a concurrent write makes it raise `Stale`, it is retried. Raises `Unavailable` after too
+        many retries. `attempt` must not call `repeat` itself, which could deadlock.
         """
         for _ in range(FREE_ATTEMPTS):
             while name in self._retrying:

@@ -259,8 +259,7 @@ class Service:
 
     @property
     def node_id(self) -> str:
-        """The id by which clients know this node in the list of shard leaders. Empty until the node
-        has joined a cluster."""
+        """The id by which clients know this node. Empty until the node has joined a cluster."""
         return "" if self._router is None else self._router.members.public_id()
 
     def shard_map(self) -> ShardMap:

@@ -25,9 +25,12 @@ ALWAYS_WRITTEN: Final = {
     "Tree": 6, "Unchanged": 2, "Upload": 6, "Why": 6, "WindowMeta": 9, "WindowRecord": 10,
     "Withdrawal": 3, "Defaults": 8, "Sources": 8,
 }  # fmt: skip
-"""For each stored struct, how many of its leading fields are always encoded. Fields added later are
-omitted while they have their defaults, so that old and new releases write the same bytes. Add each
-new struct here, and never change a number."""
+"""Maps the name of each stored struct to its original number of fields.
+
+Those fields are always written. Fields added in later releases are omitted while they have their
+default values, so that old and new releases write the same bytes. Add each new struct here, and
+never change a number.
+"""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -41,11 +44,11 @@ def record_encoder(kind: Any) -> Callable[[Any], bytes]:
 
 
 def _find_added_fields(kind: Any, added: dict[type, list[Any]]) -> bool:
-    """Find the struct fields within the type `kind` that older releases lack, and return whether
-    there are any.
+    """Return whether the type `kind`, or any struct nested in it, has fields that older releases do
+    not know.
 
-    The results go into `added`, as {struct: defaults of its new fields}, so that the encoder can
-    omit unused fields. Enclosing structs are listed too, even if they have no new fields.
+    Each such struct is entered in `added` with the defaults of its own new fields, if any. The
+    encoder uses this to omit new fields that are unused.
     """
     if not isinstance(kind, inspect.StructType | inspect.NamedTupleType):
         members = msgspec.structs.astuple(kind) if isinstance(kind, inspect.Type) else kind

@@ -87,8 +87,11 @@ def window_metadata(
 
 
 def segments(extents: Sequence[Extent], last_seq: int) -> list[Segment]:
-    """Divide the seqs from 1 to `last_seq` into ranges by how a window represents them: as
-    themselves (`live`), only by a `summary`, or not at all (`gap`)."""
+    """Describe which parts of a chat a window contains, as seq ranges from 1 to `last_seq`.
+
+    Each range is `live` (in the window), `summary` (replaced by a summary) or `gap` (left out).
+    `extents` lists the window's contents.
+    """
     summaries = (extent for extent in extents if isinstance(extent, Summary))
     covers = sorted({(each.first, each.last) for each in summaries if each.last >= each.first > 0})
     result: list[Segment] = []
@@ -105,11 +108,13 @@ def segments(extents: Sequence[Extent], last_seq: int) -> list[Segment]:
 def _fill(
     result: list[Segment], covers: list[tuple[int, int]], first: int, last: int
 ) -> list[tuple[int, int]]:
-    """Describe the messages from seq `first` to `last`, which were left out of the window.
+    """Append segments to `result` that say what became of the messages `first` to `last`, which are
+    not in the window.
 
-    `covers` lists the seq ranges that have summaries. Each summarized stretch is appended to
-    `result` as a `summary` segment, and each other stretch as a `gap`. Returns the ranges in
-    `covers` that extend past `last`.
+    `covers` lists the seq ranges that were summarized. For messages 1 to 9 and `covers=[(1, 5)]`,
+    this appends a `summary` for 1 to 5 and a `gap` for 6 to 9.
+
+    Returns the ranges in `covers` that extend past `last`.
     """
     reached = first - 1
     used = 0

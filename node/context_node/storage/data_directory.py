@@ -121,11 +121,11 @@ class DataDirectory:
                 raise StorageFailed(path, "create", "the first checkpoint was not complete")
 
     def open_state(self, shard: int, found: RecoveredShard) -> StateStore:
-        """Open a shard's database at startup. `found` is what was recovered from the Raft log for
-        that shard, and names the file.
+        """Open a shard's database at startup. `found` is the shard's Raft state as read from disk,
+        which says which file to open.
 
-        Raises `StorageCorrupt` if the file is missing, or too old for the log to bring it up to
-        date.
+        Raises `StorageCorrupt` if the file is missing, or too old for the Raft log to bring it up
+        to date.
         """
         path = self.state_path(shard, found.generation)
         if not self.disk.size(path):
@@ -171,8 +171,11 @@ class DataDirectory:
                 self.disk.remove(os.path.join(self._state_dir, name))
 
     def clear(self) -> None:
-        """Delete all of the node's data. The Raft log is deleted last, so that after a crash in
-        between, the next start finds the log and repeats the deletion."""
+        """Delete all of the node's data.
+
+        The Raft log goes last. If the node crashes halfway, it therefore still finds the log at
+        startup, and finishes the deletion.
+        """
         disk, folder = self.disk, self.path
         for name in disk.names_in(self._state_dir):
             disk.remove(os.path.join(self._state_dir, name))

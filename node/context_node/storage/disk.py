@@ -1,14 +1,11 @@
 """Helpers for accessing and monitoring a node's disk.
 
-`DiskAccess` makes the file system calls that do not go through SQLite.
-
-`Worker` runs blocking disk jobs in a thread, at a third of the overhead of `run_in_executor`. The
-frequent fsyncs get their own native thread, which does not need the GIL.
-
-`DiskSpace` tracks free space. Writes are refused before the disk is full, to leave a *reserve* for
-SQLite checkpoints, wiping deleted data and restarting.
-
-`DiskWatch` detects a slow disk, which would delay all writes to the shards that the node leads.
+- `DiskAccess` makes the file system calls that do not go through SQLite.
+- `Worker` runs blocking disk jobs in a thread, at a third of the overhead of
+  `run_in_executor`. Frequent fsyncs use a native thread to avoid the GIL.
+- `DiskSpace` tracks free space. Writes are refused before the disk is full, so that
+  the node can still checkpoint, wipe deleted data and restart.
+- `DiskWatch` detects a slow disk, which would delay every shard that the node leads.
 """
 
 import asyncio
@@ -35,8 +32,11 @@ logger = logging.getLogger("contextstore.node")
 
 _REWRITE_CHUNK_BYTES: Final = 1 << 20
 _DATA_NAMES: Final = ("log.db", "state", "ticket.", ".space-probe", "ballast", "lost+found")
-"""The prefixes of the file names that belong in a data directory. Any other file suggests that the
-directory is shared, so the node then does not restrict its permissions."""
+"""The prefixes of the file names that are expected in a node's data directory.
+
+The node makes the directory private only if all names match, to avoid locking out another program
+that uses it.
+"""
 
 Outcome = Callable[[Any, BaseException | None], None]
 
@@ -53,8 +53,8 @@ maintenance. This caps that reserve as a fraction of the disk, so that it cannot
 small volume."""
 
 SMALL_RESERVE_BYTES = 16 << 20
-"""The space to keep free on a very small disk, so that the node can still delete data when the disk
-fills up. At most a quarter of the disk is reserved in this way."""
+"""How many bytes to keep free on a very small disk, because even deleting data needs space. A disk
+below 64 MiB keeps a quarter of its size free instead."""
 
 SPACE_AGAIN = 1.25
 """A node refuses writes when its free disk space falls below a threshold. It accepts them again
@@ -400,8 +400,9 @@ class DiskSpace:
         reserve for maintenance and the space needed by writes in progress. It is negative if the
         disk is full."""
         self.overdraft_bytes = 0.0
-        """How many bytes small writes may take from the disk space that is set aside for
-        maintenance. This keeps them working for a while after large writes are refused."""
+        """How many bytes of the disk's maintenance reserve may be used for small writes. On a
+        nearly full disk, this lets small writes succeed for a while after large ones are
+        refused."""
         self.charged_bytes = 0
         """A running estimate of the disk space, in bytes, taken by all writes since the node
         started."""
@@ -440,7 +441,8 @@ class DiskWatch:
         self._slow_until = -1.0
 
     def begin(self, now: float) -> None:
-        """Start timing a commit."""
+        """Start timing a commit of the Raft log, to detect a slow disk. `now` is in monotonic
+        seconds."""
         self._began = now
 
     def end(self, now: float) -> None:

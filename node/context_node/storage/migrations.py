@@ -63,8 +63,8 @@ DATA_FORMAT: Final = FIRST_FORMAT + len(MIGRATIONS)
 ROOTS_MAX: Final = 128
 """The maximum number of tables and indexes that one upgrade may add to a database.
 
-This many spare pages are written before migrating. Otherwise SQLite would start a new table by
-reading an unwritten page, which has no checksum yet.
+A spare page is written for each before migrating. SQLite reads a new table's first page before
+writing it, and a page that was never written would fail our checksum test.
 """
 
 LOG_SCRIPTS: Final = [migration.log for migration in MIGRATIONS]

@@ -50,7 +50,8 @@ CACHE_BYTES_MIN: Final = 256 * 1024
 interior pages of the B-trees in memory."""
 
 WAL_KEEP_BYTES: Final = 16 * 1024 * 1024
-"""After a checkpoint, SQLite reuses the WAL file. A file larger than this is cut to this size."""
+"""SQLite's `journal_size_limit`: after a checkpoint, a larger write-ahead log is truncated to this
+size."""
 
 Synchronous = Literal["OFF", "NORMAL", "FULL"]
 
@@ -133,17 +134,17 @@ class CommitMark:
         )
 
     def advance(self) -> None:
-        """Count one more durable commit. The count is kept in a separate file, to detect a database
-        that has lost commits.
+        """Add one to the count of the database's durable commits.
 
-        That file is not fsynced until `sync` is called.
+        The count is kept in a separate file, so that it reveals if the database loses commits. Call
+        `sync` to fsync that file.
         """
         self._commits += 1
         self._write()
 
     def sync(self) -> None:
-        """Fsync the commit count, which is kept in a file next to the database to detect lost
-        commits. Another thread may safely update the count during this call."""
+        """Fsync the file that counts the database's commits, which is used to detect lost ones. It
+        is safe for another thread to update the count meanwhile."""
         # Set before the sync, so that a concurrent `advance` leaves the flag cleared.
         self.is_synced = True
         try:
@@ -153,12 +154,13 @@ class CommitMark:
 
     def checkpoint(self, connection: apsw.Connection, *, truncate: bool = False) -> bool:
         """Copy SQLite's write-ahead log (WAL) into the database file. With `truncate`, also empty
-        the WAL. The side file that is used to detect lost commits is updated too.
+        the WAL.
 
         Returns False if a reader blocked the checkpoint. Raises `StorageCorrupt` if the database or
         its WAL is missing.
 
-        Call this only between transactions, and only if `count()` was called for the last one.
+        Call this only between transactions. The last transaction must have called `count()`,
+        because this also saves the number of commits to a separate file, to detect data loss.
         """
         self.check_file()
         try:

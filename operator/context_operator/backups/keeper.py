@@ -90,9 +90,11 @@ class BackupKeeper:
         return [one for one in backups if one not in copies]
 
     async def _erasures(self, cluster: Cluster, found: Sequence[Object]) -> Object:
-        """Return the fields of `status.backup` that report on erasure Jobs. An erasure Job writes
-        the list of erased data next to the backups, so that restoring one does not bring that data
-        back."""
+        """Return the `status.backup` fields that say whether the list of erased data was saved.
+
+        Kubernetes Jobs save that list next to the backups, so that a restore does not bring erased
+        data back. `found` holds the Jobs to inspect.
+        """
         fields: Object = {}
         seen = (cluster.status.get("backup") or {}).get("erasuresTriedAt", "")
         for job in sorted(found, key=lambda job: job["metadata"]["creationTimestamp"]):

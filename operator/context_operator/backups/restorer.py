@@ -59,9 +59,11 @@ class Restorer:
         self._kube, self._now, self._assigns_user = kube, now, assigns_user
 
     async def record_request(self, cluster: Cluster, identity_map: Object) -> Object:
-        """Record whether a new cluster must be restored from a backup, in the ConfigMap that holds
-        the cluster's id. Returns the updated ConfigMap. Changes nothing once the cluster has
-        started."""
+        """Mark a new cluster as waiting for a restore if its spec names a backup to start from.
+
+        The mark is stored in the ConfigMap `identity_map`, whose updated copy is returned. Does
+        nothing once the cluster has started.
+        """
         data = identity_map["data"]
         wish = None if cluster.spec.bootstrap.from_backup is None else names.RESTORE_PENDING
         if data.get(names.BOOTSTRAPPED) == "true" or data.get(names.RESTORE) == wish:
@@ -77,8 +79,11 @@ class Restorer:
         admin: OperatorAdmin | None,
         outcome: ReconcileOutcome,
     ) -> ReconcileOutcome:
-        """Start the Job that restores a backup into the cluster, or check on its progress. Returns
-        a copy of `outcome` with the restore's status added."""
+        """Start or monitor the Job that restores a backup into the cluster.
+
+        `identity_map` is the ConfigMap with the cluster's id. `outcome` is the result of this
+        reconcile pass so far, and is returned with the restore's status added.
+        """
         if await self._restart_if_empty(cluster, identity_map, observed, outcome):
             sentence = "All volumes are empty, so the cluster starts again from its last backup."
             about = "ContextCluster", cluster.metadata
@@ -132,11 +137,11 @@ class Restorer:
     async def _restart_if_empty(
         self, cluster: Cluster, identity_map: Object, observed: Observed, outcome: ReconcileOutcome
     ) -> bool:
-        """Request a restore from backup if a recreated cluster's volumes are all empty. Returns
-        whether one was requested.
+        """Request a restore from backup if a ContextCluster was recreated with empty volumes.
+        Returns whether a restore was requested.
 
-        Volumes can be empty because a tool such as Velero brought back the Kubernetes objects
-        without the data. The restored cluster gets a new id.
+        This happens when a tool such as Velero brings back the Kubernetes objects but not the data.
+        The restored cluster gets a new id.
         """
         meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
         # If this same resource has served data before, its volumes may still exist somewhere. That

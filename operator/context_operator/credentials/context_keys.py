@@ -1,17 +1,15 @@
 """Issues API keys to apps. An app requests a key with a ContextKey resource, and receives it in a
 Secret.
 
-A key is issued in this order:
+The operator first records the key's id in the ContextKey's status, then sends the key to the nodes,
+and finally writes the Secret.
 
-1. Its id is recorded in the ContextKey's status.
-2. It is sent to the nodes.
-3. It is written to the Secret.
+Deleting a ContextKey revokes its key. No deletion can be missed, because the nodes' list of keys is
+always rebuilt from the ContextKeys that exist.
 
-Deleting a ContextKey revokes its key. The operator cannot miss a deletion, because it always
-rebuilds the nodes' list of keys from the ContextKeys that exist.
-
-A Secret that belongs to someone else is never changed. A Secret with no owner, as after a namespace
-is restored from a backup, is adopted only if its hash matches an annotation on the ContextKey.
+The operator never changes a Secret that someone else owns. A Secret can also have no owner, for
+example after a namespace is restored. The operator takes it over only if it matches a hash in the
+ContextKey's annotations.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -49,8 +47,8 @@ create the Secret."""
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """The information needed to hand a new API key to an app: the cluster's URL and CA
-    certificates, and which pods may not accept the key yet."""
+    """What the operator needs to know before it gives an app a new API key: how to connect to the
+    cluster, and whether all pods have loaded the key."""
 
     url: str
     trust: str
@@ -63,8 +61,8 @@ class Delivery:
 
 @dataclass(frozen=True, slots=True)
 class _Issued:
-    """An API key that the operator is about to write to an app's Secret. If the key cannot be
-    written, `problem` says why."""
+    """The operator's working state for one ContextKey resource: the API key to put in the app's
+    Secret, and any problem that prevents this."""
 
     key: ContextKey
     problem: Diagnosis | None
@@ -74,8 +72,8 @@ class _Issued:
     app keeps its previous key meanwhile."""
     plain: str = ""
     secret: Object | None = None
-    """The existing Secret with the name requested for the app's API key, or None. The operator may
-    not have created it, so check its owner before writing."""
+    """The Kubernetes Secret to write the app's API key to, or None if it does not exist yet. It
+    might belong to someone else, so check its owner before writing."""
     hashes: dict[str, str] = field(default_factory=dict)
     """The hashes of all API keys that the app may use, by key id. After a rotation, these include
     old keys that have not expired yet."""
@@ -85,10 +83,11 @@ class _Issued:
 
 
 class ContextKeyKeeper:
-    """Issues the API keys that apps request from one cluster with ContextKey resources.
+    """Issues an API key for each of a cluster's ContextKey resources.
 
-    Each reconcile calls `lines` to get the keys for the nodes, then `publish` to hand them to the
-    apps. Both raise `KubeError`. `now` returns the current time as an RFC 3339 string.
+    On each reconcile, call `lines` to get the entries for the nodes' API key file. Then call
+    `publish` to make the keys available to apps. Both raise `KubeError`. `now` returns the current
+    time as an RFC 3339 string.
     """
 
     def __init__(self, kube: KubeClient, now: Callable[[], str]) -> None:
@@ -160,8 +159,12 @@ class ContextKeyKeeper:
     async def _issue(
         self, cluster: Cluster, key: ContextKey, operator_key: str, before: Mapping[str, str]
     ) -> _Issued:
-        """Create, reuse or rotate the API key for a ContextKey resource, and record the valid key
-        ids in its status. `before` holds the existing entries of the nodes' key file, by key id."""
+        """Create, reuse or rotate the API key that a ContextKey resource asks for, and update the
+        resource's status.
+
+        `before` holds the current lines of the file that lists the cluster's accepted API keys, by
+        key id.
+        """
         secret, now = await self._read_secret(key, key.secret_name), self._now()
         # A hash without a status means a restored resource, whose Secret may still be on its way.
         is_copy = names.SECRET_HASH in key.metadata.annotations and not key.status.key_id
@@ -199,12 +202,11 @@ class ContextKeyKeeper:
     async def _given(
         self, key: ContextKey, published: Mapping[str, str]
     ) -> tuple[str, Diagnosis | None]:
-        """Read a user-supplied API key from the Secret named in `spec.keySecretRef`.
+        """Read a user-supplied API key from the Secret named in `spec.keySecretRef`. Returns `(API
+        key, None)`, or `("", problem)` if it is unusable.
 
-        Returns `(API key, None)`, or `("", problem)` if the key cannot be used.
-
-        `published` lists the keys already issued to the app, as `{key id: hash}`. A different key
-        with one of those ids is refused.
+        API keys have the form `cs_ID_SECRET`, and an id cannot be reused with a new secret. To
+        check that, `published` maps the ids already issued to their keys' hashes.
         """
         if (ref := key.spec.key_secret_ref) is None:
             return "", None
@@ -268,10 +270,13 @@ class ContextKeyKeeper:
     async def _write_secret(
         self, cluster: Cluster, one: _Issued, record: context_key.Record, delivery: Delivery
     ) -> Diagnosis | None:
-        """Create or update the Secret from which an app reads its API key.
+        """Create or update the Secret from which an app reads its API key. Returns what went wrong,
+        or None on success.
 
-        The Secret gets the key from `one`, its rotation history from `record`, and the cluster's
-        URL and CA from `delivery`. Returns what went wrong, or None on success.
+        Args:
+            one: The API key, and its existing Secret if there is one.
+            record: The key's rotation history, which is saved in the Secret too.
+            delivery: The cluster's URL and CA certificates.
         """
         key, held = one.key, _entries(one.secret)
         wanted = {
@@ -310,10 +315,10 @@ class ContextKeyKeeper:
         return None
 
     async def _annotate(self, key: ContextKey, secret_hash: str) -> Diagnosis | None:
-        """Record on a ContextKey resource the hash of the Secret that holds its API key.
+        """Annotate a ContextKey resource with a hash of the Secret that holds its API key.
 
-        After a restore from backup, the hash proves that the Secret belongs to this resource.
-        Returns an error if Kubernetes rejects the annotation, and otherwise None.
+        This lets the operator recognize the Secret after both are restored from a backup. Returns
+        the problem if Kubernetes refuses, and otherwise None.
         """
         meta = key.metadata
         if meta.annotations.get(names.SECRET_HASH) != secret_hash:
@@ -414,11 +419,11 @@ def _conflict(cluster: Cluster, key: ContextKey, secret: Object | None) -> Diagn
 def _published(
     key: ContextKey, secret: Object | None, held: str
 ) -> tuple[context_key.KeyStatus, dict[str, str]]:
-    """Find the current and previous API keys that the operator has given to an app through its
-    Secret. `held` is the current key.
+    """Read from an app's Secret which API keys the app has been given. `held` is the API key that
+    the Secret contains now.
 
-    Returns `(status, {key id: key hash})`. The status is that of the ContextKey resource, rebuilt
-    from the Secret if it was lost.
+    Returns the ContextKey's status, and `{key id: key hash}` for the current and previous API keys.
+    The dict is empty if the Secret is missing or forged.
     """
     status, trusted = key.status, key.metadata.annotations.get(names.SECRET_HASH)
     if secret is None or (record := context_key.read_record(key, secret)) is None:

@@ -34,24 +34,25 @@ class NodeAccess:
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """The state of a cluster's credentials after the operator has updated them."""
+    """The result of reconciling a cluster's API keys and certificates: how the operator can access
+    the nodes, and what to report to the user."""
 
     access: NodeAccess
     errors: list[str]
     """Error messages about invalid keys or certificates that the user has supplied. The cluster
     keeps using the previous ones."""
     news: list[str]
-    """Warnings to tell the user that the Secret with the generated client API key was missing, and
-    has been recreated with a new key."""
+    """Warnings for the user. One is added when the operator has to generate a new client API key
+    because the old key's Secret is gone."""
     revoked: list[str]
-    """A message for each API key that has just been revoked."""
+    """Notices that tell the user which API keys have just been revoked, one per key."""
     pending: list[str]
     """Messages about changes that are still being rolled out to the nodes, such as a new CA."""
     files: str
     """A hash of the credential files that pods mount, used to detect when they change."""
     probe: str
-    """A special API key that appears only in the newest list of accepted keys. The operator tries
-    it on a node to learn whether the node has loaded that list. Empty if there is no such key."""
+    """An API key for testing whether a node has loaded the latest key file. Only that version of
+    the file contains this key. Empty if there is none."""
     lacks_certificate: bool = False
     """Whether the user has asked for TLS for clients, but there is no usable certificate yet."""
 
@@ -161,10 +162,12 @@ class CredentialKeeper:
     # --- secrets and keys ---------------------------------------------------------------------
 
     async def _secret(self, cluster: Cluster, has_begun: bool) -> str:
-        """Return the operator's API key, creating it if it is missing.
+        """Return the operator's API key from its Kubernetes Secret, generating the key if it is
+        missing.
 
-        For a new cluster, also create the secret with which nodes authenticate each other. Raises
-        `Unusable` if a cluster that has already started (`has_begun`) has lost that secret.
+        The Secret also holds `cluster-secret`, with which nodes authenticate each other. That entry
+        is generated only for a new cluster. If it is missing once the cluster has started
+        (`has_begun`), `Unusable` is raised.
         """
         meta = cluster.metadata
         name = names.secrets(meta.name)
@@ -251,10 +254,11 @@ class CredentialKeeper:
         before: _KeyFile,
         news: list[str],
     ) -> list[str]:
-        """Rebuild the Secret that lists the API keys which the nodes accept. `before` is its
-        previous content. Clients' keys are left out during a restore.
+        """Rebuild the Secret that tells the nodes which API keys to accept. `before` is its
+        previous content.
 
-        Returns error messages for the user, and appends warnings to `news`.
+        During a restore, clients' keys are left out so that no app can write. Returns error
+        messages for the user, and appends warnings to `news`.
         """
         errors = []
         try:

@@ -112,9 +112,12 @@ class TlsKeeper:
     async def _given(
         self, cluster: Cluster, mounted: MountedTls | None, now: datetime, is_in_use: bool
     ) -> tuple[Pair, str]:
-        """Return the TLS certificate that nodes should present to clients, and its CA certificates.
-        Depending on `spec.tls.mode`, it comes from the operator's own CA, cert-manager or the
-        user's Secret."""
+        """Return the nodes' TLS certificate and key for client connections, and the CA certificates
+        that verify them.
+
+        `spec.tls.mode` selects the source: the operator's own CA, cert-manager or the user's
+        Secret. Raises `Unusable` if the certificate is missing or invalid.
+        """
         if cluster.spec.tls.mode == "SelfSigned":
             signer = names.authority_key(cluster.metadata.name)
             return await self._self_signed(cluster, signer, tls.hosts(cluster), mounted, now)
@@ -202,8 +205,10 @@ class TlsKeeper:
 
 
 def rotate(mounted: MountedTls | None, pair: Pair, authority: str, now: datetime) -> MountedTls:
-    """Return the TLS files that nodes should have next while they switch from their current files
-    (`mounted`) to a new certificate (`pair`) and its CA (`authority`).
+    """Take one step of a certificate rotation, and return the TLS files to give the nodes.
+
+    `mounted` is what they have now. The goal is the certificate `pair`, signed by the CA
+    `authority`.
 
     A change of CA takes three steps, so that no connection breaks: trust both CAs, use the new
     certificate, and drop the old CA. A renewal by the same CA takes one step.

@@ -68,8 +68,8 @@ def result_fields(result: Object) -> Object:
 
 
 def stored_fields(result: Object) -> Object:
-    """Convert the JSON output of `contextstore backup create` to status fields, including times and
-    sizes."""
+    """Convert the JSON output of `contextstore backup create` to fields for a ContextBackup's
+    status, such as its times and size."""
     if "bytes" not in result:
         return {}
     return {
@@ -112,11 +112,11 @@ def to_seconds(time: str) -> str:
 
 
 def erasure_fields(state: job_state.JobState, created_at: str, destination: str) -> Object:
-    """Return the `status.backup` fields for the Job that records erasures, or {} while it is
-    running.
+    """Convert the outcome of an erasure Job to fields of a ContextCluster's `status.backup`.
+    Returns {} while the Job is running.
 
-    That Job saves a list of what was erased next to the backups, so that a restore does not bring
-    the data back.
+    An erasure Job writes a list of erased chats and messages to the backup storage, so that a
+    restore cannot bring them back.
     """
     tried = {"erasuresTriedAt": created_at}
     match state:
@@ -138,8 +138,8 @@ def summarize(
     """Summarize a cluster's backups for its status: the last success, the last failure, and the
     `BackupHealthy` condition.
 
-    `erasures` is merged into the summary. It is the status of the Job that records erased data, so
-    that a restore does not bring that data back.
+    `erasures` holds further status fields to include. They come from the Job that backs up the list
+    of erased data.
     """
     # A cluster that has started over under a new id must not claim its predecessor's backups.
     is_same = observed.cluster_id in ("", cluster.status.get("clusterId"))
@@ -203,10 +203,10 @@ def _condition(
 
 
 def _restores_another(cluster: Cluster, where: str) -> bool:
-    """Return whether recreating a restored cluster from its spec would load outdated data.
+    """Return whether a restored cluster's `spec.bootstrap.fromBackup` points to anything but its
+    own newest backup. If so, recreating the cluster would load outdated data.
 
-    To be safe, `spec.bootstrap.fromBackup` must ask for the newest backup at `where`, the location
-    to which the cluster now backs up.
+    `where` is the location to which the cluster now backs up.
     """
     wished, source = cluster.spec.bootstrap.from_backup, restore_source(cluster)
     if wished is None or "finishedAt" not in (cluster.status.get("restore") or {}):

@@ -193,8 +193,8 @@ class Causes:
         """Return why a pod is stuck, such as a failed volume mount, or None if its Kubernetes
         events show no cause.
 
-        `found` is the raw Pod object. `subject` is the text with which the explanation for the user
-        starts.
+        `found` is the same pod as the Kubernetes API returned it. `subject` opens the explanation,
+        as in "Pod demo-0 does not run".
         """
         name, events = found["metadata"]["name"], self._evidence.events.get(pod.uid) or [{}]
         advice = f"See `kubectl describe pod {name}`."

@@ -1,5 +1,5 @@
-"""Reports in a cluster's status which machines are lost, and whether losing one would stop a shard.
-The messages name the machine and suggest a command to fix the problem."""
+"""Builds the parts of a ContextCluster's status that concern machine failures: which machines have
+failed, and whether every shard would survive the failure of any one machine."""
 
 from collections import Counter
 

@@ -82,10 +82,10 @@ def needs_machine(desired: Desired, observed: Observed) -> int | None:
 
 
 def is_safe_without(shard: ShardView, number: int, *, is_alive: bool) -> bool:
-    """Return whether a shard would keep a working quorum if the data of node `number` were deleted.
+    """Return whether a shard would keep its quorum if the data of node `number` were deleted.
 
-    If that node is still running (`is_alive`), the test is stricter: all of the shard's other
-    voters must be up to date, not just a majority.
+    For a dead node, a majority of up-to-date voters is enough. For a running node (`is_alive`), all
+    other voters must be up to date.
     """
     voters = [one for one in shard.replicas if one.is_voter]
     if all(one.node != number for one in voters):
@@ -141,11 +141,11 @@ def pod_to_move(desired: Desired, observed: Observed) -> Pod | None:
 
 
 def spread(desired: Desired, observed: Observed, view: ClusterView) -> Decision | None:
-    """Plan the next step in moving a pod off a crowded machine, or return None if no pod has to
-    move.
+    """Plan the next step in spreading pods over machines before a scale-down. Returns None if no
+    pod has to move.
 
-    A machine is crowded if it would hold a majority of the replicas after a scale-down. Losing that
-    one machine would then cost the quorum.
+    No machine should end up with a majority of the replicas, because losing it would cost the
+    quorum.
     """
     pod = crowded_pod(desired, observed)
     if pod is None:

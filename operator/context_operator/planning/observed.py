@@ -43,8 +43,9 @@ class Desired:
     """Whether the operator restarts pods to apply changed settings."""
     paused: bool = False
     replace: int | None = None
-    """The StatefulSet index of a pod that should restart with an empty volume, or None. Users
-    request this by annotating the ContextCluster, and an invalid annotation gives -1."""
+    """The index of the pod that the user wants restarted with an empty volume, taken from an
+    annotation on the ContextCluster. None if there is no such annotation, and -1 if it is
+    invalid."""
     repair_after_s: float = 0.0
     """How long a node may be unreachable before its replicas are rebuilt on other nodes. 0 turns
     this automatic repair off."""
@@ -69,8 +70,8 @@ class Pod:
     state: str = ""
     cluster_id: str = ""
     configured_cluster_id: str = ""
-    """The id of the cluster that the pod was told to join when it started. It reveals pods that are
-    still waiting for an earlier cluster and need a restart."""
+    """The cluster id with which this pod's node was started. If the cluster has since been
+    recreated under a new id, the pod must be restarted to join it."""
     error: str = ""
     """The error that Kubernetes reports for a pod that cannot run, such as `ImagePullBackOff`.
     Empty if there is none."""
@@ -84,11 +85,11 @@ class Pod:
     is_volume_stranded: bool = False
     """Whether the pod cannot be scheduled because no remaining machine can reach its volume."""
     staying: str = ""
-    """The size to which the cluster was shrinking when this pod was created, such as "3". Empty if
-    it was not shrinking.
+    """Marks a pod that was created during a scale-down. The value is the target number of pods,
+    such as "3". Empty for other pods.
 
-    A scale-down may recreate a pod to move it to a less crowded machine. This marks the new pod, so
-    that it is not moved again.
+    A scale-down may move pods to less crowded machines by recreating them. The mark keeps a pod
+    from being moved twice.
     """
     image: str = ""
 
@@ -110,8 +111,8 @@ class Observed:
     """Maps each node's Raft id to the StatefulSet index of its pod, such as 2 for `demo-2`. Nodes
     that run outside the StatefulSet are left out."""
     kept: int = 0
-    """How many pods are needed to bring all of a stopped cluster's data back online. It is 0 unless
-    the StatefulSet is missing or scaled to zero."""
+    """How many pods to start when a stopped cluster resumes, so that every volume with data gets a
+    pod again. It is 0 unless the StatefulSet is missing or scaled to zero."""
     has_free_machine: bool = False
     """Whether Kubernetes has a spare machine to replace a lost one. The operator finds out by
     scheduling a test pod."""
@@ -351,7 +352,8 @@ def working_image(observed: Observed, wanted: str) -> str:
 
 
 def without_tls(cluster: Cluster) -> Cluster:
-    """Return a copy of the cluster with TLS for clients switched off."""
+    """Return a copy of the ContextCluster with TLS for clients switched off. The operator uses it
+    while the certificate is missing, since pods could not start with TLS."""
     return replace(cluster, spec=replace(cluster.spec, tls=TlsSpec()))
 
 

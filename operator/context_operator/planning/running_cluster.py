@@ -38,8 +38,10 @@ the shard's writes for one or two network round trips."""
 
 
 class RunningCluster:
-    """Plans the next step for a running cluster, by comparing the nodes' report (`view`) with the
-    desired state."""
+    """Decides what the operator should do next to bring a running cluster to its desired state.
+
+    `view` is the current state of all nodes and shards, as the cluster itself reports it.
+    """
 
     def __init__(self, desired: Desired, observed: Observed, view: ClusterView) -> None:
         self._desired, self._observed, self._view = desired, observed, view
@@ -357,8 +359,11 @@ class RunningCluster:
         )
 
     def _is_stuck(self, pod: Pod) -> bool:
-        """Return whether an unready pod seems to be broken by its outdated settings, and is safe to
-        restart. A rolling update restarts such a pod instead of waiting for it."""
+        """Return whether a rolling update should restart an unready pod instead of waiting for it.
+
+        This lets a corrected configuration replace one with which no pod is ready. For safety, the
+        voting replicas on all other nodes must be up to date.
+        """
         member = self._current.get(pod.ordinal)
         # The settings are suspect if no pod that has them is ready.
         return (

@@ -18,11 +18,11 @@ nodes, because each shard has three replicas."""
 def keep_factor(
     cluster: Cluster, desired: Desired, observed: Observed
 ) -> tuple[Cluster, Desired, Diagnosis | None]:
-    """Prevent scaling below three nodes, which would leave only one copy of the data. Setting
-    `spec.shards.replicationFactor` turns this protection off.
+    """Keep a replicated cluster from shrinking below three nodes, because a smaller one stores only
+    one copy of the data. Setting `spec.shards.replicationFactor` turns this protection off.
 
-    Returns `cluster` and `desired`, raised to three nodes if necessary. The third value explains
-    that change to the user, or is None if there was none.
+    Returns `(cluster, desired, warning)`, with the node count raised to three if necessary.
+    `warning` tells the user why, and is None if nothing was changed.
     """
     factor = FACTOR_DEFAULT_MAX
     if cluster.spec.shards.replication_factor is not None or desired.replicas >= factor:

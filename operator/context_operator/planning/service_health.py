@@ -31,9 +31,11 @@ class Wording:
     as `ArchiveHealthy`."""
     is_configured: Callable[[Cluster], bool]
     unset: str
-    """The message for when the service is not configured."""
+    """The status message to show when an optional service, such as the Postgres archive, is not
+    configured for the cluster."""
     works: str
-    """The message for when the service is healthy."""
+    """The message in the cluster's status when an external service is healthy, such as "The
+    embedding model works." """
     effect: str
     """A sentence that tells the user how apps are affected when this external service fails, such
     as "Appends still work, but Postgres lacks some history." """

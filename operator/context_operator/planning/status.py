@@ -194,10 +194,10 @@ def merged(
 
 
 def _worse(stall: Diagnosis | None, fault: Diagnosis | None) -> Diagnosis | None:
-    """Choose which problem to show in the cluster's `Ready` condition.
+    """Choose which of two problems to show in the cluster's `Ready` condition.
 
-    A lost quorum comes first. Next is `stall`, a problem that only the user can fix, because its
-    message says what to do. Last is any other health problem in `fault`.
+    `stall` is a problem that only the user can fix, and `fault` is a health problem. Prefer
+    `stall`, whose message says what to do, unless `fault` is a lost quorum.
     """
     return fault if fault is not None and fault.reason == "QuorumLost" else stall or fault
 

@@ -197,8 +197,8 @@ class Decision:
     """Why a change that the user has asked for, such as a scale-down, cannot be made now. None if
     nothing is blocked."""
     refused_operation: str = ""
-    """The name of a blocked change, such as `ScaleDown`, that the operator has set aside to do
-    other work. Empty if there is none."""
+    """The name of a requested change that cannot be made now, such as `ScaleDown`. Set only if the
+    operator goes on with other work in the meantime."""
     stall: Diagnosis | None = None
     """A problem that the user must solve, which marks the cluster as `Stalled`."""
 
@@ -214,8 +214,8 @@ class GatewayState:
     ready."""
     upstream_problems: tuple[str, ...] = ()
     store_problems: tuple[str, ...] = ()
-    """One entry for each gateway pod that responded: why it cannot reach the Context Store nodes,
-    or an empty string if it can."""
+    """The errors that the gateway pods report about reaching the Context Store nodes. There is one
+    string for each pod that responded, empty if it has no error."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -238,8 +238,8 @@ class ReconcileOutcome:
     volumes: VolumeReport = VolumeReport()
     cause: Cause | None = None
     default_image: str = ""
-    """The container image that the nodes run when the cluster's spec does not choose one. Empty if
-    the cluster has never needed a default."""
+    """The container image for the nodes if the cluster's spec names none. Empty until such a
+    default is first needed."""
     backups: BackupSummary | None = None
     gateway: GatewayState = GatewayState()
     restore: Object | None = None
@@ -256,11 +256,10 @@ class ReconcileOutcome:
     stalls: tuple[Diagnosis, ...] = ()
 
     def with_stall(self, reason: str, sentence: str) -> "ReconcileOutcome":
-        """Return a copy of this outcome that also reports a problem which only the user can fix.
-        `sentence` tells them the cause and what to do.
+        """Return a copy of this reconcile result that marks the cluster as `Stalled`.
 
-        The cluster becomes `Stalled` instead of `Ready`, and gets a warning event. The operator
-        keeps working. Do not use this for temporary problems, because deployment tools treat
-        `Stalled` as a failure.
+        Use this only for problems that the user must fix, because deployment tools treat `Stalled`
+        as a failure. `sentence` tells the user the cause and what to do. The operator keeps
+        reconciling.
         """
         return replace(self, stalls=(*self.stalls, Diagnosis(reason, sentence)))

@@ -131,10 +131,10 @@ def assess(claims: Sequence[Claim], wanted: Storage, rejection: str, now: str) -
 
 
 def _resize_state(claim: Claim, wanted: Storage, back: str, now: str) -> tuple[bool, Diagnosis]:
-    """Check the progress of growing a volume. Returns `(whether the user must act, description)`.
+    """Report how the resize of a volume is going, as `(needs the user's help, reason and message)`.
 
-    `back` is advice on undoing the resize, such as "set storage.size back to 10Gi", for use in
-    error messages.
+    `back` is a phrase for error messages that tells the user how to undo the resize, such as "set
+    storage.size back to 10Gi".
     """
     has = f"Volume {claim.name} has {claim.capacity} of {wanted.size}"
     # Until the resizer has seen the present size, the claim's status is about an earlier one.

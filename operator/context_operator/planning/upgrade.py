@@ -79,8 +79,12 @@ def _is_rolling(desired: Desired, observed: Observed) -> bool:
 
 
 def _next_level(observed: Observed) -> int | None:
-    """Return the version number of the newest feature set that all nodes support, if the cluster
-    has not turned it on yet after an upgrade. Otherwise return None."""
+    """Return the feature level that the cluster can move up to after an upgrade, or None if there
+    is none.
+
+    A feature level is a number that enables a release's new features. It may be raised only once
+    every node supports it.
+    """
     if observed.view is None:
         return None
     level = min((node.revision for node in observed.view.nodes), default=0)

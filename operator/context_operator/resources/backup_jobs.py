@@ -137,9 +137,11 @@ def _schedule(cluster: Cluster, wished: BackupSpec, image: str, assigns_user: bo
 def _erasures(
     cluster: Cluster, wished: BackupSpec, image: str, is_tls: bool, assigns_user: bool
 ) -> Object:
-    """Build the spec of the CronJob that stores a list of erased data next to the backups, so that
-    a restore does not bring that data back. Its Jobs also check whether another cluster writes
-    backups to the same place."""
+    """Build the spec of the CronJob that records erasures in the backup storage. A restore uses
+    these records to avoid bringing erased data back.
+
+    The CronJob also checks whether another cluster is backing up to the same location.
+    """
     meta, where = cluster.metadata, location(wished.destination)
     status = cluster.status.get("backup") or {}
     is_alone = status.get("checkedDestination") == where and not status.get("otherClusters")

@@ -49,13 +49,15 @@ def node_volumes(bucket: ObjectStorage | None) -> list[Object]:
 
 
 def node_mounts(bucket: ObjectStorage | None) -> list[Object]:
-    """Build a node's volume mounts for the bucket's CA certificate and credentials."""
+    """Build the volume mounts that give a node the credentials and CA certificate for an object
+    storage bucket."""
     own = {"name": CREDENTIALS_VOLUME, "mountPath": CREDENTIALS_DIR, "readOnly": True}
     return [own, *mounts(bucket)] if node_secret(bucket) else mounts(bucket)
 
 
 def volumes(bucket: Bucket | None) -> list[Object]:
-    """Build the volume with the bucket's CA certificate, if it uses a private CA."""
+    """Build the pod volume that holds the CA certificate for connecting to an object storage
+    bucket. Returns `[]` if no custom CA is configured."""
     if bucket is None or (ref := bucket.ca_secret_ref) is None:
         return []
     items = [{"key": ref.key, "path": "ca.crt"}]

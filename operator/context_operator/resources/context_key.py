@@ -1,12 +1,11 @@
-"""Defines the ContextKey resource, with which an app requests an API key and receives it in a
-Secret. Also generates and rotates those keys.
+"""The ContextKey resource, with which an app requests an API key and receives it in a Secret. This
+module also generates and rotates those keys.
 
-An app must never get a key that does not work yet, so the nodes get it first. The key need not be
-stored meanwhile, because it can be recomputed from its id and the operator's own API key.
+A new key goes to the nodes before the app, so that it works on arrival. Keys are derived from their
+id and the operator's own API key, so nothing secret has to be stored between the two steps.
 
-The Secret also holds a copy of the resource's status, which would otherwise be lost when a
-namespace is restored from a backup. A hash in the resource's annotations protects that copy against
-forgery.
+Restoring a namespace from a backup loses a ContextKey's status, so the Secret holds a copy. To
+detect a forged copy, its hash is kept in an annotation on the ContextKey.
 """
 
 import hashlib
@@ -136,10 +135,11 @@ class ContextKey(msgspec.Struct, frozen=True):
 
 
 def rotated(key: ContextKey, given: str, now: str) -> KeyStatus:
-    """Return a ContextKey's new status, after rotating its API key if the user has asked for that.
-    Replaced keys stay listed until their grace period ends.
+    """Compute which API keys are valid for a ContextKey resource, and return them as its new
+    status.
 
-    `given` is an API key that the user has supplied, or "" if there is none.
+    If the user has requested a rotation, a new key id becomes current, and the old one stays valid
+    for a grace period. `given` is a user-supplied key to use instead of a generated one, or "".
     """
     status, spec = key.status, key.spec
     key_id = id_and_hash(given)[0] or status.key_id
@@ -165,11 +165,11 @@ def id_and_hash(plain: str) -> tuple[str, str]:
 
 
 def plain(key_id: str, known_hash: str, held: str, operator_key: str) -> str:
-    """Recover the plaintext of the API key `key_id`, or return "" if that is impossible.
+    """Recover the plaintext of an app's API key, or return "" if that is impossible.
 
-    First try `held`, the value in the app's Secret, by checking its id and comparing its hash with
-    `known_hash`. Failing that, a key that the operator generated is derived again from
-    `operator_key`.
+    `held` is the value in the app's Kubernetes Secret. It is returned if it matches `key_id` and
+    `known_hash`. Otherwise, if the operator generated the key, it is recomputed from the operator's
+    own API key, `operator_key`.
     """
     # Preferring the stored key keeps it valid even after the operator's key has changed.
     if key_id and id_and_hash(held) == (key_id, known_hash):
@@ -180,10 +180,11 @@ def plain(key_id: str, known_hash: str, held: str, operator_key: str) -> str:
 
 
 def record(key: ContextKey, hashes: dict[str, str]) -> Record:
-    """Build a record of an app's previous API keys, and of when each was replaced.
+    """Build the history of an app's rotated API keys: each old key's hash, and when it was
+    replaced.
 
-    The record is saved on the app's Secret, in case the ContextKey resource loses its status.
-    `hashes` maps key ids to hashes. Every previous key must have `replaced_at` set.
+    The history is saved on the app's Secret, as a backup of the ContextKey resource's status.
+    `hashes` maps key ids to hashes. Every old key must have `replaced_at` set.
     """
     previous = {
         one.key_id: (hashes[one.key_id], int(datetime.fromisoformat(one.replaced_at).timestamp()))
@@ -207,18 +208,19 @@ def read_record(key: ContextKey, found: Object) -> Record | None:
 
 
 def secret_hash(kept: Record, held: str) -> str:
-    """Return a fingerprint of an app's Secret, made from its API key (`held`) and rotation history
-    (`kept`). The operator uses it to recognize the Secret after the namespace is restored from a
-    backup."""
+    """Hash the contents of the Secret that gives an app its API key: the key (`held`) and its
+    rotation history (`kept`).
+
+    The operator saves this hash to tell its own Secret from a forged one, for example after a
+    namespace is restored from a backup.
+    """
     return hashlib.sha256(msgspec.json.encode((kept, held))).hexdigest()
 
 
 def recovered(status: KeyStatus, kept: Record, held: str) -> KeyStatus:
-    """Rebuild the lost status of a ContextKey, the Kubernetes resource that issues an API key to an
-    app.
+    """Rebuild a ContextKey resource's lost status from the Secret that holds its API key.
 
-    `held` is the current API key, and `kept` is the history of its rotations. Both come from the
-    app's Secret.
+    `held` is the API key in that Secret. `kept` is the Secret's record of earlier keys.
     """
     previous = [
         PreviousKey(key_id, f"{datetime.fromtimestamp(at_s, UTC):%Y-%m-%dT%H:%M:%SZ}")
@@ -229,8 +231,8 @@ def recovered(status: KeyStatus, kept: Record, held: str) -> KeyStatus:
 
 
 def line(key: ContextKey, key_id: str, key_hash: str) -> str:
-    """Build the JSON line that makes the nodes accept an API key, with the permissions and limits
-    in the ContextKey's spec. Raises `ValueError` if those are invalid."""
+    """Build an API key's line of JSON for the nodes' list of accepted keys. Its permissions and
+    limits come from the ContextKey resource `key`. Raises `ValueError` if those are invalid."""
     storage = key.spec.limits.storage
     stored = StoredKey(
         key_id,
@@ -246,9 +248,13 @@ def line(key: ContextKey, key_id: str, key_hash: str) -> str:
 
 
 def secret(cluster: Cluster, key: ContextKey, kept: Record, entries: dict[str, str]) -> Object:
-    """Build the Secret from which an app reads its API key. `entries` is its data, and `kept` is
-    the key's rotation history. Kubernetes deletes the Secret along with its owner, the ContextKey
-    resource `key`."""
+    """Build the Secret from which an app reads its API key. Kubernetes deletes it when the
+    ContextKey resource `key` is deleted.
+
+    Args:
+        kept: The key's rotation history, to store in an annotation.
+        entries: The Secret's data.
+    """
     meta = key.metadata
     owner = {"apiVersion": f"{GROUP}/{VERSION}", "kind": KIND, "name": meta.name, "uid": meta.uid}
     return {

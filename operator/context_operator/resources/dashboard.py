@@ -29,18 +29,14 @@ HAS_GATEWAY = (
     f' or up{{{GATEWAYS},contextstore="gateway"}}'
     f' or ALERTS{{{GATEWAYS},alertname="ContextStoreGatewayDown"}})'
 )
-"""A PromQL expression in the Grafana dashboard that guesses from metrics whether a cluster has a
-gateway.
-
-When the operator generates a dashboard for a specific cluster, it knows the answer and replaces
-this expression with a constant.
-"""
+"""A PromQL expression with which the Grafana dashboard detects whether a cluster has a gateway. In
+a dashboard generated for one specific cluster, the operator replaces it with a constant."""
 
 BACKUP_AGE_MAX = (
     f"(max({alerts.BACKUP_AGE_MAX}{{{CHOSEN}}}) or vector({alerts.BACKUP_AGE_S_DEFAULT}))"
 )
-"""PromQL for the maximum allowed age of the last backup, as it appears in the Grafana dashboard's
-template. The operator replaces it with each cluster's own limit."""
+"""The PromQL expression for the age at which a backup is overdue. The operator finds this text in
+the Grafana dashboard's template, and replaces it with the cluster's own limit."""
 
 
 def config_map(cluster: Cluster) -> Object:

@@ -22,8 +22,11 @@ def settings(cluster: Cluster) -> dict[str, str]:
 
 
 def volumes(cluster: Cluster) -> list[Object]:
-    """Build the volume with the embedding model's API key. The key is a file so that running pods
-    see changes. If the Secret is missing, pods still start and search by keywords."""
+    """Build the volume that gives pods the embedding model's API key.
+
+    Unlike an environment variable, a mounted key can change without a restart. If its Secret is
+    missing, pods still start and search by keywords only.
+    """
     if (entry := secret(cluster)) is None:
         return []
     items = [{"key": entry.key, "path": KEY_FILE}]

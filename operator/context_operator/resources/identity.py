@@ -46,11 +46,10 @@ def identity(cluster: Cluster, cluster_id: str, is_bootstrapped: bool) -> Object
 
 
 def default_image(cluster: Cluster, known: Object) -> str:
-    """Return the container image to use if the cluster's spec names none, or "" if no default was
-    saved.
+    """Return the container image for a cluster whose spec does not name one.
 
-    `known` is the ConfigMap in which the operator saves that default. If it has none, the cluster's
-    status is used.
+    The operator has saved this default in the ConfigMap `known`, or else in the cluster's status.
+    Returns "" if neither has it.
     """
     data = known.get("data") or {}
     return str(data.get(names.DEFAULT_IMAGE) or cluster.status.get(names.DEFAULT_IMAGE, ""))
@@ -88,8 +87,8 @@ def backup_key(cluster: Cluster, operator_key: str) -> Object:
 
 
 def _backup_key(operator_key: str) -> str:
-    """Compute the API key for backup Jobs from the operator's own key. Because it is known in
-    advance, the nodes can be given it before any Job runs."""
+    """Derive the API key for backup Jobs from the operator's key. The result is always the same, so
+    the nodes can be set up to accept it before any Job runs."""
     secret = hmac.new(operator_key.encode(), BACKUP_KEY_ID.encode(), "sha256").hexdigest()
     return f"cs_{BACKUP_KEY_ID}_{secret}"
 
@@ -139,7 +138,7 @@ def compactor_keys(cluster: Cluster, keys: dict[str, str]) -> Object:
 
 def is_owned(cluster: Cluster) -> bool:
     """Return whether deleting the cluster should also delete its generated Secrets and the
-    ConfigMap that holds its id. They follow the retention policy of the data volumes."""
+    ConfigMap that holds its id. They are deleted only if its data volumes are."""
     return cluster.spec.storage.retention_policy.when_deleted == "Delete"
 
 
@@ -199,8 +198,8 @@ def parse_line(line: str) -> StoredKey:
 
 
 def client_lines(file: str) -> list[str]:
-    """Return the lines of the nodes' API key file that hold the default keys which the operator
-    generated for clients. `file` is the file's text."""
+    """Find the API keys that the operator generated for clients by default. `file` is the text of
+    the nodes' key file, and the matching lines are returned."""
     return [
         line
         for line in file.splitlines()
@@ -210,11 +209,10 @@ def client_lines(file: str) -> list[str]:
 
 
 def with_operator(lines: Sequence[str], operator_key: str) -> list[str]:
-    """Return the `lines` of the nodes' API key file, plus keys for the operator and the backup
-    Jobs.
+    """Add API keys for the operator and the backup Jobs to the `lines` of the nodes' key file.
 
-    One more key is added as a version marker, with a hash of `lines` in its id. Once a node accepts
-    that key, the operator knows that the node has loaded this version of the file.
+    Also add a test key whose id contains a hash of `lines`. By trying that key on a node, the
+    operator can tell whether the node has loaded this version of the file.
     """
     probe = f"{OPERATOR_KEY_ID}-{short_hash(*lines)}"
     return [

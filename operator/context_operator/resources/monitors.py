@@ -96,8 +96,8 @@ def target(cluster: Cluster) -> alerts.Target:
 
 
 def _cluster_label(cluster: Cluster) -> Object:
-    """Build the relabeling that adds the cluster's name to metrics, so that the dashboard can match
-    gateways to their nodes."""
+    """Build the Prometheus rule that labels metrics with the cluster's name. The dashboard uses the
+    label to tell which gateways and nodes belong together."""
     return {"targetLabel": "context_cluster", "replacement": cluster.metadata.name}
 
 

@@ -35,8 +35,8 @@ KEY_RECORD = f"{GROUP}/key-record"
 """The annotation on an app's Secret that holds the rotation history of its API key, as JSON. The
 ContextKey's status is rebuilt from it after the namespace is restored from a backup."""
 SECRET_HASH = f"{GROUP}/secret-hash"
-"""The annotation in which a ContextKey resource records a hash of its Secret. After a namespace is
-restored from a backup, the operator checks this hash before it trusts the Secret."""
+"""The annotation on a ContextKey resource that holds a hash of the Secret with its API key. It lets
+the operator recognize that Secret after both are restored from a backup."""
 CONTEXT_KEYS = f"{GROUP}/context-keys"
 """An annotation on the Secret that holds a cluster's API keys. It says which keys were issued for
 ContextKey resources, as space-separated key ids."""
@@ -68,11 +68,11 @@ STORAGE_CLASS = f"{GROUP}/storage-class"
 for, or "" for the default. The claim's own field cannot tell these cases apart, because Kubernetes
 fills in the default class."""
 STAYING = f"{GROUP}/staying"
-"""The annotation on pods that are created during a scale-down. Its value is the number of pods that
-will remain.
+"""The annotation that marks a pod as created during a scale-down. Its value is the cluster's target
+size.
 
-The operator may recreate a remaining pod to move it to a less crowded machine. This annotation
-keeps it from trying twice.
+While scaling down, the operator may recreate pods to spread them over more machines. The mark keeps
+it from recreating the same pod twice.
 """
 REPLACE = f"{GROUP}/replace"
 """The annotation that a user sets on a ContextCluster to give one pod a new, empty volume. The
@@ -101,15 +101,15 @@ SCHEDULED_FOR = f"{GROUP}/scheduled-for"
 """The annotation on a scheduled ContextBackup that holds its cluster's uid. The operator uses it to
 avoid rerunning backups that were scheduled for an earlier cluster of the same name."""
 ERASURES_TO = f"{GROUP}/erasures-to"
-"""The annotation on a Job that saves the list of erased data next to the backups. Its value is the
-backup location. The list keeps a restore from bringing that data back."""
+"""An annotation whose value is a backup location. It marks the Job that writes a list of erased
+data to that location, so that restoring a backup cannot bring the data back."""
 # The cluster is identified by the uid of its identity ConfigMap.
 RESTORE_INTO, RESTORE_FROM = f"{GROUP}/restore-into", f"{GROUP}/restore-from"
 """Annotations by which the operator recognizes an outdated restore Job. `RESTORE_INTO` identifies
 the target cluster, and `RESTORE_FROM` holds a hash of the Job's settings and credentials."""
 RESTORED = f"{GROUP}/restored"
-"""A label that keeps clients away while a backup is being restored. It is added to the selector of
-their Service, and since no pod has it, the Service has no endpoints."""
+"""A label that no pod has. While a backup is being restored, the operator adds it to the selector
+of the client-facing Service, so that no client reaches the cluster."""
 INHERITED = f"{GROUP}/inherited"
 """The annotation that lists which labels and annotations an object got from the cluster's
 `spec.inheritedMetadata`, such as `labels:team`. The operator needs the list to remove them when
@@ -132,8 +132,8 @@ SERVED_UID = "servedUid"
 """The ConfigMap key under which the operator saves a ContextCluster's uid once its nodes are
 running.
 
-A different uid later shows that the resource was recreated. Only in that case may the operator
-refill empty volumes from a backup without asking the user.
+The saved uid reveals when a ContextCluster has been deleted and recreated. That is the only case in
+which empty volumes are restored from a backup automatically.
 """
 
 
@@ -201,7 +201,8 @@ def dashboard(cluster: str) -> str:
 
 
 def policies(cluster: str) -> str:
-    """Return the name of the ConfigMap that lists the policies created from ContextPolicies."""
+    """Return the name of the ConfigMap in which the operator records the policies that it has
+    created in a cluster, so that it can delete them later."""
     return f"{cluster}-policies"
 
 

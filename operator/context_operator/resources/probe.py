@@ -13,9 +13,12 @@ LABELS = {
 
 
 def probe_pod(cluster: Cluster, template: Object) -> Object:
-    """Build a pod that tests whether Kubernetes has a spare machine for a node. It has the
-    requirements of the nodes' pod `template`, and avoids machines that already run one of the
-    cluster's nodes. Its labels differ from theirs, so it gets no traffic."""
+    """Build a throwaway pod that tests whether Kubernetes has a free machine for one more Context
+    Store node.
+
+    The pod copies its scheduling requirements from `template`, and may not share a machine with an
+    existing node. It receives no traffic.
+    """
     name, pod = cluster.metadata.name, template["spec"]
     node = pod["containers"][0]
     container = {field: node[field] for field in CONTAINER_FIELDS if field in node}

@@ -385,7 +385,7 @@ class WebhookSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     secret_ref: SecretEntry | None = None
 
     def config(self) -> Object:
-        """Return the policy `config` that tells the nodes this webhook's URL."""
+        """Return this webhook's settings in the form that the nodes' policy API expects."""
         return {"url": self.url}
 
 

@@ -80,8 +80,11 @@ def awake_replicas(found: Object) -> int:
 
 def claim_of(found: Object, ordinal: int) -> Object:
     """Build the PersistentVolumeClaim that the StatefulSet `found` would create for pod number
-    `ordinal`. If that claim is missing, the operator can submit this one as a dry run to learn
-    why."""
+    `ordinal`.
+
+    When a StatefulSet fails to create a claim, the operator submits the same claim as a dry run to
+    see the error.
+    """
     meta, template = found["metadata"], found["spec"]["volumeClaimTemplates"][0]
     at = {"name": names.claim(meta["name"], ordinal), "namespace": meta["namespace"]}
     return {
@@ -93,8 +96,8 @@ def claim_of(found: Object, ordinal: int) -> Object:
 
 
 def pod_of(found: Object, ordinal: int) -> Object:
-    """Build the pod with index `ordinal` that the StatefulSet `found` would create. Submitting it
-    as a dry run reveals why Kubernetes rejects it."""
+    """Build the pod that the StatefulSet `found` would create at index `ordinal`. When a pod is
+    missing, the operator submits this one as a dry run to get Kubernetes' error message."""
     meta, template = found["metadata"], found["spec"]["template"]
     at = {"name": names.pod(meta["name"], ordinal), "namespace": meta["namespace"]}
     owner = {"apiVersion": "apps/v1", "kind": "StatefulSet", "controller": True}
@@ -110,7 +113,8 @@ def pod_of(found: Object, ordinal: int) -> Object:
 
 
 def template_hash(found: Object) -> str:
-    """Return the hash of the settings in an existing StatefulSet's pod template."""
+    """Return the hash of the pods' settings that an existing StatefulSet has in an annotation, or
+    "". The operator restarts pods when this hash changes."""
     meta = (found["spec"].get("template") or {}).get("metadata") or {}
     return str((meta.get("annotations") or {}).get(names.RESTART_HASH, ""))
 
@@ -292,8 +296,12 @@ def container(cluster: Cluster, image: str) -> Object:
 
 
 def during_scale_down(cluster: Cluster, template: Object, size: int) -> Object:
-    """Return the pod template to use while a cluster shrinks from `size` pods. It lets a restarted
-    pod be scheduled on the same machine as a pod that is about to be removed."""
+    """Return the pod template to use while a cluster scales down. `size` is the number of pods
+    before the scale-down.
+
+    Pods are normally spread over different machines. In this template, that rule ignores the pods
+    that are about to be removed.
+    """
     name, staying = cluster.metadata.name, cluster.spec.replicas
     leaving = {
         "key": "statefulset.kubernetes.io/pod-name",

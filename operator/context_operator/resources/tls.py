@@ -72,8 +72,10 @@ def authority(cluster: Cluster, trust: str) -> Object:
 
 
 def authority_key(cluster: Cluster, name: str, pair: Pair) -> Object:
-    """Build the Secret with a CA's certificate and private key, which no pod mounts. Create it
-    once, and never replace the key."""
+    """Build the Secret in which the operator keeps the certificate and private key of its own CA.
+
+    No pod mounts this Secret. Once it exists, its key must never be replaced.
+    """
     return {
         "apiVersion": "v1",
         "kind": "Secret",

@@ -14,11 +14,11 @@ EARLIER_VALUES_MAX = 100
 
 
 def record_request(recorded: Mapping[str, str], name: str, value: str | None) -> dict[str, str]:
-    """Return the annotations that mark a user's request as handled, or {} if there is no new
-    request.
+    """Return the annotations to save so that a user's request, such as a restart, is carried out
+    only once.
 
-    Users request an action, such as a restart, by setting the annotation `name` to a new `value`.
-    `recorded` holds the annotations saved from earlier calls.
+    The user asks by setting the Kubernetes annotation `name` to a new `value`. `recorded` holds the
+    annotations saved for earlier requests. Returns {} if `value` is None or was already handled.
     """
     handled = recorded.get(names.EARLIER_REQUESTS, "").split()
     if name in recorded:

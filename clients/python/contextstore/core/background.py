@@ -59,8 +59,8 @@ class Background:
             threading.Thread(target=run, name="contextstore", daemon=True).start()
 
     def cancel(self) -> None:
-        """Do nothing, because threads cannot be cancelled. This is called when the client closes,
-        and each thread then ends by itself when its next request fails."""
+        """Do nothing, because Python threads cannot be cancelled. Once the client is closed, each
+        background thread exits by itself when its next request fails."""
 
     def new_signal(self) -> Signal:
         return threading.Event()

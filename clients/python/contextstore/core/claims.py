@@ -1,9 +1,9 @@
-"""A lock that keeps two workers of an app from answering the same question, for 0.2 servers, which
-have no built-in lock.
+"""A fallback lock for version 0.2 servers, which have none built in. It keeps two workers of an app
+from answering the same question.
 
-Each worker sends a no-op write with the same idempotency key. The server accepts only one, and that
-worker holds the lock. It releases the lock with another write, under a second key that all workers
-know.
+Each worker sends a no-op write with the same idempotency key. The server accepts only one, and its
+sender holds the lock. To signal that it is done, that worker sends a write with a second, agreed
+key.
 
 Remove this module when 0.2 is no longer supported.
 """
@@ -20,8 +20,11 @@ message, before assuming that it has died."""
 
 
 class Claim:
-    """A lock that lets only one worker of an app answer a question. It is a fallback for old
-    servers without built-in locks. `lease_id` has the form `QUESTION:WORKER`."""
+    """A lock that keeps two workers of an app from answering the same user message. Used only with
+    old servers, which have no built-in locks.
+
+    `lease_id` identifies the message and the worker, separated by a colon.
+    """
 
     def __init__(self, context: ContextCalls, lease_id: str) -> None:
         self._context, self._lease_id = context, lease_id
@@ -29,7 +32,8 @@ class Claim:
         self._key = ""
 
     def acquire(self) -> Steps[bool]:
-        """Try to take the lock. Returns False if another worker holds it."""
+        """Try to take the lock that lets this worker answer the user's message. Returns False if
+        another of the app's workers holds it."""
         waited_s = self._context.exchange.nodes.clock() - self._began_at
         first = "lease-" + self._lease_id.partition(":")[0]
         # A key can be used only once, so each new holder of the lock needs the next key in the
@@ -62,8 +66,11 @@ class Claim:
 
 
 def _is_free(request: Steps[object]) -> Steps[bool]:
-    """Send `request` to find out whether its idempotency key is still available. Returns False if a
-    different request has used the key. On old servers, such keys serve as locks."""
+    """Send `request`, and return False if a different request has already used its idempotency key.
+
+    Version 0.2 servers have no locks, so the client treats a used key as a lock that someone else
+    has taken.
+    """
     try:
         yield from request
     except Conflict as error:

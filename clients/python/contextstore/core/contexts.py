@@ -153,8 +153,8 @@ class ContextCalls:
         self._has_read = False
         """Whether the app has read a window through this object.
 
-        If so, the next append may be the model's answer to that window. Such an append must not
-        recreate a chat that was erased in the meantime.
+        The chat may be erased while the model is answering. This flag keeps the late answer from
+        creating the chat again.
         """
         self._use(settings)
 
@@ -244,10 +244,11 @@ class ContextCalls:
     def _with_settings(
         self, send: Callable[..., Steps[Response]], body: Mapping[str, Any], *, is_needed: bool
     ) -> Steps[Response]:
-        """Call `send` with the context's settings, such as its model and tools, added to `body`.
+        """Call `send` with the client's settings for this context, such as the model and tools,
+        added to `body`.
 
-        Empty settings are sent only if `is_needed`. They tell the server to use the settings that
-        it has stored.
+        With `is_needed`, the `settings` field is sent even if it is empty. That makes the server
+        use the context's stored settings rather than another client's.
         """
         settings, name = dict(self.settings), _given({"settings_hash": self._hash})
         # Sending empty settings selects the context's stored ones, which a read of the window needs
@@ -468,7 +469,8 @@ class ContextCalls:
         return Erased(body["seq"], body["version"], forks, is_complete, derived)
 
     def delete(self, purge: bool) -> Steps[None]:
-        """Delete the context. It is not an error if the context does not exist."""
+        """Delete the context, if it exists. With `purge`, its messages are erased for good.
+        Otherwise it stays readable, but rejects writes."""
         try:
             yield from self.send("DELETE", query={"purge": "true" if purge else None})
         except NotFound:

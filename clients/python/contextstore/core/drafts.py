@@ -1,8 +1,7 @@
-"""Saves an answer in the background while the model streams it.
+"""Saves an answer in the background, about every two seconds, while the model streams it.
 
-The unfinished answer, called a draft, is saved about every two seconds. That is too slow for
-someone who is watching it, say in a second tab. For such readers, new text is also streamed to the
-node in one long request, and the node forwards it.
+If someone is watching the answer, say in a second tab, new text is also relayed through the node
+between saves.
 """
 
 import threading
@@ -70,8 +69,11 @@ class Draft:
         yield Spawn(self._keep_saving())
 
     def add(self, text: str) -> None:
-        """Add newly streamed text to the answer. Raises `Stopped` if the user has stopped the
-        answer, or the error with which a background save has failed."""
+        """Add newly streamed text to the answer.
+
+        Raises `Stopped` if the user has stopped the answer. If saving earlier text failed in the
+        background, that error is raised here.
+        """
         with self._stopping:
             if self._lease.is_stopped or self.ending == "stopped":
                 raise Stopped("The answer was stopped.")
@@ -84,7 +86,8 @@ class Draft:
             self._sender.set()
 
     def close(self) -> None:
-        """Stop the background saves and live updates, without waiting for them."""
+        """Tell the background tasks that save and broadcast this streaming answer to stop. Does not
+        wait for them."""
         self._is_closed = True
         self._saver.set()
         self._sender.set()
@@ -97,8 +100,9 @@ class Draft:
             yield Wait(self._saved)
 
     def seal(self, ending: Ending) -> Steps[None]:
-        """Save the text of an interrupted answer for the last time, with `ending` as the reason,
-        such as `stopped`. Raises `Conflict` if the stored answer has already ended."""
+        """Save an interrupted answer's text so far, and mark the answer as ended. `ending` is the
+        reason, such as `stopped`. Raises `Conflict` if the answer has already ended on the
+        server."""
         with self._stopping:
             text = self.text
         yield from self._save(text, {ENDING: ending})
@@ -205,10 +209,10 @@ class Draft:
         return is_new and self._lease.is_followed
 
     def _next_piece(self) -> Steps[bytes]:
-        """Return the next chunk of the request body that streams an answer to the node, waiting for
-        the model if necessary.
+        """Wait for more of the model's answer, and return the next JSON line to stream to the node.
 
-        A chunk is one JSON line with the text since the last save. Empty bytes end the request.
+        The answer is saved only periodically. Each line carries the text that is not saved yet, so
+        that readers can see it sooner. Returns `b""` to end the HTTP request.
         """
         idle_at = self._clock() + UPLOAD_IDLE_S
         while not (self._is_closed or self._has_piece()) and self._clock() < idle_at:

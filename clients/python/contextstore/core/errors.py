@@ -81,8 +81,8 @@ class Stopped(Conflict):
 
 
 class TurnTaken(Conflict):
-    """Another process or task of your app has taken over answering this question. Call `chat.turn`
-    again to wait for its answer."""
+    """Another process or task of your app has taken over answering the user's message. To wait for
+    that answer, call `chat.turn` again."""
 
 
 class Unavailable(ContextStoreError):

@@ -31,8 +31,9 @@ UNREACHABLE_S = 60.0
 available."""
 PROBE_TIMEOUT_S = 2.0
 PROBES_FAILED_MAX = 2
-"""The client stops probing nodes after this many failures if it has reached none directly. It is
-then probably outside the cluster's network."""
+"""The client tests each node's address to see whether it can connect directly. If this many tests
+fail and none has succeeded, it skips the rest, because it is probably outside the cluster's
+network."""
 
 T = TypeVar("T")
 
@@ -72,8 +73,11 @@ class Probe:
 
 @dataclass(frozen=True)
 class Spawn:
-    """An instruction for the client's I/O layer: run the generator `steps` in a background task or
-    thread."""
+    """A request to run `steps` in the background.
+
+    Code shared by the sync and async clients does no I/O itself, but yields requests like this one.
+    The client then starts a thread or an asyncio task.
+    """
 
     steps: "Steps[None]"
 
@@ -257,8 +261,9 @@ class Exchange:
         return self._map.any_node() if self.nodes.is_unreachable else None
 
     def _needs_detour(self, node: Node, outcome: Response | Lost, *, is_leader: bool) -> bool:
-        """Return whether to retry a request through the client's configured URL, such as a load
-        balancer's. `outcome` is what happened when the request was sent directly to `node`."""
+        """After a request was sent directly to `node`, decide whether to retry it through the
+        client's base URL, such as a load balancer's. This helps when the node is unreachable, for
+        example."""
         # The node is unreachable, or its URL now belongs to another host.
         if not self._map.confirm(node, _headers(outcome)) or isinstance(outcome, Lost):
             return True
@@ -296,8 +301,8 @@ class RetryBudget:
         self.renew()
 
     def renew(self) -> None:
-        """Reset the failure count and the retry deadline, for example after a stream has delivered
-        data."""
+        """Forget a request's earlier failures, so that it gets the full time for retries again.
+        This is done, for example, once a stream has delivered data."""
         self._until: float | None = None
         self._failures = 0
 

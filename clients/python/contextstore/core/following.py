@@ -12,8 +12,8 @@ from contextstore.core.exchange import Exchange, Lost, Response, RetryBudget, Se
 from contextstore.core.messages import JsonObject, with_bytes
 
 REVISIONS_MAX = 256
-"""The client remembers the latest revision of this many streamed answers, so that it can ignore
-duplicate updates. It must be at least 100, the number of answers that a node may resend."""
+"""The number of streamed answers for which the client remembers the last update, in order to ignore
+duplicates. Keep it at 100 or more, because a node may resend that many answers."""
 
 
 class Follower:
@@ -57,8 +57,8 @@ class Follower:
         answer gets a new revision each time it is saved, so this lets the client drop
         duplicates."""
         self._sealed_seq = 0
-        """Finished messages up to this seq are skipped, because the app asked only for new
-        messages. It is 0 if the app wants older messages too."""
+        """If the app subscribed to new messages only, the seq at which the chat ended at that
+        moment; otherwise 0. Finished messages up to this seq are not delivered."""
         self._newest: dict[str, Any] = {}
         """The last message received on the stream. While a message grows, the server may send only
         its changes, which are applied to this copy."""
@@ -76,7 +76,8 @@ class Follower:
         self._lines = Lines()
 
     def request(self) -> Send:
-        """Build the request that opens or resumes the stream."""
+        """Build the HTTP request that opens a context's stream of server-sent events, or resumes it
+        after a disconnect."""
         self.is_behind = False
         self._lines = Lines()
         self._node = self._exchange.nodes.current
@@ -188,7 +189,8 @@ class Lines:
         self._fields: dict[str, str] = {}
 
     def events(self, chunk: bytes) -> Iterator[tuple[str, str]]:
-        """Yield the name and data of each event that this chunk completes."""
+        """Parse the next chunk of a stream of server-sent events, and yield `(name, data)` for each
+        complete event. An incomplete event is buffered for the next call."""
         self._rest += chunk
         if b"\n" not in chunk:  # A line with a file has thousands of chunks.
             return

@@ -1,10 +1,9 @@
 """Tools that let a model search its chat history, read an old message, and remember or forget facts
 about the user.
 
-The node relies on the format of their results, which begin with `[history: `. It keeps such results
-out of its search index, so that searches do not find earlier searches. It also parses which
-messages a result quotes, so that erasing a message erases the quotations too.
-`clients/typescript/src/history-tools.ts` must produce the same text.
+Do not change the format of the tools' output, which begins with `[history: `. The server parses it
+to keep search results out of the search index, and to find copies of a message that is being
+erased. `clients/typescript/src/history-tools.ts` must produce the same text.
 """
 
 import copy
@@ -34,10 +33,10 @@ Search = Callable[[str, Mapping[str, Any]], Steps[SearchResults]]
 
 
 class History(NamedTuple):
-    """Gives the model's search and memory tools access to one chat.
+    """What the client needs to carry out a model's search and memory tool calls for one chat.
 
-    It bundles the chat's id with the parts of the client that those tools call. `prefix` is the
-    tenant's id prefix, such as `acme:`.
+    `id` is the chat's id, and `prefix` is its tenant's id prefix, such as `acme:`. The other fields
+    make the API requests.
     """
 
     calls: ContextCalls

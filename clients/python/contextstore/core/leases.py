@@ -19,21 +19,22 @@ LEASE_S = 12.0
 the lock is not renewed in time, the node assumes that the worker has died."""
 RENEW_S = LEASE_S / 2
 RETRY_S = 1.0
-"""The minimum seconds between two long polls for the status of an answer, while that status is
-unchanged. It prevents a busy loop if the polls return immediately."""
+"""The minimum interval, in seconds, between polls that bring no news. While an app streams an
+answer, it long-polls the node for news such as a request to stop. This prevents a busy loop if the
+polls return immediately."""
 
 _UNSUPPORTED = "route_not_found", "unprocessable"
-"""The error codes that mean the cluster does not support leases, the locks that keep two workers
-from answering the same question. This applies to 0.2, and until an upgrade from 0.2 is
-finalized."""
+"""The error codes with which a cluster says that it is too old to support leases. A lease is a lock
+that keeps two workers from answering the same question. Release 0.2 lacks them, as does a cluster
+whose upgrade from 0.2 is not yet finalized."""
 
 
 class Lease:
-    """An expiring lock that gives one worker the sole right to answer a question. It is renewed in
-    the background.
+    """An expiring lock that keeps two workers of an app from answering the same user message. It is
+    renewed in the background.
 
-    The lock is released if `touch` is not called for `idle_s` seconds, so that a hung app does not
-    block the question for ever. `timeout_s` is the client's request timeout.
+    Call `touch` at least every `idle_s` seconds, or the worker is assumed to hang and the lock is
+    released. `timeout_s` is the client's request timeout.
     """
 
     def __init__(
@@ -46,16 +47,16 @@ class Lease:
     ) -> None:
         self.id = id
         self.seq = 0
-        """The seq of the message that the answer being written will follow. This starts as the
-        user's question, and advances as tool calls and results are stored."""
+        """The seq of the message that the model is responding to. At first this is the user's
+        question. It advances as tool calls and their results are stored."""
         self.draft_seq = 0
-        """The seq of the message that holds the partial answer which this worker is streaming,
-        according to the node. 0 if there is none."""
+        """The seq under which the node has stored the answer that this client is still streaming,
+        or 0 if there is none."""
         self.is_followed = False
         self.is_stopped = False
         self.error: ContextStoreError | None = None
-        """Set if renewing the lease in the background finds that the chat was deleted. The error is
-        raised when the app next adds text to its answer."""
+        """The error from a background request that found the chat deleted, or None. It is kept to
+        be raised when the app next adds text to the answer that it is streaming."""
         self.on_change: Callable[[], None] = lambda: None
         """A callback for changes in the status of the answer being written, for example when the
         user presses stop or a second tab starts reading. It runs in the background."""
@@ -64,8 +65,8 @@ class Lease:
         self._claim = Claim(context, id)
         self._new_signal = new_signal
         self._keeper: Signal | None = None
-        """The event that wakes the background loop which renews this lock. None while the lock is
-        not held."""
+        """Wakes the background loop that renews the lease, this client's expiring lock on answering
+        in a chat. None while the lease is not held."""
         # A long poll must return well before the client's own timeout.
         self._idle_s, self._wait_s = idle_s, min(RENEW_S, 0.6 * timeout_s)
         self._touched_at = self._renewed_at = 0.0
@@ -78,14 +79,17 @@ class Lease:
 
     @property
     def may_be_lost(self) -> bool:
-        """Whether this worker may have lost its exclusive right to answer the user's message. The
-        lease expires if it is not renewed in time, for example because the event loop was
-        blocked."""
+        """Whether this process may have lost its lease, the exclusive right to answer a user's
+        message.
+
+        A lease expires unless it is renewed in time, which a blocked event loop can prevent.
+        """
         return not self.is_held or self._has_lapsed or self._clock() > self._renewed_at + LEASE_S
 
     def acquire(self) -> Steps[bool]:
-        """Try to become the only worker that answers a question. Returns False if another worker
-        holds the lock. On success, the lock is renewed in the background."""
+        """Try to take the lock that keeps two app processes from answering the same user message.
+        Returns False if another process holds it. Once taken, the lock is renewed in the
+        background."""
         response = yield from self._send("POST", body={"seq": self.seq})
         # There is no response if the cluster has no leases yet, so the fallback lock decides.
         if not (response["status"] != "lost" if response else (yield from self._claim.acquire())):
@@ -119,8 +123,11 @@ class Lease:
             keeper.set()
 
     def release(self, ending: Ending | None = None) -> Steps[None]:
-        """Release this lock, so that another worker of the app can answer the question. `ending` is
-        the status to give a partial answer that is left behind, such as `failed`."""
+        """Release the lock that an app's worker holds while it answers a user's message, so that
+        another worker can take over.
+
+        If the answer is unfinished, it gets the status `ending`, such as `failed`.
+        """
         if self.is_held:
             self.drop()
             with suppress(NotFound, Deleted):
@@ -157,11 +164,11 @@ class Lease:
                     self.on_change()
 
     def _renew(self, keeper: Signal, wait_s: float) -> Steps[bool]:
-        """Renew this worker's lock on answering a question, and wait up to `wait_s` seconds for the
-        answer's status to change. Returns True if it changed, as when the user presses stop.
+        """Renew the lock that this process holds while it generates an answer.
 
-        `keeper` identifies the calling background task, so that a task that has been replaced
-        ignores its response.
+        The request also waits up to `wait_s` seconds for news, such as the user pressing stop.
+        Returns whether there was any. `keeper` identifies the background task that calls this. If
+        another task has taken over meanwhile, the response is ignored.
         """
         known = {"followed": self.is_followed, "draft_seq": self.draft_seq}
         asked_at = self._clock()

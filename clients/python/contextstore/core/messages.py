@@ -51,8 +51,8 @@ def _messages_in(given: Iterable[Any]) -> list[JsonObject]:
 
 
 def _in_response(value: JsonObject) -> list[JsonObject]:
-    """Extract the messages from a provider's response, using the first choice if there are several.
-    A plain message is returned unchanged."""
+    """Extract the messages from an LLM provider's response, using the first choice if there are
+    several. Returns `[value]` if `value` is not a recognised response."""
     if "choices" in value and "role" not in value:  # OpenAI Chat Completions
         # Some providers name the role in each chunk, and OpenAI's SDK joins these names.
         message = {**_first(value, "choices", "message"), "role": "assistant"}
@@ -184,8 +184,8 @@ def encode(value: Any) -> bytes:
 
 
 def is_list(message: Mapping[str, Any]) -> bool:
-    """Return whether this message is a list that the store generated to keep details of dropped
-    messages, such as ids, paths or key sentences.
+    """Return whether a message in a window is a list of notes written by Context Store. Such notes
+    preserve ids, paths or key sentences from messages that no longer fit.
 
     `message` must be in the store's native format, as returned by `chat.window("parts")`.
     """
@@ -200,7 +200,9 @@ def is_compressed(explained: Mapping[str, Any]) -> bool:
 
 
 def is_recalled(message: Mapping[str, Any]) -> bool:
-    """Return whether a message in a window was inserted by the store to quote old messages that are
-    relevant to a question. `message` must come from `chat.window("parts")`, the store's native
-    format."""
+    """Return whether recall added this message to the window, to show the model earlier messages
+    that match a question.
+
+    `message` must be in the store's native format, as returned by `chat.window("parts")`.
+    """
     return message["seq"] is None and "covers" not in message and "recalled" in message["metadata"]

@@ -24,7 +24,8 @@ class WindowOptions(_ReadOptions, total=False):
 
 
 class TurnStepOptions(_ReadOptions, total=False):
-    """The keyword arguments of `Turn.step`."""
+    """The keyword arguments of `Turn.step`, which appends messages and reads the next window while
+    an app is answering a question."""
 
     window: Window | None
 

@@ -23,7 +23,8 @@ class Receipt:
     messages: int
     ids: list[str]
     request_ids: list[str]
-    """The ids of the erasure's requests, for looking up its events in the audit trail."""
+    """The ids of the HTTP requests that carried out the erasure; a large one takes several. Use
+    them to find its events in the audit trail."""
     kept_profiles: list[str]
     """The ids of the profiles (facts remembered about a user) that were not erased.
 
@@ -46,7 +47,7 @@ class AuditEvent:
     """What triggered the event: `request` (a direct API call), `selector` (a bulk erasure of a
     user's contexts), `retention` (an expiry) or `restore`."""
     outcome: str
-    """`ok`, or the code of an error."""
+    """`ok` if the audited action succeeded, and otherwise its error code."""
     key_id: str | None = None
     key_name: str | None = None
     request_id: str | None = None
@@ -102,8 +103,8 @@ def audit_page(
 
 
 class Export:
-    """Reads an export stream. After a failure it restarts, and skips the contexts that it has
-    already delivered."""
+    """Tracks the download of a user's chats from `GET /export`. A failed download starts over, but
+    no chat is returned twice."""
 
     def __init__(self, exchange: Exchange, prefix: str, metadata: Mapping[str, Any] | None) -> None:
         query = {"prefix": prefix}
@@ -117,7 +118,8 @@ class Export:
         self._line = bytearray()
 
     def request(self) -> Send:
-        """Build the request that starts or restarts the export."""
+        """Build the HTTP request that downloads an export of the selected contexts. Call it again
+        to restart after a failure."""
         self._node, self._line = self._exchange.nodes.current, bytearray()
         url = self._exchange.nodes.urls[self._node] + self._path
         return Send("GET", url, self._exchange.headers, None)
@@ -135,6 +137,6 @@ class Export:
         self._line += rest
 
     def pause_s(self, outcome: Response | Lost) -> float:
-        """Return the seconds to wait before a retry, or raise the error if there will be no
-        retry."""
+        """Return the seconds to wait before retrying a failed export request. If it should not be
+        retried, raise the request's error."""
         return self._retries.after_stream(self._node, outcome)

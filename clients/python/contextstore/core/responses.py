@@ -51,11 +51,11 @@ class Erased:
     """The ids of the contexts that were forked from this one, and may still have a copy of the
     erased message."""
     forks_complete: bool
-    """Whether `forks` lists every fork of this context. Forks matter because they may still hold a
-    copy of the erased message.
+    """Whether `forks` is a complete list of the contexts that were copied (forked) from this one.
+    Such copies may still contain the erased message.
 
-    If False, find the rest by listing the contexts whose `forked_from` metadata equals this
-    context's full id.
+    If False, find the rest by listing the contexts whose `forked_from` metadata is this context's
+    id, including any tenant prefix.
     """
     also_erased: tuple[int, ...] = ()
     """The seqs of tool results that were erased too, because they quoted the message. An example is
@@ -121,10 +121,10 @@ class ContextInfo:
     cleared_seq: int = 0
     """The seq up to which `Context.clear` has hidden the messages from the model, or 0."""
     withheld_seq: int = 0
-    """Messages up to this seq are never quoted to the model in the same user's other chats.
+    """The seq up to which this chat is excluded from recall in the user's other chats.
 
-    This is set when a fact that was remembered from this chat is erased or corrected, so that the
-    model cannot learn the old fact again.
+    The store can remember facts about a user. Erasing or correcting a fact that came from this chat
+    sets this field, so that the model cannot learn the old fact again.
     """
 
 
@@ -335,8 +335,8 @@ class Window(Generic[Request_co]):
 
     @property
     def omitted(self) -> list[dict[str, Any]]:
-        """The stored content that the model does not get unchanged, such as a file that its format
-        does not support.
+        """The content that was left out or altered in this window, such as a file that the model's
+        API does not support.
 
         Each entry has the message's `seq`, the index of the content block (`part`), a `code` such
         as "media_unsupported", and an explanation (`why`).

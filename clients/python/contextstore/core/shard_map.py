@@ -15,15 +15,18 @@ from hashlib import blake2b
 
 NODE_ID = "X-Context-Node-Id"
 DETOURS_MAX = 8
-"""After this many requests that did not go straight to their shard's leader, the client fetches the
-leaders' addresses. For fewer requests, the lookup is not worth its cost."""
+"""After this many requests have gone to a node that is not their shard's leader, the client looks
+up the leaders so that it can call them directly. An earlier lookup would not be worth its cost."""
 VERIFIED_S = 60.0
 """How long the client trusts a node's URL after the node's last response. The address could be
 reassigned, so after this time it is verified again before the API key is sent there."""
 REFRESH_S, RETRY_S, RETRY_MAX_S = 1.0, 10.0, 600.0
-"""The minimum seconds between two lookups of which node leads each shard: normally `REFRESH_S`, or
-`RETRY_S` while a node is unreachable. If none of the nodes' advertised addresses has ever worked,
-the delay grows to `RETRY_MAX_S`."""
+"""The minimum seconds between two lookups of the shards' leaders.
+
+- `REFRESH_S` applies normally.
+- `RETRY_S` applies while some node is unreachable.
+- `RETRY_MAX_S` caps the backoff when no node has ever been reached directly.
+"""
 
 _ORIGIN = re.compile(r"https?://[\w.:\[\]-]+")
 
@@ -40,8 +43,9 @@ class ShardMap:
 
     def __init__(self, given_urls: Sequence[str], clock: Callable[[], float]) -> None:
         self.has_reached = False
-        """Whether the client has ever reached a node at the node's own URL. Until then it tries
-        less and less often, since the nodes may be reachable only through a load balancer."""
+        """Whether the client has ever connected to a node directly, at the address that the node
+        advertises. While this is false, such attempts back off, because the nodes may be reachable
+        only through a load balancer."""
         self._given_urls = given_urls
         self._clock = clock
         self._leaders: list[str] = []
@@ -70,8 +74,8 @@ class ShardMap:
         return random.choice(nodes) if nodes else None
 
     def confirm(self, node: Node, headers: Mapping[str, str]) -> bool:
-        """Return whether a response really came from `node`, according to its node id header. If
-        not, the client stops using that node's URL until it has been checked again."""
+        """Check that a response's headers carry the id of `node`. If they do not, return False and
+        mark the node's URL as unverified, since it may lead to another server."""
         if headers.get(NODE_ID) == node.id:
             self._verified[node.id] = (node, self._clock())
             return True
@@ -79,8 +83,8 @@ class ShardMap:
         return False
 
     def note(self, headers: Mapping[str, str], *, is_direct: bool) -> None:
-        """Count a request if it did not go straight to its shard's leader. This count decides when
-        the client refreshes its list of leaders.
+        """Check whether a finished request went straight to its shard's leader, and count a miss if
+        not. Misses prompt the client to look up the leaders again.
 
         Args:
             headers: The response's headers. Empty after a network error.
@@ -123,7 +127,8 @@ class ShardMap:
         return id in self._advertised
 
     def candidates(self) -> list[str]:
-        """Return the URLs at which to look for nodes that have not responded recently."""
+        """Return the URLs to try in order to reach the cluster's nodes for which this client has no
+        working address."""
         needs_tls = any(url.lower().startswith("https:") for url in self._given_urls)
         missing = [url for id, url in self._advertised.items() if not self._node(id)]
         urls = [url for url in missing if _ORIGIN.fullmatch(url)]
@@ -137,8 +142,8 @@ class ShardMap:
         return list(dict.fromkeys(urls))
 
     def verify(self, url: str, id: str) -> bool:
-        """Record that the node `id` responded to a probe at `url`. Returns whether that node
-        belongs to the cluster."""
+        """Remember `url` as a working address for the node `id`, which has just responded there.
+        Returns False, and remembers nothing, if the node is not a known member of the cluster."""
         if self.has(id) and not self._node(id):
             self._verified[id] = (Node(id, url), self._clock())
             self.has_reached = True

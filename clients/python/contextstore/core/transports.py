@@ -189,8 +189,12 @@ def _trusted() -> ssl.SSLContext:
 
 @lru_cache(maxsize=1)
 def _tls_context(authorities: str, *_read_by_httpx2: str) -> ssl.SSLContext:
-    """Create a TLS context. It is cached, because loading the default CAs takes about 50 ms. The
-    extra arguments only serve as part of the cache key."""
+    """Create a TLS context that trusts the CAs in the PEM text `authorities`, or the default CAs if
+    it is empty.
+
+    The result is cached, because loading the default CAs takes about 50 ms. Pass the values of
+    `SSL_CERT_FILE` and `SSL_CERT_DIR` too, so that changing them invalidates the cache.
+    """
     if not authorities:
         return httpx2.create_ssl_context()
     try:
@@ -214,8 +218,11 @@ if hasattr(os, "register_at_fork"):  # Windows has no forks.
 
 
 def _transport_error(http: object, kind: type) -> type[Exception]:
-    """Return the `TransportError` class of the library that the client `http` comes from, httpx or
-    httpx2. `kind` is the expected client class, sync or async. A mismatch raises `TypeError`."""
+    """Return the exception class that the HTTP client `http` raises for network errors. It differs
+    between the two supported libraries, httpx and httpx2.
+
+    `kind` is `Client` or `AsyncClient`. Raises `TypeError` if `http` is not that kind of client.
+    """
     name = kind.__name__
     # httpx is not a dependency. A program that has one of its clients has imported it.
     for library in (httpx2, sys.modules.get("httpx")):

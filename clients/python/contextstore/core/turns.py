@@ -34,8 +34,8 @@ from contextstore.core.responses import Appended, Window
 T = TypeVar("T")
 Written = TypeVar("Written", bound=Appended | Window)
 POLL_INTERVAL_S = 0.5
-"""The seconds between two checks for the answer, while another worker of the app is answering the
-same question."""
+"""Seconds between polls while waiting for another process or task of the app to finish answering a
+user's message."""
 PAGE = 200
 MARK = "turn"
 """The metadata key under which an answer stores the id of its question."""
@@ -71,7 +71,8 @@ class TurnCalls:
         if answer_s <= 0:
             raise ValueError("answer_s must be positive.")
         self.answer: str | None = None
-        """The text of the answer; None while there is none."""
+        """The text of the model's answer to this turn's question, or None if there is no answer
+        yet."""
         self.ending: Ending | None = None
         """How the answer ended, such as `completed`, `stopped` or `failed`. None if that is not
         known yet."""
@@ -82,37 +83,37 @@ class TurnCalls:
         self._options = {"replaces": replaces, "recall": recall}
         self._regenerate = regenerate
         self._id = ""
-        """The id that is put in the metadata of each answer message to link it to its question. It
-        is the question's id, with a suffix if the answer is being regenerated. Empty until `begin`
-        is called."""
+        """An id that links the stored answer to the user's question, through the answer's metadata.
+
+        It is the id of the user's message, plus a suffix when regenerating. Empty until `begin` is
+        called.
+        """
         self._new_signal = new_signal
         self._new_lease = partial(
             Lease, context, new_signal=new_signal, idle_s=answer_s, timeout_s=timeout_s
         )
         self._lease = self._new_lease("")  # It gets its name with the turn.
         self._interrupted: Callable[[], Steps[object]] | None = None
-        """A function that repeats the write request in progress, or None if there is no such
-        request.
+        """A function that resends the current write request, or None between writes.
 
-        If the app's task is cancelled during a write, the response is lost. Cleanup code then
-        repeats the request to learn its outcome.
+        If the app's task is cancelled during a write, cleanup calls this function to learn whether
+        the write succeeded.
         """
         self._newest: dict[str, Any] = {}
-        """The last complete message stored in this turn of the chat. At first this is the user's
-        question, and later the newest message of the answer."""
+        """The most recent finished message of this turn. It starts as the user's question, and is
+        replaced as each assistant message or tool result is stored."""
         self._read_seq = 0
-        """The client polls the chat to see whether a question has been answered. This is the last
-        seq that it has read, so the next poll starts after it."""
+        """The seq up to which the chat has been searched for an existing answer to the user's
+        question. The next poll continues from here."""
         # Erasing also removes a message's metadata, so only the seq still identifies it.
         self._erased: set[int] = set()
-        """The seqs of the erased messages seen while reading the chat. They are used to detect that
-        the current question or its answer has been erased."""
+        """The seqs of the erased messages that this client has seen in the chat. They reveal
+        whether this turn's question or answer has been erased."""
         self._is_hidden = False
-        """Whether the user message that starts this turn was marked as hidden from the model when
-        it was fetched. A hidden message cannot be answered."""
+        """Whether the user's question is hidden from the model, and so cannot be answered."""
         self._must_switch = regenerate is not None
-        """Whether the chat must be rewound to this turn before the model is called. When
-        regenerating, for example, this keeps the model from seeing its old answer."""
+        """Whether to rewind the chat to the question being answered before calling the model. This
+        keeps the model from seeing its old answer when it regenerates one."""
         self._draft: Draft | None = None
         """The message that the model is currently streaming, which is saved in the background as it
         grows. None while no message is streaming."""
@@ -124,16 +125,16 @@ class TurnCalls:
         """The unfinished answer that an earlier attempt left in the store, for example because its
         worker died. None if there is none."""
         self._has_moved_on = False
-        """Whether the chat has continued after an interrupted answer to this question. If so, a
-        retry keeps the partial answer, because replacing it would cut off the later messages."""
+        """Whether the chat has newer messages after an interrupted answer. If so, a retry must not
+        replace that answer, or the newer messages would drop out of the conversation."""
 
     @property
     def _name(self) -> str:
         return "turn-" + sha256(self._id.encode()).hexdigest()[:24]
 
     def begin(self) -> Steps[None]:
-        """Store the question, and take the lock for answering it. If another worker has the lock,
-        wait until it has answered or given up."""
+        """Store the user's question, and take a lock so that only one of the app's workers answers
+        it. If another worker has the lock, wait until that worker answers or gives up."""
         seq = yield from self._load_question()
         yield from self._check_answerable(seq)
         while self.answer is None and not self._lease.is_held:
@@ -153,8 +154,8 @@ class TurnCalls:
             yield from self._context.switch_branch(head=self._newest["seq"])
 
     def _load_question(self) -> Steps[int]:
-        """Return the seq of the user's message that this turn answers, storing the message if
-        necessary. Any existing answer to it is loaded too."""
+        """Return the seq of the user's question, storing the question first if it is new. Also
+        fetch any answer that has already been stored for it."""
         if isinstance(self._question, dict):
             self._set_id(self._question["id"])
             seq = yield from self._write(self._ask)
@@ -166,8 +167,8 @@ class TurnCalls:
         return seq
 
     def _check_answerable(self, seq: int) -> Steps[None]:
-        """Raise `Conflict` if the question at `seq` still needs an answer but the model cannot see
-        it, because it was erased or hidden."""
+        """Check that the model can see the user's message `seq`, unless it already has an answer.
+        Raises `Conflict` if the message was erased or hidden."""
         if self.answer is None and (seq in self._erased or self._is_hidden):
             yield from self._lease.release()
             if seq in self._erased:
@@ -204,16 +205,17 @@ class TurnCalls:
             lease.listen(True)  # The user may stop a model that is still thinking.
 
     def append(self, messages: Sequence[Any], window: Window | None) -> Steps[None]:
-        """Append the model's output or tool results in answer to the question. Raises `TurnTaken`
-        if another worker has continued the answer first."""
+        """Append model output or tool results to the chat while answering a user's message. Raises
+        `TurnTaken` if another process or task of the app has taken over answering."""
         yield from self._continue(messages, partial(self._context.append, window=window))
 
     def step(
         self, messages: Sequence[Any], read: WindowRead, window: Window | None
     ) -> Steps[Window]:
-        """Append model output or tool results to the answer in progress, and return the new window.
+        """Store a model's output or tool results, and return the window for the next model call.
 
-        `read` has the options for the new window. `window` is the one that the model was given.
+        `window` is the one used for the previous call. `read` has the options for the new one, such
+        as its format.
         """
         return self._continue(messages, partial(self._context.step, read=read, window=window))
 
@@ -223,8 +225,11 @@ class TurnCalls:
             yield from self.append([{"role": "assistant", "content": draft.text}], draft.window)
 
     def leave(self, error: object = None) -> Steps[None]:
-        """Stop working on the question: save any partial answer, and release the lock so that
-        another worker can answer. `error` is the exception that interrupted this worker, if any."""
+        """Stop answering the user's message. Any partial answer is saved, and the lock that keeps
+        other processes of the app from answering is released.
+
+        `error` is the exception that interrupted the answer, if any.
+        """
         try:
             if not isinstance(error, Unavailable):  # Otherwise this would only wait again.
                 yield from self._leave(self._ending_after(error))
@@ -266,11 +271,11 @@ class TurnCalls:
         self._lease = self._new_lease(f"{self._name}:{new_key()}")
 
     def _extras(self, response: JsonObject) -> dict[str, Any]:
-        """Return the request options for appending a question.
+        """Return extra HTTP options for the request that stores a user's question.
 
-        They ask the node to reserve the question for this worker to answer, and to send back the
-        stored messages. This avoids two extra round trips. The node's reply will be copied into
-        `response`.
+        They save two round trips. In the same request, the node grants this client the lock for
+        answering the question, and returns the stored messages. The node's reply will be copied
+        into the dict `response`.
         """
         # These are headers, because a node of 0.2 would reject an unknown field in the body.
         headers = {"Context-Lease": self._lease.id, "Prefer": "return=representation"}
@@ -310,10 +315,10 @@ class TurnCalls:
         return result
 
     def _write(self, steps: Callable[[], Steps[T]]) -> Steps[T]:
-        """Run an idempotent write, `steps`, and return its result.
+        """Call `steps`, which must perform an idempotent write, and return its result.
 
-        A cancelled write may or may not have reached the server. It is kept in `self._interrupted`,
-        so that it can be resent during cleanup.
+        If the call is cancelled, the write may not have reached the server. It is then kept in
+        `self._interrupted`, so that it can be sent again.
         """
         self._interrupted = steps
         try:
@@ -395,10 +400,10 @@ class TurnCalls:
             self._lease.drop()
 
     def _poll(self, page: JsonObject | None = None) -> Steps[None]:
-        """Fetch the chat's new messages, and collect the replies to the user message that began
-        this turn.
+        """Fetch the chat's new messages to see what has been stored so far in reply to the user's
+        question.
 
-        Pass `page` if the first page of new messages has already been fetched.
+        Pass `page` if the first page of them has already been fetched.
         """
         # A draft changes in place, so it must be read again.
         if self._stored_draft:
@@ -425,9 +430,8 @@ class TurnCalls:
         self._lease.seq = self._newest["seq"]
 
     def _note(self, message: JsonObject) -> None:
-        """Process one stored message while scanning the chat for an existing answer to the user's
-        question. Remembers the message if it is part of that answer, or an unfinished draft of
-        it."""
+        """Remember a message read from the chat if it belongs to the answer to the current
+        question, whether that answer is finished or not."""
         metadata, parent = message["metadata"], message.get("parent", message["seq"] - 1)
         is_own = metadata.get(MARK) == self._id
         if is_own and not metadata.get(DRAFT):

@@ -1,9 +1,7 @@
-"""Caches the windows that a client has read, so that next time the node can send only what has
-changed. See `docs/api/` for the protocol.
+"""Caches the windows that a client has read, so that the server need only send what has changed.
 
-    cached = cache.get(key)
-    patch = ...  # Request the window with `base=cached.base`.
-    window = cache.complete(key, cached, patch)
+Each request names the cached window in its `base` parameter. The server responds with a patch,
+which the cache's `complete` method turns into the full window. See `docs/api/` for the protocol.
 
 The cache returns copies, because apps and SDKs modify the messages that they are given.
 """
@@ -34,8 +32,8 @@ class Held(NamedTuple):
     base: str
     members: Mapping[str, Any]
     text_bytes: Mapping[str, list[int]]
-    """Estimated sizes in bytes of the window's fields, used to limit the cache's memory. A list has
-    one size per element, as in `{"messages": [120, 340]}`."""
+    """The estimated size in bytes of each field of a cached window, used to limit the cache's
+    memory. For example, `{"messages": [120, 340]}` for a window with two messages."""
     size_bytes: int
 
 
@@ -132,6 +130,6 @@ def _deep_copy(container: Any, copied: list[Any]) -> Any:
 
 
 def _text_bytes(member: Any) -> list[int]:
-    """Estimate the size in bytes of each element of a list. Any other value counts as a list of
-    one. Uses `marshal` for speed."""
+    """Estimate the size in bytes of one field of a cached window. Returns a size per element if the
+    field is a list, and otherwise a single size. Uses `marshal` for speed."""
     return list(map(len, map(marshal.dumps, member if isinstance(member, list) else [member])))

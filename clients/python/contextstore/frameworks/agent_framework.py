@@ -36,8 +36,8 @@ from contextstore.frameworks.model_calls import AsyncCalledContext, stale_seqs
 from contextstore.policies import Policy
 
 KEPT = "agent_framework"
-"""The metadata key, and the content block type, for storing data that only Agent Framework
-understands."""
+"""The name under which a stored message keeps data specific to Microsoft Agent Framework. It is
+used both as a metadata key and as a content block's `type`."""
 APPROVAL = "data-approval"
 """The type of the content block that stores a request to approve a tool call, or the user's reply.
 Blocks whose type starts with `data-` are never sent to a model."""
@@ -199,8 +199,8 @@ class ContextStoreHistoryProvider(HistoryProvider):
 
     @property
     def _middleware_key(self) -> str:
-        """The key under which this provider keeps its middleware object in an agent run's metadata,
-        to find it again later in the run."""
+        """The key under which this object's `_WindowMiddleware` is saved in the metadata of an
+        agent run, so that later hooks of that run can find it."""
         return f"{self.source_id}.window"
 
     def _context(self, session_id: str | None) -> AsyncCalledContext:
@@ -269,8 +269,9 @@ def _setting(variable: ContextVar[Any], value: Any) -> Iterator[None]:
 
 
 def _source(message: Message) -> str | None:
-    """Return the id of the Agent Framework provider that injected a message, such as the history
-    provider. Returns None if the message is direct input to the agent."""
+    """Return the id of the Agent Framework plugin that added this message to the prompt, such as
+    the one that loads the chat's history. Returns None for a message passed directly to the
+    agent."""
     source: str | None = message.additional_properties.get("_attribution", {}).get("source_id")
     return source
 
@@ -312,9 +313,11 @@ def _with_breakpoints(options: Mapping[str, Any], messages: Sequence[Message]) -
 
 
 def _is_repeated(inputs: Sequence[Message], window: Sequence[Message]) -> bool:
-    """Return whether `inputs` repeats a question that the model has already answered. Store
-    `inputs` before reading `window`, because the check relies on a new question being the window's
-    last message."""
+    """Return whether `inputs` repeats a question that the model has already answered.
+
+    `window` must have been read after `inputs` was stored. It then ends with the question if that
+    is new, and with an answer otherwise.
+    """
     if not (inputs and window and inputs[-1].role == "user" and inputs[-1].message_id):
         return False
     # A new question would be the window's last message by now.

@@ -1,9 +1,7 @@
-"""Puts back the blank messages that a window leaves out, because agent frameworks need them.
+"""Adds a chat's blank messages back into its window.
 
-A message is blank if it has nothing for the model to read. Examples are an empty answer, or a note
-that the user approved a tool call.
-
-    messages = await with_blanks(chat, await chat.window("parts", explain=True))
+A blank message has nothing for the model to read, such as an empty answer or a note that the user
+approved a tool call. Windows leave these out, but agent frameworks need them.
 """
 
 from collections.abc import Iterable
@@ -15,16 +13,16 @@ from contextstore.core.responses import Window
 PAGE = 500
 ERASED_TEXT = "[erased]"
 _SECOND_RESULT = ("replaced", "append")
-"""How `Window.explanation` labels a tool result that was replaced by a newer result of the same
-call, as `(state, reason)`."""
+"""The `(state, reason)` pair in `Window.explanation` that means: this tool result was left out
+because the same tool call has a newer result."""
 
 
 def blank_seqs(window: Window) -> list[int]:
-    """Return the seqs of the empty messages and superseded tool results that the window leaves out,
-    so that they can be put back for an agent framework.
+    """Return the seqs of the messages that the window omits as useless to the model, but that agent
+    frameworks need.
 
-    The older part of the chat, which did not fit the budget, is ignored. The window must be read
-    with `explain=True`.
+    These are empty messages and superseded tool results. Only the recent part of the chat that fits
+    the budget is checked. `window` must have been fetched with `explain=True`.
     """
     cut = _last_lost_seq(window)
     return [
@@ -44,10 +42,11 @@ def _last_lost_seq(window: Window) -> int:
 
 
 async def with_blanks(chat: AsyncContext, window: Window) -> list[JsonObject]:
-    """Return the window's messages, plus those that were left out for having no content for the
-    model. Agent frameworks still need these "blank" messages, such as tool approvals.
+    """Return the window's messages, with the "blank" ones put back in.
 
-    `window` must come from `chat.window("parts", explain=True)`.
+    A blank message, such as a tool approval, has nothing for the model to read. Windows leave it
+    out, but agent frameworks need it. `window` must come from `chat.window("parts", explain=True)`,
+    which reports what was left out.
     """
     blanks = [each for each in await read(chat, blank_seqs(window)) if each["role"] != "tool"]
     messages = []
@@ -59,8 +58,8 @@ async def with_blanks(chat: AsyncContext, window: Window) -> list[JsonObject]:
 
 
 def with_notes(window: Window) -> list[JsonObject]:
-    """Return the window's messages, with a placeholder for each erased or hidden user message.
-    Without it, Claude and Gemini would reject the answer that follows.
+    """Return the window's messages, with placeholders where user messages were erased or hidden.
+    Claude and Gemini reject a prompt in which an answer has no user message before it.
 
     `window` must come from `chat.window("parts", explain=True)`.
     """

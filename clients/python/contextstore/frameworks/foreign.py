@@ -25,11 +25,12 @@ def are_foreign(messages: Iterable[JsonObject], types: Collection[str]) -> bool:
 
 
 def conversation(converted: Window, stored: Window) -> list[JsonObject]:
-    """Return a window's messages in OpenAI's format, without the system prompt. Agent frameworks
-    add that themselves.
+    """Return a window's messages without the system prompt, which agent frameworks add themselves.
 
-    `converted` is the window in OpenAI's format. `stored` is the same window in the store's format,
-    and is used only to look up the system prompt.
+    Args:
+        converted: The window in OpenAI's format, whose messages are returned.
+        stored: The same window in Context Store's own format, which says what the
+            system prompt is.
     """
     messages, instructions = converted.messages, stored.body.get("instructions")
     # If the model's format has joined the instructions with a message, that message has to stay.

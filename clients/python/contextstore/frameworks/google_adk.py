@@ -55,8 +55,8 @@ EVENT = "adk_event"
 """Each ADK event is stored as a message. This field of the message holds the event's attributes
 other than its content, such as the author and the timestamp."""
 SNAPSHOT = "adk_state"
-"""The name of the field in which some messages carry a full copy of the ADK session's state, taken
-just before the message. Loading a session then replays only the changes since the newest copy."""
+"""The name of the message field that holds a snapshot of an ADK session's key-value state, as it
+was before that message. Snapshots let a session load without replaying every change."""
 RECALLED = "recalled"
 """The `invocation_id` of the Google ADK events that this adapter makes up, for example to show the
 model a summary. Such events are never stored."""
@@ -81,7 +81,8 @@ _SHARED = (State.APP_PREFIX, State.USER_PREFIX)
 
 
 class ContextStoreSessionService(BaseSessionService):
-    """An ADK session service that stores each session as a context, and each event as a message.
+    """A session service for Google's Agent Development Kit (ADK). It stores each session as a
+    context, and each event as a message.
 
     If you set a `budget` or a `policy`, a loaded session contains only the events in its window.
     Add `ContextStorePlugin` to the app as well, so that the agent's instructions and tools count
@@ -90,15 +91,15 @@ class ContextStoreSessionService(BaseSessionService):
     ADK also has state that is shared across sessions, per user and per app. Each such state is
     stored as the metadata of a separate context, and so is limited to 16 KiB.
 
-    A user's contexts get the metadata fields `adk_app` and `adk_user`, and the settings below. The
-    context for the app's state gets neither, because it belongs to no user.
+    The settings below apply only to contexts that belong to a user, not to the one that holds the
+    app's state. Only a user's contexts get the metadata fields `adk_app` and `adk_user`.
 
     Args:
         store: The client.
         budget: Maximum size of a session's window in tokens.
         policy: The policy for the windows, as in `Store.context`.
-        metadata: Metadata for each context, such as `{"user": "42"}`, by which `Store.erase` can
-            find it. This can also be a function of the user id.
+        metadata: Metadata for each context, such as `{"user": "42"}`, by which
+            `Store.erase` can find it. This can also be a function of the user id.
         retention: How long a context is kept after its last write, such as `30d`.
     """
 
@@ -276,8 +277,8 @@ class ContextStoreSessionService(BaseSessionService):
         return self._context(session).plain
 
     async def _latest(self, session: Session) -> AsyncContext:
-        """Return a handle for the session's context that uses the same model, system prompt and
-        tools as the most recent model call."""
+        """Return the `AsyncContext` that stores an ADK session. It is configured with the model,
+        system prompt and tools of the session's latest model call."""
         return await self._context(session).latest() if self._has_window else self._chat(session)
 
     def _user_metadata(self, session: Session) -> dict[str, Any]:
@@ -410,8 +411,8 @@ def _drop_stale_thinking(request: LlmRequest, session: Session, window: Window) 
 
 
 def _state_changes(event: Event, prefix: str) -> dict[str, Any]:
-    """Return an ADK event's changes to the state keys that start with `prefix`, such as `user:`,
-    ready to be merged into a context's metadata."""
+    """Return an ADK event's state changes as a patch for a context's metadata. Only keys that start
+    with `prefix`, such as `user:`, are included."""
     changes = event.actions.state_delta.items()
     # Each value is wrapped in a list, because a merge patch would merge objects and drop None.
     return {name: [value] for name, value in changes if name.startswith(prefix)}
@@ -440,10 +441,10 @@ def _left_in(window: Window) -> list[tuple[int, int]]:
 
 
 def _with_erased(events: dict[int, list[Event]], erased: list[int]) -> list[Event]:
-    """Return a session's events as one list, with an "[erased]" placeholder for erased user
-    messages. Without it, Gemini would reject a tool call that has no user message before it.
+    """Flatten a session's events into one list, with "[erased]" in place of erased user messages.
 
-    `events` is keyed by seq, and `erased` lists the seqs of the erased messages.
+    The placeholder is needed because Gemini rejects a tool call with no user message before it.
+    `events` is keyed by seq, and `erased` is a list of seqs.
     """
     found, is_missing = [], False
     for seq in sorted([*events, *erased]):
@@ -480,10 +481,10 @@ def _shortened(events: list[Event], window: Window) -> list[Event]:
 
 
 def _event_ids(message: dict[str, Any]) -> list[str]:
-    """Return the ids that a stored message may have as a Google ADK event.
+    """Return the candidate ids for finding a stored message among a session's Google ADK events.
 
-    A message written by ADK keeps its own id. Any other message is named after its seq, such as
-    `seq-7`.
+    These are the message's own id, used if ADK wrote it, and an id such as `seq-7`, used if another
+    client did.
     """
     return [id for id in (message.get("id"), message["seq"] and f"{FOREIGN}{message['seq']}") if id]
 
@@ -494,8 +495,8 @@ def _has_plain_results(message: dict[str, Any]) -> bool:
 
 
 def _with_blocks(events: list[Event], window: Window) -> list[Event]:
-    """Return a session's ADK events plus the texts that the store has generated for the window,
-    such as summaries. These texts become user events, at the same positions as in the window."""
+    """Return a session's `events` with the window's summaries, recalled messages and other
+    generated texts inserted as user events. The order follows the window."""
     blocks: dict[str, list[str]] = {}
     texts: list[str] = []
     ids = {event.id for event in events}
@@ -558,8 +559,8 @@ class _Stored(NamedTuple):
     """The ADK session's own key-value state. It excludes the `app:` and `user:` keys, which are
     shared between sessions."""
     erased: list[int]
-    """The seqs of the ADK events that were erased or hidden from the model. Hiding an event does
-    not undo its changes to the session's `state`."""
+    """The seqs of the session's Google ADK events that have been erased, or hidden from the model.
+    A hidden event still contributes to `state`."""
     last_seq: int
     """The highest seq in the session's context, even if that message is erased or no longer part of
     the conversation."""
@@ -612,9 +613,8 @@ def _to_message(event: Event) -> dict[str, Any]:
 
 
 def _metadata(event: Event) -> dict[str, Any]:
-    """Build the message metadata for a Google ADK event, which helps the policy decide what to keep
-    in the window. It lists rejected tool calls, and any ADK skills (sets of instructions) that the
-    agent loaded."""
+    """Return the metadata to store with a Google ADK event: the tool calls that were rejected, and
+    the ADK skills that were loaded. Compaction uses these hints to decide what to keep."""
     denied, skills = [], []
     for result in event.get_function_responses():
         response = result.response or {}

@@ -59,10 +59,10 @@ OWN_FIELD = "langgraph"
 """The metadata key under which each stored message has a hash of the conversation up to that point.
 The hash is used to find out how much of an agent's message list is already stored."""
 ERASED = "erased_digest"
-"""The `response_metadata` key that holds an erased message's original hash.
+"""The `response_metadata` key under which an erased message keeps the hash of its original content.
 
-Erasing a message blanks the agent's copy of it. Without the original hash, that change would look
-like an edit of the conversation.
+An agent's messages are compared with the stored chat by their hashes. Keeping the old hash prevents
+an erasure from being mistaken for an edit.
 """
 BATCH_BYTES = 2 << 20
 """Messages are appended in batches of about this many bytes. A batch may exceed this by one
@@ -80,23 +80,26 @@ Bedrock rejects cache breakpoints for most older models."""
 class ContextStoreWindow(AgentMiddleware):
     """LangChain agent middleware that sends the model a window instead of the whole conversation.
 
-    The messages are stored in the context whose id is the run's `thread_id`. If they diverge from
-    what is stored, as after an edit or in a sub-agent, they become a new branch of that context. As
-    long as the window drops and adds nothing, the model gets the agent's original messages, plus
+    The conversation is stored in the context whose id is the run's `thread_id`. If the agent's
+    history differs from the stored one, as after an edit or in a sub-agent, both are kept as
+    branches of that context.
+
+    Until something has to be dropped or added, the model gets the agent's original messages, with
     prompt cache breakpoints.
 
-    The window accounts for each call's model, system prompt, tools and response format. Put this
-    middleware last, so that it also counts what other middleware adds. In deepagents, it replaces
-    the built-in summarization.
+    The window is sized for each call's model, system prompt, tools and response format. Put this
+    middleware last, so that it counts what other middleware adds. In the `deepagents` package, it
+    replaces the built-in summarization.
 
     Args:
         store: The client.
-        budget: Maximum size of a request in tokens. The default depends on the model, or on
-            Ollama's `num_ctx`.
+        budget: Maximum size of a request in tokens. The default depends on the model,
+            or on Ollama's `num_ctx`.
         model: The real name of the model, if the agent knows it by an alias.
         policy: The policy for the windows, as in `Store.context`.
-        metadata: Metadata for each context, such as `{"user": "42"}`, by which `Store.erase` can
-            find it. This can also be a function of the run's `RunnableConfig`.
+        metadata: Metadata for each context, such as `{"user": "42"}`, by which
+            `Store.erase` can find it. This can also be a function of the run's
+            `RunnableConfig`.
         retention: How long a context is kept after its last write, such as `30d`.
         cache_marks: Whether to add the prompt cache breakpoints that the model needs.
     """
@@ -239,8 +242,12 @@ class ContextStoreWindow(AgentMiddleware):
         cache_marks: bool,
         skills: Container[str] = (),
     ) -> list[BaseMessage]:
-        """Store the messages in `given` that are not stored yet, and return what to send to the
-        model: the system message, followed by the window."""
+        """Save an agent's conversation, and return the messages for its next model call: the system
+        message, then the window.
+
+        `given` is the conversation so far, of which only the new messages are stored. `skills`
+        lists the paths of instruction files that the window should try to keep.
+        """
         if not given:
             return [system] if system else []
         chat = self._chat(
@@ -351,8 +358,8 @@ def _output_tools(response_format: Any) -> list[JsonObject]:
 
 
 def _erased_ids(store: Store, thread_id: str) -> set[str]:
-    """Return the LangChain ids of the messages in a thread's current conversation that have been
-    erased from the store."""
+    """Return the LangChain ids of a thread's messages that have been erased from Context Store.
+    Messages that an edit had already replaced are not included."""
     chat = store.context(thread_id)
     try:
         # Unlike `chat.window`, a GET leaves the settings of the last call in place.
@@ -387,11 +394,11 @@ def _save(
     skills: Container[str],
     create: bool | None = None,
 ) -> tuple[int, int]:
-    """Store the agent's `messages` in the chat, and return (last seq, window version). If an
-    earlier message has changed, it is stored as an edit.
+    """Update the stored chat to match the agent's `messages`. Returns the seq of the last message,
+    and the chat's version number.
 
-    `skills` are the paths of the agent's skill files (instructions loaded on demand). Messages that
-    load one are tagged.
+    New messages are appended, and changed ones are stored as edits. `skills` holds the paths of
+    instruction files that the agent can load. A message that loads one is marked as such.
     """
     stored = _stored(messages, skills)
     lengths = {_digest_in(each["data"]): count for count, each in enumerate(stored, 1)}
@@ -423,8 +430,10 @@ def _stored(messages: Sequence[BaseMessage], skills: Container[str]) -> list[Jso
     """Convert LangChain messages to JSON for storing.
 
     Each gets a hash of the conversation so far, so that later calls can tell what is already
-    stored. `skills` lists the paths of the agent's skill files. Messages that load one are flagged,
-    to help the policy keep them.
+    stored.
+
+    `skills` lists the paths of instruction files that the agent reads on demand. A message that
+    loads such a file is flagged, so that compaction can keep it.
     """
     stored, ids, digest = [], set(), blake2b(digest_size=16)
     calls: dict[str, JsonObject] = {}
@@ -489,11 +498,12 @@ def _typed(block: Any) -> Any:
 def _origin(
     message: BaseMessage, calls: Mapping[str, JsonObject], skills: Container[str]
 ) -> JsonObject:
-    """Return metadata that helps the policy decide whether to keep a message in the window. For
-    example, a tool call that a person rejected gets `{"denied": True}`.
+    """Return metadata that tells the policy where a LangChain message came from, which helps it
+    decide what to keep.
 
-    `calls` holds the earlier tool calls by id. `skills` are the paths of the agent's instruction
-    files, whose content is flagged too.
+    For example, it marks a person's rejection of a tool call, or the text of a skill (an
+    instruction file). `skills` holds those files' paths, and `calls` holds the earlier tool calls
+    by id.
     """
     extra = message.additional_kwargs
     source = extra.get("lc_source")
@@ -549,13 +559,16 @@ def _with_new_id(message: JsonObject) -> JsonObject:
 def _longest_prefix(
     chat: Context, lengths: Mapping[str, int]
 ) -> tuple[int, int, dict[tuple[int, str], int]]:
-    """Find out how much of the start of an agent's conversation is already stored.
+    """Find how many of an agent's messages are already stored in `chat`, counting from the first.
 
-    `lengths` describes the conversation as `{hash of its first N messages: N}`.
+    `lengths` maps the hash of the agent's first N messages to N.
 
-    Returns `(seq, count, erased)`. The first `count` messages are stored, and end at `seq` (0 if
-    none are). `erased` lists the erased messages after that point, as `{(parent's seq, message id):
-    seq}`.
+    Returns a tuple of:
+
+    - The seq of the last matching message, or 0 if none matches.
+    - The number of matching messages.
+    - The later messages that have been erased from the store, as
+      `{(seq of the preceding message, message id): seq}`.
     """
     # A message is newer than its parent, so the newest match is the longest. Usually that is the
     # last message, so the first page has only one.
@@ -599,8 +612,11 @@ def _batches(
 
 
 def _branch(window: Window) -> list[int]:
-    """Return the seqs of all messages on the chat's current branch, whether or not they fit in the
-    window. `window` must have been fetched with `explain=True`."""
+    """Return the seqs of all the chat's messages, even those that do not fit in the window.
+    Messages that an edit or a regenerated answer has superseded are skipped.
+
+    `window` must have been fetched with `explain=True`.
+    """
     return _seqs(each for each in window.explanation if each["state"] != "other_branch")
 
 
@@ -670,8 +686,8 @@ def _blocks(message: BaseMessage) -> list[JsonObject]:
 
 
 def _messages_in(window: Window, given: Sequence[BaseMessage]) -> list[BaseMessage]:
-    """Convert the window's messages to LangChain objects. For a message that the window has not
-    changed, the original object from `given` is reused."""
+    """Convert a window's messages to LangChain objects. `given` holds the agent's original message
+    objects, which are reused wherever the content is unchanged."""
     by_id = {each.id: each for each in given}
     messages = []
     for message in messages_from_dict(window.messages):

@@ -3,11 +3,11 @@
     graph = builder.compile(checkpointer=ContextStoreSaver(Store()))
 
 A checkpoint is stored as several messages: the snapshot, and the output of each task that started
-from it. LangGraph saves in the background, so these can arrive in any order, mixed with those of
-other checkpoints.
+from it. LangGraph saves in the background, so the messages of different checkpoints can be
+interleaved in any order.
 
-To load a checkpoint, we scan the history backwards. Only the checkpoint's oldest message is given
-an id, which tells the scan where to stop.
+To load a checkpoint, we read backwards until we reach its oldest message. That message is
+recognizable because it alone has a message id.
 """
 
 import asyncio
@@ -51,8 +51,8 @@ MARK = {"langgraph": "checkpoints", "memory": False}
 """The metadata of a context that holds LangGraph checkpoints rather than a chat. `memory: False`
 keeps its content from being quoted in the user's chats."""
 THREAD_ID_START = re.compile(r"[A-Za-z0-9._:~@-]{0,100}")
-"""Matches the leading characters of a LangGraph thread id that are valid in a context id. They are
-used to name the contexts that store the thread's checkpoints."""
+"""Matches as much of the start of a LangGraph thread id as is valid in a context id. The match
+becomes part of the ids of the contexts that store the thread's checkpoints."""
 FIRST_PAGE = 10
 """How many stored messages to fetch in the first request when looking for a LangGraph checkpoint.
 It is small, because each of them can be a megabyte."""
@@ -67,14 +67,16 @@ VALUE = "data-langgraph-value"
 """The type of the content block that stores a large value from a graph's state, such as an image.
 Such a value is stored once, instead of in every checkpoint."""
 _OF_FORKS = {"forked_from", "forked_at_seq"}
-"""The metadata keys that say where a chat was forked from. LangGraph checkpoints inherit their
-chat's metadata, but not these keys."""
+"""The metadata keys that record which chat a chat was copied from. They are skipped when a chat's
+metadata is passed on to its LangGraph checkpoints."""
 
 Record: TypeAlias = dict[str, Any]
 Packed: TypeAlias = list[Any]
-"""A LangGraph value serialized for storage, as `[encoding name, compressed data in base64,
-references]`. Large strings are cut out of the data and stored separately, and `references` has an
-`[offset, id]` pair for each."""
+"""A LangGraph value serialized for storage, as `[encoding name, data, references]`.
+
+The data is compressed and in base64. Large strings, such as images, are stored separately. Each
+reference is an `[offset, id]` pair that says where to insert which string.
+"""
 Unpack: TypeAlias = Callable[[Packed], Any]
 
 
@@ -191,12 +193,11 @@ class ContextStoreSaver(BaseCheckpointSaver):
     def get_delta_channel_history(
         self, *, config: RunnableConfig, channels: Sequence[str]
     ) -> Mapping[str, DeltaChannelHistory]:
-        """Return the data needed to rebuild state fields that LangGraph saves as deltas. For each
-        field in `channels`, that is its last full value before the checkpoint, and the updates
-        since.
+        """Return what LangGraph needs to rebuild the state fields `channels` at a checkpoint: each
+        field's last full value, and the updates made since.
 
-        This override reads the history once, whereas the base class searches it again for every
-        earlier checkpoint.
+        This is a faster version of the base class's method, which searches the history anew for
+        each earlier checkpoint.
         """
         histories: dict[str, DeltaChannelHistory] = {name: {"writes": []} for name in channels}
         unseeded, unpack = set(channels), self._reader(_location(config)[0])
@@ -265,7 +266,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
         """Append a LangGraph checkpoint or task output (`record`) to `context`, creating the
         context if needed.
 
-        Large strings are stored separately from the record. Pass them in `values`, keyed by id.
+        `record` refers to its large strings by id. `values` maps those ids to the content, which is
+        stored first.
         """
         thread_id, namespace = _location(config)
         try:
@@ -313,8 +315,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
         self._store._run(context._calls.append([message], create=False))
 
     def _create(self, config: RunnableConfig, namespace: str) -> None:
-        """Create the context that holds a thread's checkpoints, unless it exists. `namespace` names
-        the subgraph, or is "" for the main graph."""
+        """Create the context that stores a LangGraph thread's checkpoints, unless it exists. Each
+        subgraph gets its own: `namespace` names the subgraph, or is "" for the main graph."""
         thread_id = _location(config)[0]
         context, known = self._context(thread_id, namespace), self._known(thread_id)
         with known.lock:
@@ -366,8 +368,8 @@ class ContextStoreSaver(BaseCheckpointSaver):
                 known.copied = fields
 
     def _locations(self, config: RunnableConfig | None) -> Sequence[tuple[str, str]]:
-        """Return the `(thread id, subgraph namespace)` pairs whose checkpoints `config` selects. A
-        `config` of None selects all of them."""
+        """List the graphs whose checkpoints match a LangGraph `config`, as `(thread id, subgraph
+        namespace)` pairs. If `config` is None, list all that are stored."""
         if config is not None and config["configurable"].get("checkpoint_ns") is not None:
             return [_location(config)]
         prefix = "" if config is None else _prefix(_location(config)[0])
@@ -478,23 +480,22 @@ class _Thread:
     """The ids of the large values in the graph's state, such as images, that are already stored and
     need not be uploaded again."""
     own_fields: set[str] | None = None
-    """The metadata keys that this checkpointer sets itself, or None before the first checkpoint is
-    saved.
-
-    Checkpoints are stored in separate contexts, which inherit the chat's metadata except for these
-    keys.
-    """
+    """The metadata keys that must not be copied from a chat to the contexts that store its
+    LangGraph checkpoints, because the checkpointer sets them itself. None until the first
+    checkpoint is saved."""
     copied: dict[str, Any] = field(default_factory=dict)
-    """The chat's metadata, such as its user id, is copied to its LangGraph checkpoints so that
-    erasing the user finds them too. This holds the values last copied, to avoid copying them
-    again."""
+    """The chat metadata, such as the user id, that was last copied to the chat's LangGraph
+    checkpoints. Kept to skip the copy when nothing has changed.
+
+    Checkpoints need this metadata so that they are erased along with the user's other data.
+    """
     lock: threading.Lock = field(default_factory=threading.Lock)
 
 
 @dataclass(slots=True)
 class _Saved:
-    """A LangGraph checkpoint read from the store, together with the outputs of the graph tasks that
-    ran from it."""
+    """A stored LangGraph checkpoint and its pending writes, which are the outputs of the tasks in
+    the graph's next step."""
 
     record: Record = field(default_factory=dict)
     tasks: list[Record] = field(default_factory=list)

@@ -38,8 +38,8 @@ def cut_out(data: bytes) -> tuple[bytes, list[tuple[int, bytes]]]:
 
 
 def put_back(rest: bytes, cuts: Iterable[tuple[int, bytes]]) -> bytes:
-    """Undo `cut_out`: insert each `(offset, value)` of `cuts` into `rest`, and return the original
-    bytes."""
+    """Reassemble a serialized LangGraph checkpoint from which `cut_out` removed large values, such
+    as images. Each `(offset, value)` in `cuts` is inserted into `rest`."""
     pieces, end = [], 0
     for position, value in cuts:
         pieces += [rest[end:position], value]
@@ -48,8 +48,11 @@ def put_back(rest: bytes, cuts: Iterable[tuple[int, bytes]]) -> bytes:
 
 
 def to_json(value: bytes) -> dict[str, str]:
-    """Encode a large value from a LangGraph checkpoint as `{"zlib": ...}` (compressed), or as
-    `{"text": ...}` if it is already base64."""
+    """Encode a large value from a LangGraph checkpoint for storing as JSON.
+
+    Base64 data, such as an image, is kept unchanged as `{"text": ...}`. Anything else is compressed
+    into `{"zlib": ...}`.
+    """
     header = _DATA_URL.match(value)
     content = value[header.end() if header else 0 :]
     with suppress(ValueError):
@@ -61,7 +64,7 @@ def to_json(value: bytes) -> dict[str, str]:
 
 
 def from_json(stored: dict[str, str]) -> bytes:
-    """Decode a large value that `to_json` encoded."""
+    """Decode a large value of a LangGraph checkpoint, such as an image. This reverses `to_json`."""
     if "text" in stored:
         return stored["text"].encode()
     return zlib.decompress(b64decode(stored["zlib"]))

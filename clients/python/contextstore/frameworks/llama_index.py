@@ -197,8 +197,8 @@ def _read_window(chat: Context) -> list[ChatMessage]:
 
 
 def _without_blocks(messages: list[ChatMessage]) -> list[ChatMessage]:
-    """Filter out the messages that the store generated for the window, such as quotes of old
-    messages, so that they are not saved as part of the chat."""
+    """Filter out the messages that Context Store itself added to the window, such as recall
+    results. They must not be saved as part of the chat."""
     return [
         each
         for each in messages

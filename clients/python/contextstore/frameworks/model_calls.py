@@ -1,11 +1,10 @@
-"""Helps framework adapters fit a window to the model call that an agent is about to make.
+"""Helps the adapters for agent frameworks get a window that fits an agent's next model call.
 
-The window depends on that call's model, system prompt and tools. These are sent with each request
-instead of being saved on the context, because several agents may share one context.
+Several agents may share a context, each with its own model, system prompt and tools. So these
+settings are sent with each request instead of being saved on the context.
 
     context = AsyncCalledContext(store, "chat-42", budget=100_000)
-    window = await context.for_call(model, instructions, tools).window("parts", explain=True)
-    await (await context.latest()).append(answer)
+    window = await context.for_call(model, instructions, tools).window("openai")
 """
 
 from collections.abc import Callable
@@ -22,23 +21,24 @@ ContextT = TypeVar("ContextT", Context, AsyncContext)
 
 
 class _Calls(Generic[ContextT]):
-    """Base class that remembers the model, system prompt and tools of an agent's latest model call.
-    Later requests to the store reuse them, so that the chat's settings stay the same."""
+    """Base class that gives an agent framework a client for one chat. The client keeps the model,
+    system prompt and tools of the agent's latest model call, so that using it between calls does
+    not change the chat's settings."""
 
     def __init__(self, open: Callable[..., ContextT], settings: JsonObject) -> None:
         self._open: Callable[..., ContextT] = partial(open, **settings)
         self._model = settings.get("model")
         self.plain: ContextT = self._open()
-        """A client for the chat, for requests that need no system prompt or tools, such as deleting
-        it."""
+        """The chat's client object, without an agent's system prompt or tools attached. Used for
+        calls such as `info()`."""
         self._latest: ContextT | None = None
         self._call: JsonObject = {}
 
     def for_call(self, model: str | None, instructions: Any, tools: Any) -> ContextT:
-        """Return the chat's context object, configured with this model, system prompt and tools.
-        The object is reused until the arguments change.
+        """Return a client for this chat, configured with the given model, system prompt and tools.
+        It is cached until the arguments change.
 
-        Pass "" for no system prompt and [] for no tools. None selects the policy's defaults.
+        Pass "" for no system prompt, [] for no tools, or None for the policy's default.
         """
         call = {"model": self._model or model, "instructions": instructions, "tools": tools}
         if self._latest is None or call != self._call:
@@ -46,8 +46,9 @@ class _Calls(Generic[ContextT]):
         return self._latest
 
     def _resume(self, window: JsonObject) -> ContextT:
-        """Return a handle for the context that keeps using the model, system prompt and tools found
-        in `window`. This picks up where an earlier run or another process left off."""
+        """Return the client's context object, configured with the model, system prompt and tools of
+        a `window` read from the server. This lets a new run continue with the settings of an
+        earlier one."""
         if self._latest is None:  # A call may have begun while the window was read.
             instructions, tools = window.get("instructions", ""), window.get("tools", [])
             if instructions or tools:
@@ -74,9 +75,9 @@ class AsyncCalledContext(_Calls[AsyncContext]):
         super().__init__(partial(store.context, id), settings)
 
     async def latest(self) -> AsyncContext:
-        """Return a handle for the context that uses the model, system prompt and tools of the
-        agent's latest model call. If this object has seen no call yet, it fetches them from the
-        server."""
+        """Return a client for this chat, configured with the model, system prompt and tools that
+        the agent last used. These settings are fetched from the server if they are not known
+        locally."""
         if self._latest is not None:
             return self._latest
         try:  # Only a read at a version changes no settings.
@@ -87,16 +88,16 @@ class AsyncCalledContext(_Calls[AsyncContext]):
 
 
 class CalledContext(_Calls[Context]):
-    """A synchronous wrapper for a context that remembers which model, system prompt and tools an
-    agent last used. The window depends on all three, so later requests send the same ones."""
+    """Wraps a synchronous `Context`, and remembers the model, system prompt and tools that an agent
+    last used. Windows can then be fetched with those same settings."""
 
     def __init__(self, store: Store, id: str, **settings: Any) -> None:
         super().__init__(partial(store.context, id), settings)
 
     def latest(self) -> Context:
-        """Return a handle for the context that uses the model, system prompt and tools of the
-        agent's latest model call. If this object has seen no call yet, it fetches them from the
-        server."""
+        """Return the context, configured with the model, system prompt and tools of the agent's
+        latest model call. These settings are fetched from the server if they are not known
+        locally."""
         if self._latest is not None:
             return self._latest
         try:

@@ -56,22 +56,24 @@ AGAIN = "~again~"
 """The separator between a message's original id and a random suffix. The Agents SDK can repeat an
 id, so the suffix keeps the stored ids unique."""
 PLAIN_MEMBERS = ("type", "role", "content", "phase")
-"""The fields to keep when handing a plain chat message back to the Agents SDK. The SDK's converter
-for Chat Completions rejects any others."""
+"""The fields to keep when returning a message such as `{"role": "user", "content": "Hi"}` to the
+Agents SDK. The SDK's converter for Chat Completions rejects any others."""
 BREAKPOINT = "prompt_cache_breakpoint"
 """The field of a content block that asks the provider to cache the prompt up to that block. The
 Agents SDK drops other caching fields. For Claude, LiteLLM converts this one to Anthropic's form."""
 DENIED, FROM_USER = {"denied": True}, {"written_by": "user"}
-"""Metadata that helps the store choose which messages to keep in a window. `DENIED` marks the
-result of a tool call that the user refused. `FROM_USER` marks an assistant message that quotes the
-user."""
+"""Message metadata that helps compaction decide what to keep.
+
+`DENIED` marks the result of a tool call that the user refused. `FROM_USER` marks the transcript
+that one agent hands to the next, which holds the user's words although its role is `assistant`.
+"""
 
 Run: TypeAlias = RunContextWrapper[Any] | None
 """The type of the `wrapper` argument, in which the Agents SDK passes the current run's state to a
 session.
 
-Keep that argument on `get_items`, `add_items`, `pop_item` and `clear_session`. If one lacks it, the
-SDK passes it to none.
+The SDK passes it only if all four of `get_items`, `add_items`, `pop_item` and `clear_session`
+accept it, so keep it even where it is unused.
 """
 
 
@@ -250,11 +252,11 @@ class ContextStoreSession:
         return fitted
 
     async def _marked(self, items: list[Any], run: Run) -> list[Any]:
-        """Return `items`, with a metadata tag on those that carry user input under another role.
-        The tags help the policy decide what to keep in the window.
+        """Return the OpenAI Agents `items`, with metadata that helps compaction decide what to
+        keep.
 
-        Two kinds of item are tagged: a tool result saying that the user refused the call, and a
-        chat transcript handed from one agent to another.
+        A tool result is tagged if the user refused the call. A transcript handed over by another
+        agent is tagged as containing the user's words.
         """
         calls = _calls_in(items)
         outputs = (item for item in items if "output" in item and "call_id" in item)
@@ -271,8 +273,8 @@ class ContextStoreSession:
         return marked
 
     def _new_usage(self, run: Run) -> Any:
-        """Return the token usage of the model request that an agent run has made since it last used
-        this session, or None if it has made none."""
+        """Return the token usage of the first model request that `run` has made since the previous
+        call to this method, or None if there is none."""
         if run is None:
             return None
         requests = run.usage.request_usage_entries
@@ -282,10 +284,10 @@ class ContextStoreSession:
         return new[0] if new else None
 
     async def _in_window(self, chat: AsyncContext, window: Window, given: list[Any]) -> list[Any]:
-        """Shorten the input that the Agents SDK is about to send to the model (`given`).
+        """Apply the server's compaction to `given`, the messages that the Agents SDK is about to
+        send to the model.
 
-        Whatever the server has dropped, cut or summarized in `window` is changed in the same way in
-        the returned list.
+        Returns those messages, dropped, shortened or summarized to match `window`.
         """
         if not any(_is_rewritten(each) or is_compressed(each) for each in window.explanation):
             return given
@@ -323,7 +325,8 @@ class ContextStoreSession:
         return items + await self._items(seqs)
 
     async def _items(self, seqs: Iterable[int]) -> list[Any]:
-        """Fetch the original, unshortened messages with these seqs, in the Agents SDK's format."""
+        """Fetch the messages with these seqs from the chat's history, in the Agents SDK's format.
+        They are complete, even if the window has shortened them."""
         return [item for items in (await self._by_seq(seqs)).values() for item in items]
 
     async def _by_seq(self, seqs: Iterable[int]) -> dict[int, list[Any]]:
@@ -494,11 +497,8 @@ def _is_text(message: Mapping[str, Any]) -> bool:
 
 
 def _summaries(window: Window) -> list[tuple[int, dict[str, str]]]:
-    """Return the messages that the store itself added to a window, such as summaries and quotes.
-
-    Each is a `(seq, message)` pair, where `seq` identifies the chat message after which to insert
-    it.
-    """
+    """Return the messages that Context Store generated for a window, such as summaries, as `(seq of
+    the preceding chat message, generated message)` pairs."""
     found, seq = [], 0
     for message in window.messages:
         seq = max(seq, message["seq"] or 0)
@@ -521,11 +521,11 @@ def _changed_seqs(window: Window) -> set[int]:
 
 
 def _suits_a_chat_model(window: Window) -> bool:
-    """Return whether the window should be converted to the Agents SDK's format here, rather than on
-    the server.
+    """Return whether the client, rather than the server, should convert this window to the Agents
+    SDK's format.
 
-    The server converts for OpenAI's Responses API, which would lose the reasoning of models that
-    use other APIs.
+    This matters for models that do not use OpenAI's Responses API, because the server's conversion
+    would drop their reasoning.
     """
     changed = _changed_seqs(window)
     newest_id = ""
@@ -543,8 +543,9 @@ def _suits_a_chat_model(window: Window) -> bool:
 def _restored(window: Window, originals: dict[int, list[Any]]) -> Iterator[Any]:
     """Yield a window's messages in the Agents SDK's format.
 
-    `originals` holds the SDK's own version of each message, by seq. That version is used wherever
-    possible, to preserve provider-specific data such as reasoning.
+    `originals` maps each seq to the SDK items that were stored as that message. They are reused if
+    the window has not changed the message, which preserves provider-specific data such as
+    reasoning.
     """
     changed = _changed_seqs(window)
     # The SDK drops reasoning that follows another answer, so erased questions need placeholders.
@@ -593,8 +594,8 @@ def _for_the_sdk(item: dict[str, Any]) -> dict[str, Any]:
 
 
 def _key(item: Mapping[str, Any]) -> tuple[Any, ...]:
-    """Return a key that identifies a message, tool call or tool result, so that the SDK's copy can
-    be matched with the copy in the window."""
+    """Return a key for comparing messages, tool calls and tool results. It is used to recognize an
+    item from the Agents SDK among the items of a window."""
     if "role" not in item:
         return item.get("type"), item.get("call_id") or item.get("id"), str(item.get("summary"))
     content = item.get("content") or ""
@@ -604,9 +605,11 @@ def _key(item: Mapping[str, Any]) -> tuple[Any, ...]:
 
 
 def _kept(given: list[Any], items: list[Any]) -> Iterator[Any]:
-    """Yield the messages of a model call's input (`given`) that are still in the window (`items`).
+    """Filter the messages that the SDK is about to send to the model (`given`) down to those in the
+    window (`items`).
 
-    A plain message without an id is kept too, because the app may have added it without storing it.
+    Messages with neither an `id` nor a `call_id` are also kept, because the app may have added them
+    without storing them.
     """
     shown = {_key(item): item for item in items}
     ids = {item.get("id") for item in items}
@@ -623,11 +626,11 @@ def _kept(given: list[Any], items: list[Any]) -> Iterator[Any]:
 
 
 def _nested_in_window(nested: dict[str, Any], shown: Mapping[Any, Any]) -> dict[str, Any]:
-    """Trim the transcript that one agent hands to the next, so that it has only the tool calls and
-    results that are still in the window.
+    """Shorten the transcript that one agent hands over to the next, by removing the tool calls and
+    results that have left the window.
 
-    `nested` is the message that holds the transcript. `shown` maps `_key(message)` to each message
-    of the window.
+    `nested` is the message that contains the transcript. `shown` is a lookup table of the window's
+    messages.
     """
 
     def in_window(line: re.Match[str]) -> str:
@@ -647,8 +650,8 @@ def _nested_in_window(nested: dict[str, Any], shown: Mapping[Any, Any]) -> dict[
 
 
 def _merged(own: dict[str, Any], shown: Mapping[str, Any]) -> dict[str, Any]:
-    """Apply the window's shortening to a tool call or result. `own` is the SDK's original, and
-    `shown` is the same item as it appears in the window. Returns a new dict."""
+    """Return a copy of the SDK's tool call or result (`own`) with its arguments or output taken
+    from `shown`, the possibly shortened version in the window."""
     if own.get("id", NO_ID) != NO_ID and "id" not in shown:
         return dict(shown)  # Its reasoning has left the window, so OpenAI would reject the id.
     return {**own, **{name: shown[name] for name in ("output", "arguments") if name in shown}}

@@ -50,20 +50,21 @@ from contextstore.frameworks.model_calls import (
 from contextstore.policies import Policy
 
 OUTLINE = "data-pydantic-ai"
-"""The `type` of a content block that we add to stored messages in order to convert them back for
-Pydantic AI.
-
-The block holds the original message's JSON structure, without the content. It costs no tokens.
-"""
+"""The `type` of an extra content block that this adapter stores with a message. The block records
+the structure of the original Pydantic AI message, so that the original can be rebuilt. It costs no
+tokens."""
 OWN = "pydantic_ai"
-"""The label for data in a stored message that only Pydantic AI understands.
+"""The name under which data specific to Pydantic AI is stored in a message.
 
-Such content is stored as `{"type": "pydantic_ai", ...}`. A file's extra attributes are stored as
-`{"type": "file", "pydantic_ai": {...}, ...}`.
+It serves as a content type, `{"type": "pydantic_ai", ...}`, and as the key for a file's extra
+attributes, `{"type": "file", "pydantic_ai": {...}, ...}`.
 """
 HOLE = "$part"
-"""The key that marks a placeholder, as in `{"$part": "text"}`. A Pydantic AI message's texts and
-files are stored apart from the rest of its JSON. Placeholders show where to put them back."""
+"""The JSON key of a placeholder, as in `{"$part": "text"}`.
+
+When a Pydantic AI message is stored, its texts and files are taken out so that the server can
+shorten them. Placeholders show where to put them back.
+"""
 _CUT = re.compile(r" of message seq \d+ omitted \.\.\.]| omitted; read_message\(seq=\d+\)]")
 """Matches the end of the "… omitted" notice that the store inserts when it shortens a long text for
 the window."""
@@ -150,8 +151,8 @@ class _Run(AbstractCapability[Any]):
         self._window: Window | None = None
         """The window that was most recently sent to the model during this agent run."""
         self._known: set[object] = set()
-        """The keys of the prompts, answers and tool results that this agent run has already seen,
-        so that none is stored twice."""
+        """Identifies the prompts, answers and tool results that this agent run has already seen, so
+        that none is stored twice. The values come from `_keys`."""
         self._first_version: int | None = None
         """The window's version number at this agent run's first model call. It is used to tell
         whether the window has been compacted during the run."""
@@ -195,8 +196,8 @@ class _Run(AbstractCapability[Any]):
     async def _in_window(
         self, chat: AsyncContext, window: Window, given: list[ModelMessage]
     ) -> list[ModelMessage]:
-        """Return the messages to send to the model in place of Pydantic AI's own history (`given`).
-        Whatever `window` has dropped, shortened or summarized is changed likewise."""
+        """Return the Pydantic AI messages to send to the model. `given` is the agent's own history,
+        whose messages are dropped, shortened or summarized as needed to match `window`."""
         self._first_version = self._first_version or window.version
         differs = any(map(is_recalled, window.messages))
         differs |= any(map(is_compressed, window.explanation))
@@ -328,8 +329,8 @@ def _has_note(part: Any) -> bool:
 
 
 def _beginning(message: ModelMessage, part: Any) -> object:
-    """Return a lookup key for matching a Pydantic AI message part to its truncated copy in the
-    window. The key consists of the part's kind, timestamp and first characters."""
+    """Return a key that identifies a part of a Pydantic AI message even after its text was
+    truncated to fit the window."""
     beginning = str(getattr(part, "content", ""))[:32]
     return part.part_kind, getattr(part, "timestamp", message.timestamp), beginning
 
@@ -368,12 +369,14 @@ def _sent_by_tools(messages: Sequence[ModelMessage]) -> set[datetime]:
 
 
 def _metadata(part: JsonObject, from_tools: Container[datetime]) -> JsonObject:
-    """Return metadata for one part of a Pydantic AI message, to help the store decide what to keep
-    in the window.
+    """Return the metadata to store with one part of a Pydantic AI message. Compaction uses it to
+    decide what to keep:
 
-    - `written_by` names the real author, for example when a "user prompt" came from a tool. Such
-      prompts are recognized by their timestamps, given in `from_tools`.
-    - `in_force` marks an instruction that still applies, and so should stay in the window.
+    - `written_by` says whether the user or a tool wrote the part.
+    - `in_force` marks an instruction that still applies.
+
+    Pydantic AI labels some tool output as a user prompt. `from_tools` holds the timestamps of those
+    parts.
     """
     kind = part["part_kind"]
     if kind == "user-prompt":
@@ -407,8 +410,8 @@ def _is_framed_data(part: JsonObject) -> bool:
 def _stored(message: JsonObject, from_tools: Container[datetime]) -> Iterator[JsonObject]:
     """Convert a Pydantic AI request or response to one or more messages in the store's format.
 
-    Pydantic AI presents some tool output as user prompts. `from_tools` identifies those prompts by
-    timestamp, so that they can be marked as written by a tool.
+    `from_tools` holds the timestamps of user prompts that really are tool output. Those are stored
+    as written by a tool, not by the user.
     """
     groups: list[tuple[str, JsonObject, list[JsonObject]]] = []
     for part in message["parts"]:
@@ -438,10 +441,10 @@ def _stored(message: JsonObject, from_tools: Container[datetime]) -> Iterator[Js
 
 
 def _outlined(part: JsonObject, parts: list[JsonObject]) -> JsonObject:
-    """Move the content of a Pydantic AI message part into the list `parts`, in a format that the
-    server can count and shorten.
+    """Split a part of a Pydantic AI message into its content and the JSON around it.
 
-    Returns a copy of `part` with placeholders where its content was.
+    The content, such as text or a file, is appended to `parts`, so that the server can count and
+    shorten it. The rest is returned, with placeholders for the content.
     """
 
     def hole(type: str, **members: Any) -> JsonObject:
@@ -477,10 +480,10 @@ def _outlined(part: JsonObject, parts: list[JsonObject]) -> JsonObject:
 
 
 def _name_in_outline(part: JsonObject) -> str:
-    """Return the placeholder for one part of a message, such as `text` or `tool_call call_1`.
+    """Return a label for one part of a message, such as `text` or `tool_call call_1`.
 
-    A Pydantic AI message's structure and content are stored separately. Placeholders in the
-    structure show where each part belongs when the message is reassembled.
+    A Pydantic AI message is stored as its parts plus an outline of its structure. The label marks
+    the part's place in the outline, so that the message can be reassembled.
     """
     return f"{part['type']} {part.get('tool_call_id', '')}".strip()
 
@@ -616,8 +619,12 @@ def _restored(message: JsonObject) -> JsonObject:
 
 
 def _part_content(part: JsonObject, hole: JsonObject) -> Any:
-    """Convert a stored content block back to Pydantic AI's format. `hole` supplies details that the
-    store's format cannot express, such as the original JSON text of a tool call's arguments."""
+    """Convert one part of a stored message, such as a text or a tool call, back to Pydantic AI's
+    format.
+
+    `hole` holds extra details that were saved to make the round trip exact, such as the original
+    JSON text of a tool call's arguments.
+    """
     if part["type"] == "tool_call":
         return hole["written"] if _parsed(hole["written"]) == part["input"] else part["input"]
     if part["type"] == "tool_result":

@@ -266,7 +266,7 @@ class MaintenanceLimits:
     """Maximum size of the changes that are applied in memory but not yet written to the shards'
     SQLite databases. It limits memory use, and how much Raft log is replayed after a crash."""
     dirty_age_s_max: float = 5.0
-    """The seconds after which a change that was applied in memory is written to its shard's SQLite
+    """How many seconds a change may wait in memory before it is written to the shard's SQLite
     database."""
     shard_log_bytes_max: int = 16 * MIB
     """A shard's Raft log is truncated when it takes more than this many bytes of memory."""
@@ -560,9 +560,9 @@ class Settings:
     the stream skips messages and reports this with a `gap` event."""
 
     proposal_queue_bytes_max: int = 16 * MIB
-    """Maximum total size of the writes waiting to be appended to one shard's Raft log. Further
-    writes get a 503. If the maximum request size (`batch_bytes_max`) is larger, that is used
-    instead."""
+    """Maximum total bytes of the writes waiting to be appended to one shard's Raft log. Further
+    writes get a 503. The limit is raised to `batch_bytes_max` if needed, so that the largest
+    allowed request fits."""
     search_index: bool = setting(
         True, group=STORAGE,
         reason="index the words of messages for search and recall; give all nodes the same value; "

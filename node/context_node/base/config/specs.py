@@ -1,8 +1,8 @@
 """Helpers for declaring settings as the fields of a frozen dataclass.
 
-`setting()` declares one setting. Its flag, environment variable, validation and documentation are
-all derived from that declaration. `nested()` declares a field that holds another such dataclass.
-Users cannot configure any other field.
+`setting()` declares a field that users can configure. Its flag, environment variable, validation
+and documentation all come from that declaration. `nested()` declares a group of settings. Plain
+dataclass fields are internal.
 """
 
 import dataclasses

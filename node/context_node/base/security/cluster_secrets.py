@@ -68,8 +68,8 @@ class ClusterSecrets(Reloadable):
         ]
 
     def plain_api_keys(self) -> list[str]:
-        """Derive an API key from each cluster secret. The keys are returned unhashed, as a client
-        would send them."""
+        """Return an unhashed API key derived from each of the secrets that the nodes share. This
+        lets the command line call the local node without being given a key."""
         return [plain_key(key_id, secret) for key_id, secret in self._derived()]
 
     def _derived(self) -> list[tuple[str, str]]:

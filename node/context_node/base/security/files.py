@@ -17,8 +17,8 @@ class Reloadable(ABC):
     are invalid, a reload raises the subclass's error and keeps the old content."""
 
     def __init__(self, *paths: Path | None) -> None:
-        """Load the files at `paths` for the first time, and remember the paths for later
-        reloads."""
+        """Load keys, secrets or certificates from `paths`, and remember the paths for later
+        reloads. Paths that are None are ignored."""
         self._paths = [path for path in paths if path is not None]
         self.reload()
 

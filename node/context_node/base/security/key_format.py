@@ -13,8 +13,8 @@ import msgspec
 PREFIX = re.compile(r"[A-Za-z0-9._:~@-]{0,127}[._:~@-]")
 REQUESTS_PER_SECOND_MIN, REQUESTS_PER_SECOND_MAX = 0.01, 1_000_000
 UNKNOWN_TIME = "1970-01-01T00:00:00Z"
-"""A placeholder for an API key's creation time. It marks the key as coming from the Kubernetes
-operator."""
+"""The dummy creation time of API keys that come from the Kubernetes operator. Nodes recognize such
+keys by this value."""
 
 
 class Scope(StrEnum):
@@ -28,8 +28,8 @@ class Scope(StrEnum):
 
 @dataclass(frozen=True)
 class Identity:
-    """An authenticated API key, with its permissions and limits. It has no secret, and its id is
-    safe to log."""
+    """The id, permissions and limits of an authenticated API key. The key's secret is not included,
+    and the id is safe to log."""
 
     key_id: str
     name: str

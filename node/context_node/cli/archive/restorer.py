@@ -61,9 +61,8 @@ class RestoreReport:
     reached the archive."""
     policies: int = 0
     erased: dict[str, list[int]] = field(default_factory=dict)
-    """The messages that the archive still had but that were not restored, because they had been
-    erased since. Maps each context id to their seqs, or to `[0]` if the whole context was
-    erased."""
+    """The seqs of the messages that the restore left out because users had erased them, by context
+    id. `[0]` stands for a whole context."""
     failed: set[str] = field(default_factory=set)
     """The ids of the contexts that could not be restored, or that differ from the archive
     afterwards."""
@@ -99,9 +98,9 @@ class Restorable:
     window: WindowRecord
     last_seq: int
     unsealed: Mapping[int, CopiedMessage]
-    """Any answer that was still streaming when the context was archived, and all later messages, by
-    seq. These come from the context's row in Postgres, because the messages table holds only final
-    messages."""
+    """The unfinished end of an archived chat, by seq: an answer that was still streaming, and all
+    messages after it. Postgres keeps these in the context's own row, because the messages table
+    holds only final messages."""
     preamble: bytes = b""
     """The context's system prompt and tool definitions, serialized as the nodes store them."""
 
@@ -153,7 +152,7 @@ class Restorer:
         self._client, self._archive, self._progress = client, archive, progress
         self._concurrency, self._resume = concurrency, resume
         self._policies: set[str] = set()
-        """The names of the archive's policies."""
+        """The names of the policies found in the Postgres archive that is being restored."""
         self._done = 0
         self._known = known
 
@@ -187,7 +186,8 @@ class Restorer:
         self.report.policies = len(records) - len(found["kept_policies"])
 
     async def run(self) -> RestoreReport:
-        """Restore all contexts. Raises `ArchiveError` or `WorkFailed`."""
+        """Restore all contexts from the Postgres archive into the cluster. Raises `ArchiveError` or
+        `WorkFailed`."""
         async with aclosing(self._archive.contexts()) as rows:
             await for_each(self._newest(rows), self._context, self._concurrency)
         return self.report
@@ -315,8 +315,11 @@ class Restorer:
                 self._count(0, 0, len(content))
 
     async def _page(self, context: Restorable, first: int) -> list[CopiedMessage]:
-        """Read a page of consecutive messages from seq `first`. Raises `ContextFailed` if `first`
-        is missing or a message is damaged, and `ArchiveError` if the read fails."""
+        """Read a page of a context's messages from the archive, starting at seq `first`.
+
+        Raises `ContextFailed` if a message is missing or damaged, and `ArchiveError` if the read
+        fails.
+        """
         row, last = context.row, context.last_seq - len(context.unsealed)
         if first > last:
             return [context.unsealed[first]]

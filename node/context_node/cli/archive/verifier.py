@@ -46,9 +46,8 @@ AGAIN_S = 3.0
 may just have been deleted, which takes a moment to reach the archive."""
 
 SUSPECTS_MAX = 10_000
-"""The maximum number of contexts to recheck after finding them in the archive but not in the
-cluster. The recheck avoids false alarms about chats that were just deleted. Beyond this limit, they
-are reported without one."""
+"""The maximum number of contexts that get a second check before they are reported as existing only
+in the archive. The second check avoids false alarms about chats that were deleted a moment ago."""
 
 LATE = "not archived yet"
 
@@ -248,10 +247,10 @@ class Verifier:
         return found is not None and found["revision"] == read_meta(record).revision
 
     async def _count_unsealed(self, row: ArchivedContextRow, after: int, last: int) -> int:
-        """Count the messages with `after < seq <= last` that Postgres holds in its contexts table.
+        """Count a context's provisionally archived messages with `after < seq <= last`.
 
-        The messages table accepts only final messages. So an answer that is still streaming, and
-        everything after it, is kept in the contexts table for the time being.
+        These are an answer that is still streaming and any messages after it. Until the answer
+        ends, Postgres holds them in the context's own row instead of the messages table.
         """
         with suppress(ArchiveError, *MALFORMED):
             if (record := await self._archive.record(row)) and read_unsealed(record):
@@ -262,10 +261,10 @@ class Verifier:
     async def _unreadable(
         self, context_id: str, incarnation: int, upto: int, failure: Exception
     ) -> None:
-        """Report that a context could not be verified because downloading it from the cluster
-        failed.
+        """Report that a context could not be downloaded from the cluster for verification.
 
-        Gaps in the archive are a possible cause, so any up to seq `upto` are reported too.
+        Also report messages up to seq `upto` that the archive lacks. They could explain the
+        failure, because the cluster reads old messages from the archive.
         """
         # The context may have been purged since it was listed, which is not an error.
         present = await find_context(self._client, context_id)
@@ -281,8 +280,8 @@ class Verifier:
         self._found("unreadable", context_id, f"the cluster does not return it: {failure}")
 
     async def _stray(self, stray: Stray) -> None:
-        """Report the archived messages described by `stray` as left over, unless the cluster turns
-        out to have them or they have just been erased."""
+        """Double-check archived messages that appear to be orphaned, and report them if they are.
+        They are not reported if the cluster has them, or if they have since left the archive."""
         found = await find_context(self._client, stray.id)
         if found is not None and int(found["incarnation"]) != stray.incarnation:
             found = None
@@ -306,8 +305,8 @@ class Ranges:
     "…"."""
 
     count: int = 0
-    """How many seqs have been added to this set, including any that are left out when it is
-    printed."""
+    """The total number of message seqs added. It stays exact even when there are too many to list
+    in the report."""
     ranges: list[tuple[int, int]] = field(default_factory=list)
 
     def add(self, seq: int) -> None:
@@ -333,7 +332,8 @@ class Comparison:
     archive."""
 
     messages: int = 0
-    """The number of compared messages."""
+    """How many of the context's messages were compared with their copies in the Postgres
+    archive."""
     size_bytes: int = 0
     missing: Ranges = field(default_factory=Ranges)
     """Messages that the archive does not have."""
@@ -346,8 +346,8 @@ class Comparison:
     """The number of messages that were not compared, because they are newer than the last archived
     one."""
     digest: bytes = b""
-    """A hash of the messages that were checked against the archive, in the cluster's JSON Lines
-    export format. Used for the checksum that is printed after a restore."""
+    """A hash of the compared messages, as the cluster exported them. It goes into the checksum that
+    is printed after a restore."""
 
 
 async def compare_messages(
@@ -358,13 +358,14 @@ async def compare_messages(
     upto: int,
     unsealed: Mapping[int, CopiedMessage] | None = None,
 ) -> Comparison:
-    """Compare a context's messages in the cluster with their copies in the archive, up to seq
-    `upto`.
-
-    `incarnation` tells this context apart from deleted ones with the same id. The archive stores a
-    streaming answer and the messages after it separately; pass those in `unsealed`, by seq.
+    """Compare a context's messages 1 to `upto` with their copies in the Postgres archive.
 
     Raises `ContextStoreError` or `ArchiveError` if either side cannot be read.
+
+    Args:
+        incarnation: Tells this context apart from deleted ones with the same id.
+        unsealed: The archived copies of an unfinished answer and any later messages,
+            by seq. The archive keeps these outside its table of messages.
     """
 
     async def read(chunks: AsyncIterator[bytes]) -> Comparison:

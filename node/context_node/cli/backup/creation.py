@@ -177,8 +177,11 @@ class BackupRequest:
         is_full: bool,
         warnings: Sequence[str] = (),
     ) -> Manifest:
-        """Write a backup to `destination`, with a progress bar. The cluster's log of erasures is
-        saved there first, so that no restore brings erased data back. Raises `BackupError`."""
+        """Write a backup to `destination`, with a progress bar. Raises `BackupError`.
+
+        Also saves a list of the erased chats and messages, so that restoring an older backup cannot
+        bring them back.
+        """
         with ProgressBar("backup", 100, unit="%", quiet=self.quiet) as bar:
 
             def show(done: Progress) -> None:

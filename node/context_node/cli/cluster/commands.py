@@ -38,8 +38,8 @@ POLL_EVERY_S = 0.5
 """Seconds between two requests for the cluster's state in `cluster status --wait` and `--watch`."""
 
 STUCK_POLLS_MAX = 6
-"""How many consecutive polls may find that no replica can be moved off a node, before `cluster
-drain` stops waiting and reports why."""
+"""`cluster drain` gives up after more than this many status checks in a row show that no replica
+can be moved off the node."""
 
 
 @asynccontextmanager

@@ -106,7 +106,8 @@ def backup_line(view: ClusterView) -> str:
 
 
 def service_lines(view: ClusterView) -> list[str]:
-    """Return a status line for each external service, such as the archive, across all nodes."""
+    """Return one line per external service, such as the Postgres archive, that says whether it is
+    off, healthy or failing."""
     lines = []
     for service in OutsideService:
         if (found := view.services.get(service)) is None:

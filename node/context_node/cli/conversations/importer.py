@@ -142,10 +142,11 @@ class Importer:
             await self._client.request("DELETE", path)
 
     async def _switch(self, path: str, head: int | None, count: int) -> None:
-        """Make the branch that ends at seq `head` the current one in an imported chat.
+        """Choose which branch an imported chat shows, if edits have given it several. `head` is the
+        seq of that branch's last message.
 
-        Does nothing unless the chat still has exactly the `count` imported messages, so as not to
-        disturb someone who is already using it.
+        `count` is the number of imported messages. If the chat has grown since, someone is using
+        it, and it is left alone.
         """
         try:
             await self._client.request("PUT", f"{path}/branch", {"head": head, "if_seq": count})
@@ -156,8 +157,8 @@ class Importer:
     async def _prepare(self, path: str, conversation: Conversation) -> tuple[int, int]:
         """Create or update the context into which a conversation will be imported.
 
-        Returns (number of messages already stored, last seq of the active branch). The second value
-        is -1 for a deleted context.
+        Returns the number of messages already stored, and the seq of the message from which the
+        chat currently continues. That seq is -1 if the context is deleted.
         """
         config = dict(conversation.config)
         if self._options.model is not None:
@@ -188,12 +189,11 @@ class Importer:
         return int(found["last_seq"]), int(found["head_seq"])
 
     async def _check_same(self, path: str, messages: list[dict[str, Any]]) -> None:
-        """Check that the existing context at the API path `path` holds the conversation that is
-        being imported.
+        """Raise `ImportFailed` if the context at the URL path `path` already holds a different
+        conversation than `messages`.
 
-        Stored messages are compared with `messages` by position, skipping erased ones. Raises
-        `ImportFailed` if the last pair differs. Other differences may be edits, so they are only
-        counted in the import's report.
+        This is decided by the last position at which both have a message. Earlier differences may
+        just be edits, so they are only counted in the import's report.
         """
         different: list[int] = []
         last = 0

@@ -30,8 +30,8 @@ class PolicyMissing(Exception):
 
 
 class ExportedPolicies:
-    """Fetches and caches the named policies for an export. `say` is called with a warning for each
-    policy that cannot be exported."""
+    """Fetches the policies that exported chats refer to by name, each only once. `say` is called
+    with a warning if a policy cannot be exported."""
 
     def __init__(self, client: AsyncStore, say: Callable[[str], None]) -> None:
         self._client = client
@@ -40,8 +40,11 @@ class ExportedPolicies:
         self._fields: dict[str, dict[str, Any]] = {}
 
     async def fields(self, name: str) -> dict[str, Any]:
-        """Return the JSON fields that describe the policy `name` in an exported context. They hold
-        its name and, if readable, its settings, so that an import can recreate it."""
+        """Return the JSON fields to export with each context that uses the policy `name`.
+
+        They include the policy's settings, if those can be read, so that an import can recreate the
+        policy.
+        """
         async with self._lock:
             if name not in self._fields:
                 self._fields[name] = await self._read(name)

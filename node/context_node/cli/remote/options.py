@@ -1,8 +1,7 @@
-"""Shared options and signal handling of the commands that call a node.
+"""Shared options and signal handling for the CLI commands that call a node.
 
-The defaults are the address, key and certificate of the node on this machine. A node's container
-has the node's settings in its environment. So `kubectl exec demo-0 -- contextstore cluster status`
-needs neither a URL nor a key.
+By default, a command takes the local node's address, key and certificate from the environment. So
+`kubectl exec demo-0 -- contextstore cluster status` needs neither a URL nor a key.
 """
 
 import asyncio
@@ -90,7 +89,8 @@ def where_option(help: str = "Only contexts with this metadata field.") -> Decor
 
 
 def selector_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add `--prefix` and `--where`, which select the contexts of a user."""
+    """Add the options `--prefix` and `--where` to a click command. They select contexts by id
+    prefix and by metadata."""
     prefix = click.option(
         "--prefix",
         metavar="TEXT",
@@ -173,10 +173,11 @@ def own_key(url: str) -> str | None:
 
 
 def trusted(url: str) -> ssl.SSLContext:
-    """Return the TLS context for connecting to `url`. Raises `CannotStart`.
+    """Return the TLS context for connecting to the node at `url`.
 
-    A local node is verified by its own certificate. Other nodes are verified by the PEM text in
-    `CONTEXTSTORE_CA_CERT`, or else by the system's certificate authorities.
+    For a node on this machine, it trusts the certificate in `CONTEXTSTORE_TLS_CERT_FILE`, if set.
+    Otherwise it trusts the CAs in `CONTEXTSTORE_CA_CERT`, or by default the system's. Raises
+    `CannotStart` if a certificate cannot be loaded.
     """
     authorities = os.environ.get("CONTEXTSTORE_CA_CERT", "").strip()
     try:

@@ -283,8 +283,11 @@ class ClusterAdmin:
         return found[0]
 
     async def _advance(self, epoch: int) -> None:
-        """Store the caller's fencing token (`epoch`) before an admin change, so that later changes
-        from callers with an older token are refused. An epoch of 0 is ignored."""
+        """Record the caller's fencing token, `epoch`, unless it is 0.
+
+        The cluster then refuses admin requests with a lower token, such as those of an operator
+        process that has been replaced.
+        """
         # Only the system group stores the epoch, so this is a separate command before the change. A
         # change that a replaced administrator began a moment earlier still takes effect, which is
         # unwanted but safe.

@@ -23,7 +23,7 @@ class ClusterClock:
     the median of all nodes' clocks, the median is used. Times are Unix milliseconds."""
 
     own_ms: Callable[[], int]
-    """Returns the time of this machine."""
+    """Returns this machine's uncorrected time, in Unix milliseconds."""
     monotonic_s: Callable[[], float]
     logged_ms: Callable[[], int]
     """Returns the newest timestamp in the Raft log entries that this node has applied, in Unix
@@ -35,9 +35,9 @@ class ClusterClock:
         """The time that each other node last reported, by node number. A value is (that node's Unix
         milliseconds, this node's monotonic seconds when the report arrived)."""
         self._alone: tuple[int, float] | None = None
-        """The last trusted time since this node lost contact with all other nodes, as (Unix
-        milliseconds, monotonic seconds). It is used to detect jumps of the system clock. None while
-        the node is in contact."""
+        """A reference point for detecting jumps of the system clock while no other node is
+        reachable. It pairs the last trusted time (Unix milliseconds) with a reading of the
+        monotonic clock (seconds). None while other nodes are reachable."""
 
     def hear(self, node: int, clock_ms: int) -> None:
         """Record the current time that another node has reported, in Unix milliseconds."""

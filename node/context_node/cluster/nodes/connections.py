@@ -19,7 +19,8 @@ from context_node.cluster.transport.handshake import PeerIdentity
 from context_node.cluster.transport.mesh import Absence, RequestHandler, Transport
 
 ASK_ONCE_S = 1.0
-"""Timeout of a one-off request on a temporary connection (`MemberConnections.ask_once`)."""
+"""Seconds to wait for another node's response when `MemberConnections.ask_once` connects to it for
+a single request."""
 
 MessageHandler = Callable[[PeerIdentity, bytes], None]
 

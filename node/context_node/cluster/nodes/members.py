@@ -47,8 +47,8 @@ class Members:
     """
 
     def __init__(self, store: ReplicaStore, name: str, revision: int) -> None:
-        """Start with an empty member list. `name` is this node's name, and `revision` is the newest
-        version of log commands that it supports."""
+        """Start with an empty list of cluster members. `name` is this node's name, and `revision`
+        is the newest version of the Raft command format that the node understands."""
         self.name = name
         self.revision = revision
         self.number = 0
@@ -62,8 +62,8 @@ class Members:
         self._reported: tuple[NodeRecord, ...] = ()
         """The cluster's member list as last received from another node."""
         self._reported_level = 1
-        """The highest feature level that other nodes have reported for the cluster. The level rises
-        when an upgrade enables new features."""
+        """The highest version of the Raft command format that other nodes have reported as being in
+        use in the cluster."""
         self._moved: dict[int, tuple[str, str]] = {}
         """Address changes that other nodes have announced but that the replicated member list does
         not show yet. Maps a node's number to (new address, old address in the member list)."""
@@ -190,7 +190,8 @@ class Members:
         return peer.node != 0 and peer.cluster_id == self.cluster_id
 
     def _record(self, number: int) -> NodeRecord | None:
-        """Return the current or removed member with this number; None if it is unknown."""
+        """Look up a node by its number, even if it has been removed from the cluster. Returns None
+        for an unknown number."""
         system = self.system_state()
         if system is not None and number in system.nodes:
             return system.nodes[number]
@@ -199,17 +200,17 @@ class Members:
     # --- feature level, and a copy on disk ----------------------------------------------------
 
     def level(self) -> int:
-        """Return the cluster's feature level, a number that determines which Raft commands the
-        nodes may use.
+        """Return the version of the set of Raft commands that the cluster may use.
 
-        Just after an upgrade it may be too low, which only delays this node's use of new commands.
+        It rises after an upgrade. This node may learn of that late, which is harmless: it just
+        starts using the new commands later.
         """
         system = self.system_state()
         return max(self._reported_level, system.level if system is not None else 1)
 
     def check_level(self) -> None:
-        """Raise RuntimeError if the cluster uses a newer version of log commands (feature level)
-        than this node supports."""
+        """Raise RuntimeError if this node's release is too old for the protocol version that the
+        cluster uses."""
         if (level := self.level()) > self.revision:
             raise RuntimeError(
                 f"The cluster is at feature level {level}, but this node supports only"

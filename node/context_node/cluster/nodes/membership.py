@@ -297,8 +297,8 @@ class Membership:
 
 @dataclass(eq=False)
 class ClusterBootstrap:
-    """Gets a starting node into a cluster: the one that its data belongs to, one that it joins, or
-    a new one. Call `check_cluster` first, then `enter`."""
+    """Makes a node a cluster member at startup. The node rejoins its previous cluster, joins an
+    existing one, or creates a new one. Call `check_cluster` first, then `enter`."""
 
     store: ReplicaStore
     members: Members
@@ -307,12 +307,9 @@ class ClusterBootstrap:
 
     def __post_init__(self) -> None:
         self._begins: asyncio.Future[str] | None = None
-        """A future that tells this node to stop trying to join a cluster and create a new one
-        instead.
-
-        It is resolved with the new cluster's id at an administrator's request. None unless the node
-        is trying to join.
-        """
+        """A future that resolves if an administrator tells this node to create a new cluster
+        instead of joining one. Its result is the new cluster's id. None unless the node is trying
+        to join."""
 
     @property
     def is_waiting(self) -> bool:

@@ -52,8 +52,8 @@ TRANSFER_ATTEMPTS = 3
 number is small because each attempt can block the shard's writes for one election timeout."""
 
 HAND_OVER_S = 2.0
-"""Maximum time that a stopping node waits for other nodes to lead its shards and to commit pending
-writes."""
+"""How many seconds a node that is shutting down may spend handing the leadership of its shards to
+other nodes and finishing pending writes."""
 
 HAND_OVER_AGAIN_S = 0.05
 """Interval at which a stopping node tries again to hand the shards that it still leads to other
@@ -181,8 +181,8 @@ class ConfChanges:
             await self._change(leader, changes)
 
     async def _change(self, leader: Replica, changes: list[tuple[int, int]]) -> None:
-        """Propose a change to a shard's replicas, and wait until both phases of Raft's joint
-        consensus are complete."""
+        """Change a shard's Raft membership, and wait until the change has fully taken effect. Each
+        change is a pair of a `ChangeKind` and a replica id."""
         engine = self.store.running_engine()
         try:
             with leader.guarding():
@@ -228,8 +228,8 @@ class ConfChanges:
             )
 
     def _end_quarantine(self, _node: int, led: ReportedShard) -> None:
-        """Delete this node's corrupt copy of a shard, once the leader's report (`led`) shows that
-        this node has left the shard's Raft group."""
+        """Delete this node's corrupt copy of a shard, if the node is no longer in the shard's Raft
+        group. `led` lists the group's members, as reported by its leader."""
         if led.shard in self.store.quarantined and all(
             host_node(member) != self.members.number for member in led.members
         ):

@@ -108,7 +108,7 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """The number of replicas that each shard should have, or 0 if the node has no copy of the
     cluster's settings yet."""
     revision: int = 1
-    """The newest version of log commands that the node's release supports."""
+    """The newest version of the Raft command format that this node understands."""
     has_slow_disk: bool = False
     archive: ArchiveView | None = None
     """How far the Postgres archive lags behind this node; None without an archive."""
@@ -175,7 +175,8 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     """The sending node's current time, in Unix milliseconds. None means unknown, because the sender
     has failed and cannot send a full report."""
     disk_room_bytes: int | None = None
-    """Disk space available for new data, rounded down; None if the node has plenty."""
+    """Roughly how many bytes of new data fit on the sending node's disk. None if that is
+    `ROOM_BYTES_MAX` or more."""
 
 
 Arguments = TypeVarTuple("Arguments")
@@ -247,7 +248,7 @@ def encode_result(result: Any) -> bytes:
 
 
 def encode_error(error: ApiError) -> bytes:
-    """Encode the response to a failed call."""
+    """Encode an error as the response to another node's RPC."""
     if isinstance(error, NotShardLeader):
         return _encode((_NOT_HERE, (error.message, {**error.details, "leader": error.leader})))
     return _encode((to_result(error).code, (error.message, dict(error.details))))

@@ -134,8 +134,8 @@ WithText = (
     | RebuildWindow
     | PinMessage
 )
-"""The Raft log commands that can carry message text. They need extra care in a context with erased
-messages, since they may hold a copy of the erased text."""
+"""The commands that can carry message text. A late retry of one can put erased text back into the
+Raft log, whose files must then be wiped again."""
 
 
 def load_context(
@@ -236,11 +236,11 @@ def found_for(
 
 
 def may_have_erased_text(command: Command, state: ShardState) -> bool:
-    """Return whether a command that had no effect may still have put erased text back into the Raft
-    log. If so, the log's files must be wiped again.
+    """Return whether an ignored command may contain text that a user has erased. If so, the Raft
+    log's files must be wiped of it.
 
-    For example, a client retries an append after the user has erased that message. The retry is
-    ignored, but its log entry contains the message's text.
+    For example, a client retries an append after the user has erased that message. The retry
+    changes nothing, but it has written the text to the log again.
     """
     # `BeginWithdrawal` carries no text itself, but earlier appends may carry the erased text among
     # their candidates for recall.
@@ -306,7 +306,8 @@ def id_rows(context: Context, ids: Sequence[str], store: StateStore) -> dict[str
 
 
 class AppliedRows:
-    """A view of a shard's database in which a running command sees its own unsaved `changes`.
+    """Reads a shard's database on behalf of the Raft command being applied. The results include
+    that command's `changes`, which are not saved yet.
 
     The changes of all earlier commands must already be in the database. Methods raise
     `StorageError` if a read fails.

@@ -1,7 +1,7 @@
 """Runs slow work on a large window in a thread, so that it does not block the event loop.
 
-The thread loads its own copy of the shard's state from the database. It must get the same result as
-the event loop would, because other replicas may do the same work without a thread.
+The thread works on its own copy of the shard's state, loaded from the database. Using a thread must
+never change the result, or replicas could diverge.
 """
 
 from collections.abc import Callable, Sequence
@@ -32,8 +32,8 @@ class MachineCopy(NamedTuple):
     store: StateStore
 
     def apply(self, index: int, command: Command) -> CommandOutcome:
-        """Apply the Raft log command at `index` to this copy of the state machine, and return its
-        outcome."""
+        """Apply a command to this copy of a shard's state, leaving the live state untouched.
+        `index` is the command's position in the Raft log."""
         machine, context_of = self.machine, self.machine.contexts.get
         command = without_references(command, context_of, self.store)
         outcome = machine.apply(index, command, found_for(command, machine, context_of, self.store))
@@ -58,12 +58,12 @@ def work_on_copy(
     items: Sequence[Item] | None,
     job: Callable[[MachineCopy], Result],
 ) -> Result:
-    """Run `job` on a scratch copy of a shard's state, and return its result. Safe to call from any
-    thread.
+    """Load one context into a scratch copy of its shard, and return `job(copy)`. Safe to call from
+    any thread.
 
-    Only the context `context_id` is loaded into the copy. It is read from `store`, which must be up
-    to date and must not change during the call. Pass the window's entries as `items` if they are
-    already in memory. Raises `StorageError`.
+    The database `store` must be up to date, and must not change during the call. If the context's
+    window is already in memory, pass its messages as `items` to avoid reading them again. Raises
+    `StorageError`.
     """
     with store.reader() as reader:
         machine = read_machine(reader.applied(), reader.policies())
@@ -74,8 +74,11 @@ def work_on_copy(
 
 
 def adopt(machine: Machine, copy: Machine) -> None:
-    """Update a shard's in-memory state (`machine`) from a `copy` to which a worker thread has
-    applied a command. `machine` must not have changed since it was copied."""
+    """Update a shard's in-memory state, `machine`, to match `copy`.
+
+    Slow commands are applied to a copy in a worker thread, and this brings their result back.
+    `machine` must not have changed in the meantime.
+    """
     contexts = machine.contexts
     # Update the contexts in place, because requests may hold references to them.
     for context_id, new in copy.contexts.items():

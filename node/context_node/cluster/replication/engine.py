@@ -50,9 +50,8 @@ takes only microseconds.
 """
 
 JOINING_TURNS = 5
-"""How many extra event loop iterations a batch of Raft log writes stays open for a request that is
-waiting to join it. This gives the request time to wake up and share the batch's fsync. See
-`LogWriter.next_batch`."""
+"""How many event loop iterations to delay a write to the Raft log after waking a waiting request.
+The delay lets that request add its own entry, so that both share one fsync."""
 
 
 class Engine:
@@ -295,8 +294,8 @@ class Engine:
         """Do all of a replica's pending Raft work: send messages, queue log writes, apply committed
         entries and serve reads.
 
-        After an fsync, `persisted` tells raft-rs what is now on disk. It is the sequence number
-        that raft-rs gave to the last synced write.
+        raft-rs numbers its log writes. After an fsync, pass the number of the last write that
+        reached the disk as `persisted`.
         """
         if replica.failure is not None or self.writer.failure is not None or replica.is_installing:
             return
@@ -356,12 +355,8 @@ class Engine:
         return True
 
     def _records_durable(self, promises: list[tuple[Replica, int]]) -> None:
-        """Tell replicas that their writes to the Raft log have been fsynced, so that they can
-        commit and apply entries.
-
-        `promises` has a pair for each write: the replica, and the number that raft-rs gave the
-        write.
-        """
+        """Tell replicas that their writes to the Raft log are on disk, so that they can commit and
+        apply entries. `promises` lists the writes as (replica, write id)."""
         for replica, number in promises:
             self._drain(replica, number)
         self._send_outbox()
@@ -444,8 +439,8 @@ class LogWriter:
         self._on_failure = on_failure
         self._gathered: list[ShardRecord] = []
         self._promises: list[tuple[Replica, int]] = []
-        """The replicas to notify once the next batch of Raft log writes has been fsynced. Each is
-        paired with the number by which raft-rs identifies its write."""
+        """The replicas that wait for the next fsync of the Raft log, as (replica, serial number of
+        its write) pairs."""
         self._has_changes = False
         """Whether the Raft log has a maintenance change, such as a truncation, that still has to be
         saved to disk."""
@@ -461,16 +456,16 @@ class LogWriter:
         self._quiet_turns = 0
         self._opened_at = 0.0
         self._joining: deque[asyncio.Future[None]] = deque()
-        """Futures that wake waiting requests when the next batch of log writes opens, so that their
-        writes share one fsync."""
+        """One future for each request that is delaying its write in order to share an fsync. They
+        resolve when another write to the Raft log begins."""
         self._idle: asyncio.Event = asyncio.Event()
         self._idle.set()
 
     # --- batches ------------------------------------------------------------------------------
 
     def gather(self, replica: Replica, number: int, record: bytes) -> None:
-        """Queue a replica's encoded write (`record`) for the next commit to the Raft log. Once the
-        write is on disk, the replica's `on_durable` is called with `number`, the write's id."""
+        """Queue a replica's `record` for the next batch of writes to the Raft log. `number`
+        identifies the record, and is passed to `replica.on_durable` once it is on disk."""
         self._gathered.append((replica.shard, record))
         self._promises.append((replica, number))
 

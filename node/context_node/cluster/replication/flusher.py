@@ -26,9 +26,11 @@ FLUSH_PREPARATIONS = 3
 further pass handles the messages that arrived during the one before."""
 
 SLICE_BYTES, THREAD_ABOVE_BYTES = 8 << 10, 64 << 10
-"""Limits that keep the compression of new messages from blocking the event loop. It yields to other
-tasks after every `SLICE_BYTES`, and a message larger than `THREAD_ABOVE_BYTES` is compressed in a
-thread. For smaller messages, a thread costs more than it saves."""
+"""Sizes that keep message compression from blocking the event loop.
+
+Other tasks get a turn after every `SLICE_BYTES` compressed. A message larger than
+`THREAD_ABOVE_BYTES` is compressed in a thread, which is not worth the overhead for smaller ones.
+"""
 
 
 class Source(Protocol):
@@ -42,10 +44,10 @@ class Source(Protocol):
 
 
 class Flusher:
-    """Writes the changes that a replica has buffered in memory to its SQLite database.
+    """Writes a replica's buffered changes to its SQLite database.
 
-    Create it while the replica has no buffered changes. `on_storage_error` is called if a write
-    that a request is waiting for fails.
+    The buffer must be empty when the flusher is created. If a request triggers a flush and the
+    flush fails, `on_storage_error` is called.
     """
 
     def __init__(
@@ -61,8 +63,8 @@ class Flusher:
         self.stored_term = source.applied_term
         self.durable_index = source.applied_index
         """The index of the newest Raft log entry whose effects have been fsynced in the replica's
-        database. The log may be truncated only up to this index (rule P7 in
-        `docs/internals/rules.md`)."""
+        database. Later entries must stay in the log, because they are needed to recover from a
+        crash."""
         self.durable_term = source.applied_term
         self.members_index = source.applied_index
         """The Raft log index of the latest applied membership change. The database is fsynced soon
@@ -91,8 +93,8 @@ class Flusher:
             self.dirty_since = now
 
     def note_members(self, index: int) -> None:
-        """Record that Raft log entry `index` has changed the shard's set of replicas, so that the
-        database is fsynced soon."""
+        """Record that the shard's membership changed at Raft log entry `index`. This schedules an
+        fsync of the database, so that a crash does not bring the old membership back."""
         self.members_index = index
 
     def note_durable(self, index: int, term: int) -> None:

@@ -14,8 +14,8 @@ large as a MiB, and decompressing it blocks the event loop."""
 
 
 SMALL_QUERY_BYTES = 64 << 10
-"""If a query for a chat's messages returns fewer bytes than this, the next query asks for more
-rows. Reading starts with a single row, because messages can be very large."""
+"""A chat's history is read in growing batches, starting with one message, because messages can be
+very large. The batch size grows whenever a batch has fewer bytes than this."""
 
 
 def hot_rows(replica: Replica, context: Context, first: int, last: int) -> Iterator[StoredMessage]:

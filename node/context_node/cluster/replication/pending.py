@@ -34,8 +34,8 @@ NO_LEADER = "This shard has no leader now; try again shortly."
 IS_BEHIND = "This node has not applied the shard's newest writes yet; try again shortly."
 
 SNAPSHOT_RETRY_TICKS = 50
-"""If a follower has not requested any of a snapshot for this many Raft ticks, the leader offers the
-snapshot again. The first offer may have been lost, and Raft itself would wait forever."""
+"""How many Raft ticks a leader waits for a follower to start or continue downloading a snapshot,
+before offering it again. The first offer may have been lost, and Raft itself would wait forever."""
 
 
 @dataclass(slots=True)
@@ -64,23 +64,25 @@ class Proposals:
         return len(self._waiting)
 
     def add(self, index: int, proposal: Proposal) -> None:
-        """Register a write that the leader has appended to its log at `index`. If a write from an
-        earlier term still waits for that index, the older write fails with `outcome_unknown`."""
+        """Track a client's write while it waits to be committed at `index` in the Raft log. If a
+        write from an earlier term is still waiting at that index, fail that one with
+        `outcome_unknown`."""
         if (replaced := self._waiting.get(index)) is not None:
             _give_up(replaced)
         self._waiting[index] = proposal
         self.queued_bytes += proposal.size
 
     def at(self, index: int) -> Proposal | None:
-        """Return the pending write that was proposed at this Raft log index, or None. The write is
-        not removed, so that it can still be failed if applying its entry raises an exception."""
+        """Return the pending write at this Raft log index, or None. The write stays pending, so
+        that its caller can still be notified if applying it fails."""
         return self._waiting.get(index)
 
     def done(self, index: int, proposal: Proposal) -> None:
-        """Stop tracking a write once the Raft log has been applied up to its `index`.
+        """Stop tracking a pending write (`proposal`), now that the Raft log entry at its `index`
+        has been applied.
 
-        A write that still has no result was overwritten in the log by another leader. Its caller
-        gets the error `outcome_unknown` (rule P13 in `docs/internals/rules.md`).
+        If that did not complete the write, another leader has overwritten its entry. The write then
+        fails with `OutcomeUnknown` (rule P13 in `docs/internals/rules.md`).
         """
         _give_up(proposal)
         del self._waiting[index]
@@ -116,7 +118,8 @@ class Proposals:
         self._has_stepped_down = any(one.since is not None for one in self._waiting.values())
 
     def give_up(self) -> None:
-        """Fail all pending writes with `outcome_unknown`."""
+        """Stop waiting for Raft to commit the pending writes. Each caller gets an error saying that
+        its write may or may not have succeeded."""
         for proposal in self._waiting.values():
             _give_up(proposal)
         self._waiting.clear()
@@ -159,8 +162,8 @@ class PendingReads:
 
     @property
     def has_unasked(self) -> bool:
-        """Whether any waiting read still needs a Raft ReadIndex request. That request asks the
-        leader how far this replica must catch up before it serves the read."""
+        """Whether there are waiting reads for which no Raft ReadIndex request has been sent yet.
+        ReadIndex asks the leader how far a replica must catch up to serve fresh data."""
         return bool(self._unasked)
 
     def add(self, future: "asyncio.Future[None]", tick: int) -> None:
@@ -169,10 +172,11 @@ class PendingReads:
         self._unasked.append(Reader(future, tick))
 
     def ask(self, boot: bytes, tick: int) -> None:
-        """Send one Raft ReadIndex request for all newly queued reads. The leader's reply says how
-        far this replica must catch up before serving them.
+        """Ask the leader how far this replica must catch up before it can serve the newly queued
+        reads (Raft's ReadIndex).
 
-        `boot` identifies this run of the node, which keeps request ids unique across restarts.
+        `boot` differs at each start of the node, which keeps request ids unique. `tick` is the
+        current time in Raft ticks.
         """
         if not self._unasked:
             return
@@ -186,9 +190,11 @@ class PendingReads:
         # Otherwise there is no leader to ask. The next tick tries again.
 
     def serve(self, states: Sequence[ReadState], applied: int) -> None:
-        """Handle the leader's replies to Raft ReadIndex requests. Each reply in `states` gives the
-        log index that this replica must apply before certain waiting reads may proceed. Reads
-        resume at once if `applied`, the replica's current index, is already high enough."""
+        """Resume waiting reads when the leader replies to their Raft ReadIndex requests.
+
+        Each reply in `states` names a log index. If this replica has not `applied` its log that
+        far, the reads wait until it has.
+        """
         for index, context in states:
             for reader in self._asked.pop(context, (0, []))[1]:
                 self._ahead.append((index, reader))
@@ -208,11 +214,11 @@ class PendingReads:
         self._ahead = waiting
 
     def tick(self, tick: int, *, is_applying: bool) -> None:
-        """Handle the timeouts of waiting reads: repeat requests that the leader has not answered,
-        and fail reads that have waited too long.
+        """Retry or time out the waiting reads. `tick` is the current time in Raft ticks.
 
-        Pass `is_applying=True` while the replica is working through a backlog of committed entries.
-        Reads that are only waiting for that backlog then do not time out.
+        A read first asks the leader for its commit index, then waits for this replica to apply the
+        log that far. The second wait does not time out while the replica is busy applying entries
+        (`is_applying`).
         """
         if not self:
             return
@@ -225,7 +231,8 @@ class PendingReads:
             self._ahead = [one for one in self._ahead if _is_in_time(one[1], tick, IS_BEHIND)]
 
     def fail(self, reason: str) -> None:
-        """Refuse all waiting reads."""
+        """Fail all reads that are waiting for the replica to catch up, with
+        `Unavailable(reason)`."""
         asked = [reader for _, waiting in self._asked.values() for reader in waiting]
         for reader in (*self._unasked, *asked, *(reader for _, reader in self._ahead)):
             if not reader.future.done():
@@ -237,8 +244,10 @@ class PendingReads:
 
 class HeldMessages:
     """Holds back outgoing Raft messages until the log writes that they depend on have been fsynced.
-    For example, a vote must be on disk before it is sent. See rules P1 and P2 in
-    `docs/internals/rules.md`."""
+    For example, a vote must be on disk before it is sent.
+
+    See the durability rules in `docs/internals/rules.md` (P1 and P2).
+    """
 
     def __init__(self) -> None:
         self._newest_record = 0
@@ -248,8 +257,8 @@ class HeldMessages:
         return bool(self._held)
 
     def note_record(self, number: int) -> None:
-        """Note that write number `number` to the Raft log has been queued. Later messages to other
-        replicas may have to wait until that write is on disk."""
+        """Remember the sequence number of the latest write queued for the Raft log, so that
+        outgoing Raft messages can be held until it is on disk."""
         self._newest_record = number
 
     def hold(
@@ -279,7 +288,8 @@ class HeldMessages:
 
 
 class SnapshotAnnouncements:
-    """Tracks the followers that were offered a snapshot, so that a lost offer can be repeated."""
+    """Tracks when the leader told each lagging follower to download a Raft snapshot, so that it can
+    tell the follower again if the message was lost."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
@@ -330,11 +340,11 @@ def _is_in_time(reader: Reader, tick: int, reason: str) -> bool:
 
 
 class ApplyPace:
-    """Makes a node's replicas pause briefly after applying an expensive Raft log entry, such as one
-    that reads a whole window.
+    """Makes a node pause briefly after applying an expensive Raft log entry, such as one that reads
+    a whole window.
 
-    Without pauses, a series of such entries could monopolize the event loop or exhaust the memory
-    (promise S1 in `docs/promises.md`). Other shards may still apply small appends during a pause.
+    Otherwise a series of such entries could starve requests or exhaust the memory. Other shards may
+    still apply small appends during a pause.
     """
 
     PAUSE_S, LONG_PAUSE_S = 0.001, 0.02
@@ -344,15 +354,14 @@ class ApplyPace:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.pauses_after: int | None = None
-        """After applying an expensive Raft log entry, a node briefly stops applying others so that
-        requests can run. This is the shard that caused the current pause, or None if there is no
-        pause."""
+        """The shard that has just applied an expensive Raft log entry, or None. While this is set,
+        the node pauses applying entries so that requests get a turn."""
         self.on_pause: Callable[[], None] = lambda: None
-        """Called at the end of the short pause that follows an expensive Raft log entry. The node
-        uses it to shrink its cache of contexts."""
+        """A callback with which the node shrinks its cache of contexts. It runs after a slow Raft
+        log entry has been applied and waiting requests have had a chance to run."""
         self.copying = asyncio.Lock()
-        """Held while a thread works on a copy of a large context. Each copy takes much memory, so a
-        node makes only one at a time."""
+        """A lock that lets the node copy only one large context at a time, to limit memory use. A
+        context is copied so that slow work on it can run in a thread."""
         self.proposing = asyncio.Lock()
         """Lets a node propose only one slow command at a time, such as the compaction of a large
         window. It is held until the command is applied."""

@@ -82,8 +82,8 @@ class Watch:
         self._heard[node] = self._ticks
 
     def forget(self, node: int) -> int:
-        """Stop reporting a node as unresponsive, until it has sent another message. Returns the
-        number of Raft ticks since its last one."""
+        """Stop watching a node for silence, and return for how many Raft ticks it has been silent.
+        Watching resumes with the node's next message."""
         return self._ticks - self._heard.pop(node, self._ticks)
 
     def tick(self) -> list[int]:

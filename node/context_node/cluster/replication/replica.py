@@ -213,8 +213,8 @@ class Replica:
         self._loop = loop
         self._pace = pace
         self._loaded_bytes = 0
-        """Bytes of messages read from the database for the current batch of Raft log entries. Above
-        `LOADED_BYTES_MAX`, the replica yields to the event loop."""
+        """The bytes read from the database while applying the current batch of Raft log entries.
+        Once this exceeds `LOADED_BYTES_MAX`, the replica pauses to let other tasks run."""
         self._appended = 0
         """The number of messages appended while applying the current batch of Raft log entries.
         Above a limit, the replica pauses so that other tasks can run."""
@@ -224,8 +224,8 @@ class Replica:
         self._proposals = Proposals()
         self.reads = PendingReads(group)
         self._compared: str | None = None
-        """The id of the consistency check for which this replica must now hash its data, or None if
-        none is pending."""
+        """The id of a pending check that all replicas of the shard hold the same data, or None.
+        This replica has yet to hash its data for that check."""
         self.deferred: Sequence[CommittedEntry] = ()
         """Committed log entries that the replica has put off applying, for example because its
         database is busy or an earlier command is still running in a thread."""
@@ -236,15 +236,15 @@ class Replica:
         """The decoded command of the next Raft log entry, if applying that entry had to be
         postponed. Keeping it saves decoding it again on each retry."""
         self._applying: asyncio.Task[tuple[Machine, CommandOutcome] | None] | None = None
-        """The background task that is working on a Raft log entry too slow to apply on the event
-        loop, or None if there is none. Later entries wait for it."""
+        """The background task that is processing a slow Raft log entry, if any. Later entries are
+        not applied until it has finished."""
         self.ticks = 0
         """Number of Raft timer ticks so far. The replica measures its timeouts in them."""
         self.announced = SnapshotAnnouncements(group)
         self.held = HeldMessages()
         self.is_installing = False
-        """Whether a snapshot is about to replace this replica, which takes no part in Raft until
-        then."""
+        """Whether this replica's data is about to be replaced with a Raft snapshot. The replica
+        takes no part in Raft in the meantime."""
         self.is_quiesced = False
         """Whether the shard is idle and has stopped its Raft timers and heartbeats, to save CPU
         time."""
@@ -255,13 +255,16 @@ class Replica:
     # --- requests -----------------------------------------------------------------------------
 
     def propose(self, command: Command) -> Awaitable[CommandResult]:
-        """Submit a write to Raft. Await the return value to get the write's result, once it has
-        been fsynced on a majority of replicas and applied (promise H3 in `docs/promises.md`).
+        """Submit a write to Raft, and return an awaitable for its result.
+
+        The result arrives only after the write has been fsynced on a majority of replicas and
+        applied, as `docs/promises.md` guarantees.
 
         Raises:
             Overloaded: Too many writes are pending.
             StorageLimitExceeded: The write exceeds the caller's storage limit.
-            Unavailable: This replica is not the leader, or the write does not fit on the disk.
+            Unavailable: This replica is not the leader, or the write does not fit on the
+                disk.
         """
         if isinstance(command, ContextWrite) and command.rules.compaction_revision > self.level():
             command = msgspec.structs.replace(command, rules=self.rules_in_force(command.rules))
@@ -333,10 +336,10 @@ class Replica:
             raise Overloaded(TOO_MANY_WRITES, retry_after_s=1)
 
     def rules_in_force(self, rules: Rules) -> Rules:
-        """Return `rules`, limited to the version of the window-shortening algorithm that the whole
-        cluster has enabled. During a rolling upgrade, that may be older than this node's version.
+        """Return `rules` with its version of the compaction algorithm capped at the one that the
+        cluster has enabled. This keeps old and new nodes in agreement during a rolling upgrade.
 
-        Use this for reads and new writes, but not for entries already in the Raft log.
+        Use it for reads and new writes, but not for entries already in the Raft log.
         """
         # A cluster of 0.2 that was never finalized has level 1, but already follows revision 2.
         revision = max(OLDEST_REVISION, self.level())
@@ -400,8 +403,8 @@ class Replica:
             self._on_work(self)
 
     def note_snapshot(self) -> None:
-        """Record that a follower has just requested part of a Raft snapshot from this leader. This
-        restarts the timeout after which the leader would offer the snapshot again."""
+        """Record that a follower is still downloading a Raft snapshot, so that this leader does not
+        time out and offer the snapshot again."""
         self.announced.note_request(self.ticks)
 
     def expect_snapshot(self) -> None:
@@ -409,8 +412,8 @@ class Replica:
         self.is_installing = True
 
     def note_role(self, role: int) -> None:
-        """Handle a change of this replica's Raft role. If it no longer leads, its pending writes
-        start to time out."""
+        """Handle a change of this replica's Raft role. If it is no longer the leader, start a
+        timeout for the writes that are still waiting to be committed."""
         if role != Role.LEADER:
             self._proposals.note_step_down(self.ticks)
 
@@ -508,11 +511,11 @@ class Replica:
         return True
 
     def _report_erasures_and_usage(self, first_event: int, first_charge: int) -> None:
-        """Log the erasures of the Raft command that was just applied, and add its token usage to
-        the metrics.
+        """Log any erasures made by the Raft command that was just applied, and add any model token
+        usage that it recorded to the metrics.
 
-        `first_event` and `first_charge` are the lengths that the state machine's audit and usage
-        lists had before the command.
+        The command's entries start at `changes.audit[first_event]` and
+        `changes.charges[first_charge]`.
         """
         changes = self.machine.changes
         if self.shard != SYSTEM_SHARD:
@@ -547,11 +550,13 @@ class Replica:
         return not (self.flusher.lock.locked() or self.flusher.steps())
 
     def _must_wait(self, index: int, command: Command, *, reads_rows: bool) -> bool:
-        """Return whether applying a committed Raft command has to be postponed.
+        """Return whether a committed Raft command has to wait before it is applied.
 
         For example, a command that reads the database (`reads_rows`) waits while the database is
-        locked. A slow command waits for a background task to do its work, and this method starts
-        that task.
+        locked.
+
+        As a side effect, this starts a background task for a command that would block the event
+        loop. The command then waits for that task.
         """
         if self._pace is not None:
             after = self._pace.pauses_after
@@ -581,12 +586,13 @@ class Replica:
     async def _apply_to_copy(
         self, index: int, command: WindowCommand
     ) -> tuple[Machine, CommandOutcome] | None:
-        """Apply a slow command in a thread, using a copy of the state machine so that the event
-        loop is not blocked. Returns the updated copy and the command's outcome. After an error it
-        returns None, and the caller falls back to applying the command directly.
+        """Apply a slow Raft command in a thread, so that it does not block the event loop.
 
-        Do not cancel this coroutine: the database could then be closed while the thread is still
-        using it.
+        The thread works on a copy of the state machine. Returns that copy and the command's
+        outcome. Returns None after an error, and the caller then applies the command on the event
+        loop.
+
+        Do not cancel this coroutine, or the database could be closed while the thread is using it.
         """
         try:
             return await self.on_copy(
@@ -705,7 +711,8 @@ class Replica:
 
     @property
     def is_idle(self) -> bool:
-        """Whether the replica works and has no pending requests, messages or snapshots."""
+        """Whether the replica has no requests, Raft messages or snapshots to handle. False if the
+        replica has failed."""
         is_waiting = self._proposals or self.reads or self.announced or self.held or self.deferred
         return not (is_waiting or self.is_installing or self.failure is not None)
 
@@ -755,10 +762,8 @@ class Replica:
     async def on_copy(
         self, context_id: str, job: Callable[[MachineCopy], Result], *, is_long: bool = False
     ) -> Result:
-        """Run `job` on a scratch copy of the shard's state, and return its result.
-
-        Only the context `context_id` is loaded into the copy. Changes to the copy do not affect the
-        replica.
+        """Run `job` on a throwaway copy of one context's state, and return its result. Whatever the
+        job changes, the replica is not affected.
 
         The job runs in a thread if `is_long` is true or the context has a long history. Raises
         `Unavailable` if the replica has stopped or cannot write to its database.

@@ -145,11 +145,11 @@ class ReplicaStore:
             raise StorageFailed(self.directory.path, "start", what)
 
     def remove_leftovers(self, recovered: dict[int, RecoveredShard]) -> None:
-        """At startup, delete the unused database files that a crash may have left behind.
-        `recovered` lists the replicas that are still in use, according to the Raft log.
+        """Delete the unused database files that a crash may have left behind. `recovered` holds the
+        replicas that were found in the Raft log at startup.
 
-        If the log was corrupt, the files of unlisted shards are kept, because they may be the last
-        copy of the data.
+        If the log was corrupt, a shard that is missing from `recovered` keeps its files. They may
+        be the last copy of its data.
         """
         directory = self.directory
         kept = [directory.state_path(shard, found.generation) for shard, found in recovered.items()]
@@ -165,11 +165,11 @@ class ReplicaStore:
     def open(
         self, engine: Engine, recovered: dict[int, RecoveredShard], *, is_replicated: bool
     ) -> None:
-        """Open the replicas found in the Raft log (`recovered`), and run them in `engine`. Raises
-        `StorageError` if one cannot be opened.
+        """Open this node's replicas at startup, and run them in `engine`. `recovered` is what the
+        Raft log holds for each shard.
 
-        Pass `is_replicated=True` if other nodes have the data too. Replicas with corrupt databases
-        are then skipped without an error.
+        Raises `StorageError` if a replica cannot be opened. If other nodes have the data too
+        (`is_replicated`), a corrupt replica is skipped instead.
         """
         self.engine = engine
         for shard, found in recovered.items():
@@ -182,8 +182,8 @@ class ReplicaStore:
     def close(self, is_clean: Callable[[], bool] = lambda: False) -> None:
         """Close the Raft log and all of the replicas' databases.
 
-        `is_clean` should return True if all deleted data has been wiped from the files. That fact
-        is saved, so that the next start can skip wiping them.
+        `is_clean` tells whether the files are free of traces of deleted data. If so, the next start
+        skips wiping such traces.
         """
         engine, log = self.engine, self.log
         if engine is not None:

@@ -18,7 +18,7 @@ class ShardDirectory:
         self._replicas: dict[int, Replica] = {}
 
     def open(self, replicas: dict[int, Replica]) -> None:
-        """Make `replicas`, keyed by shard number, available to requests."""
+        """Start serving requests from this node's `replicas`, which are keyed by shard number."""
         self._replicas = replicas
         self.closed_reason = None
 
@@ -45,15 +45,18 @@ class ShardDirectory:
         return replica
 
     async def current(self, shard: int) -> Replica:
-        """Return this node's replica of a shard, after waiting until it has applied all
-        acknowledged writes. Reads from it are then linearizable (promise H5 in `docs/promises.md`).
-        Raises `Unavailable` if there is no such replica or it cannot catch up."""
+        """Return this node's replica of a shard, once it has applied all acknowledged writes. This
+        makes reads from it linearizable (see docs/promises.md, H5).
+
+        Raises `Unavailable` if the node has no such replica, or the replica cannot catch up.
+        """
         replica = self.replica(shard)
         await replica.read_barrier()
         return replica
 
     def held(self, shard: int) -> Replica | None:
-        """The replica of a shard; None if this node has none or is not serving."""
+        """Return this node's replica of a shard. Returns None if there is none, or if the node is
+        not accepting requests."""
         return self._replicas.get(shard) if self.closed_reason is None else None
 
     @property

@@ -114,8 +114,9 @@ class PeerConnection(asyncio.Protocol):
 
     @property
     def roots(self) -> tuple[bytes, ...]:
-        """The keys with which the other node may authenticate, one for each valid cluster secret.
-        After the handshake, only the key that it used remains."""
+        """The keys that the other node may use to authenticate this connection. Before the
+        handshake, there is one for each valid cluster secret. Afterwards, there is only the one
+        that was used."""
         return self._handshake.roots
 
     # --- sending ------------------------------------------------------------------------------

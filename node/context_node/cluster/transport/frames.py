@@ -33,9 +33,11 @@ CHARGE_BYTES_MIN = 512
 keeps the queue from holding a huge number of tiny messages."""
 
 WRITE_HIGH_BYTES = 256 * 1024
-"""The high-water mark of a socket's write buffer. Above it, outgoing messages wait in the
-connection's own queue, where urgent ones can still overtake large transfers. It is also the
-approximate size limit for a batch of small messages."""
+"""How many bytes may be buffered on a socket to another node. Further messages wait in a queue,
+where urgent ones can go first.
+
+Small messages are also sent in batches of about this size.
+"""
 
 WRITE_LOW_BYTES = 64 * 1024
 

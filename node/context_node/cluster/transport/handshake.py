@@ -203,8 +203,11 @@ class Handshake:
         return HandshakeRefused(reason, self._say(_Refused(reason), self._label_out()))
 
     def _anonymous_rejection(self, reason: str) -> HandshakeRefused:
-        """Build the error that refuses an unauthenticated peer without revealing `reason` to it.
-        The listening side responds only "refused", and the connecting side sends nothing."""
+        """Build the error that ends a handshake with an unauthenticated peer, keeping `reason`
+        secret from that peer.
+
+        If the peer opened the connection, it is told only "refused". Otherwise it is told nothing.
+        """
         body = _encode(_Refused("refused"))
         return HandshakeRefused(
             reason, _header(body) + body + _NO_PROOF if self._expects is None else b""

@@ -286,10 +286,10 @@ class Transport:
             retry += 1
 
     async def _hold(self, link: _Link, connection: PeerConnection) -> PeerConnection:
-        """Wait until the connection to a peer is lost.
+        """Wait until the connection to a peer is lost, and return the lost connection.
 
-        If the cluster's secret changes during the wait, this reconnects with the new secret without
-        losing messages. Returns whichever connection was in use last.
+        This may not be the one that was passed in. When the cluster's shared secret is rotated,
+        this method switches to a new connection and keeps waiting.
         """
         while True:
             # `lost` belongs to the socket. `wait` does not cancel it if this task is cancelled.
@@ -407,11 +407,9 @@ class Transport:
         return connection
 
     def _compare_secrets(self, connection: PeerConnection) -> None:
-        """Reconnect to another node once it has switched to a new cluster secret.
-
-        Two nodes have a connection in each direction. If the incoming `connection` uses a different
-        secret than the outgoing one, the outgoing one is reopened.
-        """
+        """Reopen our outgoing connection to a peer if the peer's incoming `connection` uses a
+        different cluster secret. This is how a node notices that its peer has rotated the
+        secret."""
         link = self._links.get(connection.peer.node) if connection.peer is not None else None
         if (
             link is not None

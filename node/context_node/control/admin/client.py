@@ -151,8 +151,8 @@ class AdminClient:
     async def put_policy(self, name: str, body: dict[str, Any]) -> Any:
         """Create or replace a named policy.
 
-        This skips the check that the nodes have the API key for the policy's summary model or
-        webhook. Kubernetes may still be delivering that key to the pods.
+        A policy may need an API key to call a model or webhook. It is accepted even if the nodes
+        lack that key, because Kubernetes may still be delivering it to the pods.
         """
         return await self._request("PUT", f"/policies/{quote(name, safe='')}?check_key=false", body)
 

@@ -17,7 +17,7 @@ class NodeCondition(StrEnum):
     RESTARTING = "restarting"
     """The node has crashed several times within minutes."""
     FAILED = "failed"
-    """The node has exited because of an error, which it was still able to report."""
+    """The node reported a fatal error to the other nodes and exited."""
     SECRET_MISMATCH = "secret_mismatch"
     """The node does not have the cluster's secret."""
     STALLED = "stalled"

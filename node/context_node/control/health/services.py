@@ -44,7 +44,8 @@ class ServiceView(msgspec.Struct, frozen=True):
 
     @property
     def is_failing(self) -> bool:
-        """Whether the service is known to be failing, as opposed to healthy or still connecting."""
+        """Whether this external service, such as Postgres, is known to be failing. False while the
+        node is still connecting to it."""
         return not self.is_healthy and self.cause != CONNECTING.cause
 
 
@@ -61,12 +62,13 @@ class ServiceHealth:
         """How many calls to the external service have failed, by cause."""
 
     def count(self, cause: str) -> None:
-        """Count a failed call."""
+        """Count a failed call to an external service, such as Postgres, under its `cause`."""
         self.failures[cause] += 1
 
     def set_failing(self, cause: str, reason: str) -> None:
-        """Mark the service as failing. `cause` is one word, such as `login`, and `reason` is a
-        sentence without secrets."""
+        """Record that calls to an external service, such as Postgres, are failing. `cause` is a
+        one-word code, such as `login`. `reason` explains it in a sentence, and must not contain
+        secrets."""
         self.view = ServiceView(False, cause, reason)
 
     def set_healthy(self) -> None:

@@ -33,8 +33,9 @@ class Demand:
 
     size: int
     costs: Mapping[int, int]
-    """Maps each candidate node's number to how many changes it would take to place the shard there:
-    0 if it is there already. Must not include the nodes that are always chosen (`fixed`)."""
+    """The cost of placing the shard on each candidate node, by node number. The cost is the number
+    of changes needed, so 0 if the shard is already there. Nodes in `fixed` are always chosen, and
+    must not be listed."""
     fixed: tuple[int, ...] = ()
     """The nodes whose replica of this shard must not be moved, such as nodes that are down but may
     come back. These replicas do not count when the load is balanced between nodes."""
@@ -76,8 +77,8 @@ class _Flow:
         shared = sorted(name for name, nodes in Counter(machines.values()).items() if nodes > 1)
         names = sorted(set(zones.values()))
         self._domains = {node: [1 + names.index(zone)] for node, zone in zones.items()}
-        """For each node, the numeric ids of the failure domains that it belongs to: its zone,
-        followed by its machine if other nodes run on that machine too."""
+        """Maps each node to its failure domains, as `[zone number]`. A node that shares its machine
+        with others has `[zone number, machine number]`."""
         self._parents = [0] * (1 + len(names) + len(shared))
         for node, machine in machines.items():
             if machine in shared:

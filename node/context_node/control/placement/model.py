@@ -53,8 +53,8 @@ class ClusterInfo:
     """A cluster's nodes and shards, as the input for planning where replicas and leaders go."""
 
     nodes: tuple[NodeInfo, ...]
-    """The cluster's nodes. A node that holds a replica but is not listed here counts as dead and
-    draining."""
+    """The cluster's nodes. The planner treats any unlisted node as dead, and moves its replicas
+    elsewhere."""
     shards: tuple[ShardInfo, ...]
     replication_factor: int
     system_shard: int
@@ -79,8 +79,7 @@ class Promote:
     replica_ids: tuple[int, ...]
     """The ids of the non-voting replicas that become voters in this change."""
     removes: tuple[int, ...]
-    """The ids of the voting replicas to remove from the shard, in the same Raft membership change
-    that promotes any new voters."""
+    """The ids of the voting replicas that this Raft membership change removes from the shard."""
 
 
 @dataclass(frozen=True, slots=True)

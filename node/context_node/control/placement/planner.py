@@ -429,9 +429,11 @@ class _View:
     def _promote(
         self, shard: ShardInfo, ready: Sequence[ReplicaInfo], leavers: Sequence[ReplicaInfo]
     ) -> Promote | str | None:
-        """Plan a Raft membership change that makes the new replicas in `ready` voters, and removes
-        as many of the old voters in `leavers` as is safe. If no change is safe, return a message
-        that says why."""
+        """Plan a Raft membership change that swaps a shard's old replicas for new ones.
+
+        All replicas in `ready` become voters. As many of `leavers` are removed as is safe. If no
+        change is safe, returns a string that says why.
+        """
         voters = _voters(shard)
         live_min = min(self._wanted(shard), len(self._live(voters)))
         for count in range(len(leavers), -1, -1):

@@ -36,8 +36,8 @@ LINE_BYTES_MAX = 12 * PIECE_CHARS_MAX + 256
 escaping can take up to 12 bytes per character."""
 
 PIECE_INTERVAL_S = 0.02
-"""The minimum seconds between two reads from a request in which an app streams an answer. Reading
-less often saves CPU time."""
+"""While an app streams an answer to the node, the node reads the request body at most once in this
+many seconds. Fewer, larger reads save CPU time."""
 
 Result = TypeVar("Result")
 _SMALL_BODY: dict[str, Any] = {"is_body_optional": True, "body_bytes_max": lambda _: 1024}
@@ -102,11 +102,10 @@ async def release_lease(call: Call, context_id: str, lease: str, query: ReleaseQ
     is_waiting=True,
 )
 async def send_live_text(call: Call, context_id: str) -> None:
-    """Send the unsaved text of an answer to its live readers.
+    """Show an answer's newest text to readers without saving it.
 
-    While a model generates an answer, use this to show its newest text to the clients that are
-    following the chat. Keep the request open, and write one line of JSON for each update. This does
-    not save the answer.
+    Use this while a model generates an answer, so that the clients following the chat see it grow.
+    Keep the request open, and write one line of JSON for each update.
     """
     check_content_type(call.request, (JSON_LINES, JSON))
     call.service.leases.check_level()

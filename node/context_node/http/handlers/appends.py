@@ -69,8 +69,8 @@ from context_windows.window.items import SYSTEM_ROLES
 routes = Routes("Messages", is_frequent=True, statuses=(201,), errors=WRITE_ERRORS)
 
 REFERENCED_FILES_MAX = 4
-"""Limits how much stored file data one append may attach by reference, without uploading it again.
-The limit is this many times the maximum size of one file."""
+"""A message can attach an already stored file by giving its download path. In one request, such
+files may add up to this many times `file_bytes_max`, the size limit for a single file."""
 
 PAGE_MAX = 200
 """Maximum number of stored messages that an append sends back if the client asks for them with
@@ -158,12 +158,11 @@ def _operation(
 async def _with_lease(
     call: Call, context_id: str, response: AppendResponse, lease: str, last: NewMessage
 ) -> AppendResponse:
-    """Update the client's lease after an append, and return `response` with the lease's status
-    added.
+    """Update the lock (lease) that an app holds while it generates an answer, and return `response`
+    with the lock's status added.
 
-    A lease is a lock that one process of an app holds while it generates an answer. If the `last`
-    appended message is a finished answer, the lease is released. Otherwise it is acquired or
-    renewed.
+    `last` is the last message just appended. If it ends the answer, the lock is released. Otherwise
+    the lock is acquired or renewed.
     """
     leases = call.service.leases
     # An error here must not hide that the append has succeeded.
@@ -297,13 +296,13 @@ def _response(call: Call, result: Appended, is_batch: bool, is_repaired: bool) -
 
 
 async def read_upload(call: Call, context_id: str | None, is_replacement: bool = False) -> "Upload":
-    """Read a request body that contains messages, and extract their base64-encoded files. Raises an
-    `ApiError` if the body is invalid.
+    """Read the messages in a request body, and extract their base64 attachments for separate
+    storage. Raises an `ApiError` if the body is invalid.
 
     Args:
-        context_id: The context whose stored files the messages may refer to, if any.
-        is_replacement: Whether the messages will replace part of the window, as a summary
-            does. If so, their files stay inline where possible.
+        context_id: The context in which to look up references to stored files, if any.
+        is_replacement: True if the messages replace part of the window, as a summary
+            does. Attachments are then left in the messages where possible.
     """
     limits = call.limits
     check_content_type(call.request, (JSON,))
@@ -399,9 +398,11 @@ class Upload:
             self.json = b"".join(pieces)
 
     async def resolve_references(self, service: Service, context_id: str) -> None:
-        """A message can attach an already stored file by giving its download path. Load all such
-        files, and treat them as if they had been uploaded in this request. Raises an `ApiError` if
-        one does not exist or they are too large."""
+        """Load the stored files that this request's messages refer to by download path, and treat
+        them as newly uploaded.
+
+        Raises an `ApiError` if a file does not exist, or if the files are too large in total.
+        """
         body, references = await in_thread(_references, self.json, self._limits.json_depth_max)
         if not references:
             return
@@ -430,9 +431,10 @@ class Upload:
         self.json = msgspec.json.encode(body)
 
     def with_contents(self, json: bytes) -> bytes:
-        """Replace the file placeholders in `json` with the base64 content that the client sent.
+        """Put the request's attachments back into `json` as base64. They were replaced with
+        placeholders when the request was parsed.
 
-        Use this when a response returns the request's own messages without storing them.
+        Use this for a response that echoes the request's messages without storing them.
         """
         return self._with_contents(without_keys(json, {self._key}), set(self._found))
 
@@ -488,10 +490,11 @@ def _references(json: bytes, depth_max: int) -> tuple[Any, list[tuple[FileField,
 
 
 def _size_with(json: bytes, stubs: Iterable[Stub], digests: set[bytes]) -> int:
-    """Return the size that a message's JSON would have with some of its attachments embedded as
-    base64.
+    """Predict a message's size if attachments were embedded in its JSON as base64, to check it
+    against the size limit.
 
-    `stubs` describes all its attachments, and `digests` has the hashes of those to embed.
+    `stubs` are the attachments' placeholders in `json`. `digests` selects the attachments to embed,
+    by hash.
     """
     more = (stub.base64_chars - STUB_CHARS for stub in stubs if stub.digest in digests)
     return len(json) + sum(more)

@@ -191,9 +191,10 @@ async def switch_branch(
 
 
 async def _withheld(call: Call, view: ContextView, body: ContextBody) -> ContextView:
-    """Apply the request's `withheld_seq`, if it has one, and return the updated `view`.
+    """Keep recall from sharing this chat's messages up to `body.withheld_seq` with the user's other
+    chats. Does nothing if that field is not set.
 
-    Messages up to that seq will not be quoted in the user's other chats.
+    Returns the up-to-date description of the context.
     """
     if not body.withheld_seq:
         return view

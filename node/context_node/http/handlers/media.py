@@ -1,8 +1,8 @@
 """Delivers attached files to clients: as downloads, as base64 inside JSON, or as download paths.
 
-A stored message holds only a placeholder, or *stub*, for each file. Stubs contain a random string,
-the *file key*, so that users cannot forge them. Clients must see neither, so every response with
-stored messages passes through this module.
+A stored message holds only a placeholder (*stub*) for each file. Stubs contain a secret, so that
+users cannot forge them. Every response with stored messages must therefore pass through this
+module, which replaces the stubs.
 
 Uploaded files are untrusted. Any type that a browser could run as a page or script is served as
 `application/octet-stream`.
@@ -158,8 +158,11 @@ async def _send_file(
 
 
 def window_keys(preview: TrialResult) -> set[str]:
-    """Return the random strings that mark file placeholders in a previewed window. The caller needs
-    them to replace the placeholders with the attached files."""
+    """Return the keys needed to fill in the attached files when previewing a policy's window.
+
+    Stored messages have placeholders instead of files. A key is a random string that identifies
+    genuine placeholders.
+    """
     if preview.window is UNSET or not may_have_files(preview.window):
         return set()
     return file_keys(map(bytes, _window(preview.window).messages))
@@ -173,10 +176,10 @@ def with_window(preview: TrialResult) -> TrialResult:
 
 
 async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[str]:
-    """Return the random strings that mark file placeholders in a message's metadata. The caller
-    needs them to replace the placeholders with the files.
+    """Return the keys needed to put attached files back into a message's metadata.
 
-    `json` is an object with the message's `seq` and `metadata`.
+    A stored message has a placeholder for each file, recognizable by a random key. `json` is an
+    object with the message's `seq` and `metadata`.
     """
     if SIGN.encode() not in json:
         return set()
@@ -185,11 +188,12 @@ async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[s
 
 
 def with_fitting_files(page: Page, keys: Collection[str], is_from_end: bool) -> Page:
-    """Shorten a page of messages so that their attachments, as base64, fit in
-    `PAGE_FILE_BYTES_MAX`. Keeps the first messages, or the last if `is_from_end` is true.
+    """Drop messages from a page until their base64-encoded attachments fit in
+    `PAGE_FILE_BYTES_MAX`. At least one message is kept.
 
-    Stored messages hold placeholders instead of their files. `keys` are the strings that mark those
-    placeholders.
+    Args:
+        keys: The marker strings by which attachments are found in a message's JSON.
+        is_from_end: Keep the page's last messages instead of its first.
     """
     messages = page.messages
     ordered = messages[::-1] if is_from_end else messages
@@ -211,12 +215,13 @@ def with_fitting_files(page: Page, keys: Collection[str], is_from_end: bool) -> 
 async def media_response(
     call: Call, context_id: str, json: bytes, keys: Collection[str], media: str = "inline"
 ) -> web.Response:
-    """Build an HTTP response from stored messages, replacing their file placeholders.
+    """Build an HTTP response from stored messages, filling in their attached files.
 
     Args:
-        json: The encoded response, still with placeholders.
-        keys: The strings by which the placeholders are recognised.
-        media: "inline" inserts each file as base64. "reference" inserts its download path.
+        json: The response body, with a placeholder for each file.
+        keys: The marker strings that identify those placeholders.
+        media: "inline" inserts each file as base64. "reference" inserts its download
+            path.
     """
     if keys:
         json = await json_for_clients(json, keys, context_id, media)
@@ -228,10 +233,11 @@ async def media_response(
 async def window_with_files(
     call: Call, context_id: str, pieces: Sequence[bytes], keys: Collection[str]
 ) -> web.Response:
-    """Build the response for a window, with its messages' attached files embedded as base64.
+    """Build the HTTP response for a window, replacing its attachment placeholders with the files'
+    base64 content.
 
-    `pieces` is the window's JSON in chunks. It holds placeholders for the files, identified by the
-    marker strings in `keys`. Raises an `ApiError` if a file cannot be read.
+    `pieces` is the window's JSON, in chunks. `keys` holds the secret strings by which placeholders
+    are recognized. Raises an `ApiError` if a file cannot be read.
     """
     if not (keys and any(inline_bytes(piece, keys) for piece in pieces)):
         return call.respond_in_pieces(pieces)
@@ -241,13 +247,15 @@ async def window_with_files(
 async def inline_response(
     call: Call, pieces: Sequence[tuple[str, bytes]], keys: Collection[str]
 ) -> web.Response:
-    """Stream a JSON response of stored messages, replacing each file placeholder with the file's
-    base64 content. Raises `ApiError` if a file cannot be read.
+    """Stream a JSON response of messages, with their attached files included as base64.
+
+    Stored messages hold only placeholders for their files, which are filled in here. Raises
+    `ApiError` if a file cannot be read.
 
     Args:
-        pieces: The response's chunks, each as (id of the context with its files, JSON). Remove
-            internal fields first, with `json_for_clients`.
-        keys: The strings by which placeholders are told apart from ordinary text.
+        pieces: The response's chunks, as (context id, JSON) pairs. Remove internal fields
+            first, with `json_for_clients`.
+        keys: The random secrets that mark a placeholder as genuine.
     """
     call.request[STREAMED_BYTES] = sum([len(json) for _, json in pieces])
     return call.respond(_sent(call, await call.service.files.inline_files(pieces, keys)))
@@ -300,7 +308,8 @@ def message_as(message: bytes, format: str) -> bytes:
 
 
 def _history_as(messages: Sequence[bytes], format: str) -> list[bytes]:
-    """Convert stored messages to an SDK's format, in which one message may become several."""
+    """Convert stored messages to a format such as `openai`. One stored message may become
+    several."""
     stored = msgspec.json.decode(b"[%b]" % b",".join(messages))
     return [msgspec.json.encode(message) for message in write_history(stored, format)]
 
@@ -308,11 +317,13 @@ def _history_as(messages: Sequence[bytes], format: str) -> list[bytes]:
 async def json_for_clients(
     json: bytes, keys: Collection[str], context_id: str, media: str
 ) -> bytes:
-    """Remove the secret `file_key` fields from stored messages' JSON before a client sees it.
-    `keys` holds the values of those fields.
+    """Prepare the JSON of stored messages for sending to a client.
 
-    Attached files are stored as placeholders. If `media` is "reference", these become download
-    paths. Otherwise the caller must replace them with base64.
+    Stored messages have placeholders instead of attached files, and a secret `file_key` field to
+    identify the placeholders. This removes the fields whose values are in `keys`.
+
+    With `media="reference"`, the placeholders become download paths. Otherwise the caller must fill
+    in the files.
     """
     references_to = context_id if media == "reference" else None
     if len(json) > THREAD_ABOVE_BYTES:

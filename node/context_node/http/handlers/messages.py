@@ -205,7 +205,7 @@ async def unpin_message(call: Call, context_id: str, seq: int) -> VersionRespons
 async def hide_message(call: Call, context_id: str, seq: int) -> VersionResponse:
     """Hide a message from the model.
 
-    The message stays in the history, but windows no longer contain it, summarize it or quote it.
+    The message stays in the history. It is left out of windows, summaries and recall.
     """
     return VersionResponse((await call.service.writes.hide(context_id, seq, True)).version)
 
@@ -274,10 +274,10 @@ def _page_start(query: PageQuery) -> tuple[int | None, bool]:
 
 
 def _as_shared(bodies: Sequence[bytes], before: str) -> list[bytes]:
-    """Redact messages before the model sees them in another of the user's chats.
+    """Redact messages that the model is about to read from another of the user's chats.
 
-    This masks secrets such as API keys, and removes tool results that quote chat history. A secret
-    can span messages, so pass the preceding text as `before`.
+    Secrets such as API keys are masked, and the results of the model's earlier history lookups are
+    removed. `before` is the text that precedes these messages, since a secret can span messages.
     """
     messages, shown = [msgspec.json.decode(body) for body in bodies], []
     texts = [*map(plain_text, messages)]

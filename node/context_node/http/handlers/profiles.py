@@ -34,12 +34,12 @@ async def remember(
 ) -> ProfileEntry:
     """Remember a fact about a user, or correct earlier facts.
 
-    The fact is added to the user's profile, which is shared by all of their chats. Pass `context`
-    to record which chat it came from.
+    The fact is added to the user's profile, a list of facts that all of their chats share. Pass
+    `context` to record which chat it came from.
 
-    To correct earlier facts, list them in `replaces`. The messages that they came from are then no
-    longer quoted in the user's other chats, so that the model does not learn the outdated facts
-    again. Those messages are recorded as sources of the new fact.
+    To correct earlier facts, list them in `replaces`. The new fact inherits their source messages.
+    Recall stops showing those messages in the user's other chats, so that the model does not learn
+    the outdated facts again.
 
     A retry is safe. The API key needs the scopes `read` and `write`.
     """
@@ -56,14 +56,14 @@ async def remember(
 async def forget(call: Call, seq: int, query: ProfileQuery, filters: dict[str, str]) -> None:
     """Forget a fact about a user.
 
-    The fact is erased from the user's profile and from all windows.
+    The fact is erased from the user's profile (the facts remembered about them) and from all
+    windows.
 
-    Windows can quote the user's other chats, so the model could learn the fact again. To prevent
-    that, the exchange that saved the fact is no longer quoted. Neither is anything earlier in that
-    chat.
+    Recall could bring the fact back from the chat in which it was saved. That chat is therefore
+    excluded from recall in other chats, up to and including the exchange that saved the fact.
 
-    A message such as "Forget that I live in Paris" repeats the fact. Pass the id of its chat as
-    `context`, and that chat's existing messages are no longer quoted either.
+    The user's request may itself repeat the fact: "Forget that I live in Paris". Pass the id of
+    that chat as `context` to exclude its existing messages too.
     """
     scope, asking = await _scope(call, query, filters)
     await call.service.profiles.forget(scope.profile_id, scope, seq, asking, call.actor())

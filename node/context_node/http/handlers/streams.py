@@ -119,12 +119,10 @@ async def create_stream_ticket(call: Call, context_id: str) -> TicketResponse:
 
 
 class _Source:
-    """Fetches the events for one client that is following a context live, and converts them to the
-    format that the client asked for.
+    """Supplies a context's live events to one client, in the format that the client asked for.
 
-    If the context does not exist yet, this waits for it, because a web page may connect to a new
-    chat before its first message. If the client authenticated with a temporary token, the events
-    stop when that access expires.
+    A web page may connect before a chat's first message, so a missing context is waited for. The
+    events stop when the client's access expires.
     """
 
     def __init__(

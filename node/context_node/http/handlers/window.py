@@ -171,8 +171,9 @@ async def report_usage(
 
 
 def _covers(body: CompactBody) -> tuple[int, int] | None:
-    """Return the first and last seq of the messages that a request wants to replace in the window,
-    or None if it gives no such range. Raises an `ApiError` for fields that cannot be combined."""
+    """Validate a request to compact a window, and return its `covers` field: the first and last seq
+    of the messages to replace. Returns None if the field is omitted. Raises `ApiError` if the
+    request is invalid."""
     if body.rebuild:
         for name in ("replacement", "covers", "through_seq", "replace_system", "if_incarnation"):
             if getattr(body, name) is not None:

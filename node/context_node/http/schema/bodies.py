@@ -113,8 +113,8 @@ class ContextBody(SettingsBody, frozen=True):
     """Remove the context's own `token_budget`, `trigger_ratio` and `target_ratio`, so that its
     policy's values apply."""
     withheld_seq: Count | None = None
-    """Stop the user's other chats from quoting this chat's messages up to this seq. The limit is
-    extended as needed to cover a whole question and its answer. This cannot be undone.
+    """Keep recall from showing this chat's messages, up to this seq, in the user's other chats. The
+    seq is raised if needed to cover a whole question and its answer. This cannot be undone.
 
     Exports include this field, so the restriction survives an import.
     """
@@ -128,8 +128,9 @@ class CallBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class WindowBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """Asks an append to also return the new window. The fields mean the same as the parameters of
-    `GET /v1/contexts/{id}/context`. The API key also needs the scope `read`."""
+    """The option of an append request that also returns the updated window, which saves a second
+    request. Its fields match the parameters of `GET /v1/contexts/{id}/context`. Using it requires
+    an API key that also has the scope `read`."""
 
     format: Format | None = None
     model: Annotated[str, Meta(max_length=200)] | None = None
@@ -196,8 +197,8 @@ class AcquireBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A request for a lease, a lock that keeps two processes of your app from answering the same
     user message.
 
-    Set `seq` to the seq of that user message. If part of the answer is already stored, use the seq
-    of the answer's newest message instead.
+    Set `seq` to the seq of that user message. To resume an answer that has already stored messages,
+    such as tool calls and their results, use the seq of the last one.
     """
 
     seq: Count = 0
@@ -299,8 +300,9 @@ class CompactBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     become user messages. Not allowed when you replace only a range of messages (`covers`)."""
     if_version: Version | None = None
     if_incarnation: Annotated[str, Meta(pattern="^[0-9]{1,19}$")] | None = None
-    """Apply the request only if the context's `incarnation` field still has this value. This guards
-    against changing a new context that has reused the id of a permanently deleted one."""
+    """Apply the request only if the context's `incarnation` has this value. If a context is
+    permanently deleted and its id is reused, the new context has a different `incarnation`, so this
+    keeps you from changing it by mistake."""
     rebuild: bool | None = None
     """Discard the current window, and compute a new one from the stored messages."""
 
@@ -358,7 +360,8 @@ class ErasureBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class BeginBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The id of the new cluster: 32 hexadecimal digits, unique for each cluster."""
+    """A request to create a cluster. `cluster_id` is 32 hexadecimal digits, and must be unique to
+    this cluster."""
 
     cluster_id: Annotated[str, Meta(pattern="^[0-9a-f]{32}$")]
 

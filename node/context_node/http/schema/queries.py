@@ -59,10 +59,11 @@ class ReadQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def local(self) -> int | None:
-        """The oldest version of the context that a read with `consistency=local` accepts, or 0 for
-        any version. Such a read uses this node's replica, which may be out of date.
+        """The request's `min_version` (default 0) if it has `consistency=local`, and otherwise
+        None.
 
-        None if the client has not asked for a local read.
+        A local read uses this node's replica, which may lag behind. `min_version` is the oldest
+        version of the context that the client accepts.
         """
         return (self.min_version or 0) if self.consistency == "local" else None
 
@@ -92,11 +93,11 @@ class AppendQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class ReleaseQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ending: Interruption | None = None
-    """The reason why the model's answer was interrupted. It is saved with the partial answer. If
-    there is no partial answer, an empty message is added to hold the reason."""
+    """Why the model's answer was interrupted. The reason is saved on the partial answer, or on a
+    new, empty message if nothing was written yet."""
     seq: Count = 0
-    """The seq of the user message that was being answered. If part of the answer is already stored,
-    give the seq of the answer's newest message instead."""
+    """The seq of the question whose answer is ending. If the model's reply already has stored
+    messages, such as tool calls, give the seq of the last of them instead."""
 
 
 class PolicyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -142,9 +143,10 @@ class PageQuery(MessageQuery, frozen=True):
     branch: Branches = "active"
     through: Through | None = None
     other_context: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
-    """The id of another chat to read instead of this one. This is for tools that let a model look
-    up a user's earlier chats. Both chats must belong to the same user, according to the metadata
-    field that the policy names in `recall.scope`. Messages hidden from the model are left out."""
+    """The id of another chat to read instead of the one in the URL, so that a model's tools can
+    look up the user's earlier chats. Both chats must have the same user. The policy's
+    `recall.scope` says which metadata field identifies the user. Messages hidden from the model are
+    left out."""
 
 
 class TailQuery(MessageQuery, frozen=True):
@@ -161,8 +163,8 @@ class WindowQuery(MessageQuery, frozen=True):
     if_version: Count | None = None
     """Respond with 409 unless the window has this version."""
     at_version: Count | None = None
-    """Return the window as it was at this earlier version, for example to see what the model was
-    sent at that time."""
+    """Return the window as it was in the past, for example to see what the model was sent. Give the
+    `version` that the window had at that time."""
     nearest: Literal["earlier", "later"] | None = None
     """What to do if the past window requested with `at_version` is no longer available: return the
     nearest `earlier` or `later` version instead."""
@@ -170,11 +172,11 @@ class WindowQuery(MessageQuery, frozen=True):
     """Add the field `explanation`, which says for each message whether the window kept, changed or
     dropped it, and why."""
     segments: bool = True
-    """Whether to list the seq ranges that the window covers, in the response's `segments` field.
+    """Whether to include `segments` in the response, which lists the seq ranges that the window
+    covers.
 
-    Use `false` to keep responses small in chats with many edits or hidden messages. This also
-    shortens `omitted`, the list of left-out content, by skipping messages that were never in the
-    window.
+    Set it to `false` for smaller responses in chats with many edits or hidden messages. The
+    response's `omitted` field then also stops listing messages that were never in the window.
     """
     cache_marks: bool = True
     """Whether the node adds prompt cache breakpoints to the window. Breakpoints that you set
@@ -188,9 +190,12 @@ class WindowQuery(MessageQuery, frozen=True):
 
 class ExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     branch: Literal["active", "all"] | None = None
-    """Whether to export only the current version of the chat (`active`), or also the messages that
-    were edited or regenerated (`all`). The default is `all` in the store's own format `parts`, and
-    otherwise `active`."""
+    """Which messages to export. `active` is the chat as the user now sees it. `all` adds the
+    messages that were replaced by an edit or a regenerated answer.
+
+    Defaults to `all` with `format=parts` (Context Store's native message format), and to `active`
+    with any other format.
+    """
     format: Format = "parts"
     media: Media = "inline"
     omitted: bool = False
@@ -218,8 +223,8 @@ class SearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Also search the same user's other chats. The policy's `recall.scope` names the metadata field
     that identifies the user.
 
-    Use this when a model searches through a tool. Messages hidden from the model are skipped. The
-    user's current question, which the model already has, is ranked last.
+    This option is meant for a search tool that you give to a model. It therefore skips messages
+    hidden from the model, and ranks the user's current question last.
     """
 
 
@@ -236,7 +241,8 @@ class ProfileQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The tenant to which the user belongs, as its id prefix, such as `acme:`. Only an API key that
     can access several tenants needs it."""
     context: Prefix = ""
-    """Select the user who owns this context, instead of giving `metadata.KEY=VALUE`."""
+    """The id of one of the user's chats. Use it to say whose remembered facts you mean, instead of
+    a parameter such as `metadata.user=42`."""
 
 
 class UserExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

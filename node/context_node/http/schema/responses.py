@@ -77,8 +77,11 @@ class AppendResponse(msgspec.Struct, frozen=True):
     append succeeded but the lease could not be updated."""
     page: "MessagesResponse | UnsetType" = UNSET
     """The appended messages as they were stored, followed by any newer messages. Send `Prefer:
-    return=representation` to get this field. It is absent if the messages have attached files or
-    could not be read."""
+    return=representation` to get this field and save a second request.
+
+    It is absent if the messages have attached files, or if reading them back failed. The append has
+    still succeeded.
+    """
 
 
 class StopResponse(msgspec.Struct, frozen=True):
@@ -250,11 +253,11 @@ class Omission(msgspec.Struct, frozen=True):
     """Describes content that was left out of the window or changed, such as a file that the
     requested format does not support.
 
-    `seq` identifies the affected message. `part` is an index into that message's content, or null
-    for the whole message.
+    For content of a message, `seq` identifies the message. `part` is the index of the content
+    block, or null for the whole message.
 
-    If the content belongs to the context's instructions or tools instead, `setting` says which, and
-    `part` is an index into those.
+    For content of the context's settings, `setting` is `instructions` or `tools`, and `part` is the
+    index within that setting.
     """
 
     seq: Seq | None
@@ -292,7 +295,8 @@ class FormattedWindow(WindowMetadata, frozen=True, kw_only=True):
     """The tool calls at the end of the window that have no result yet."""
     ends_with: Literal["user", "assistant", "system", ""]
     messages: list[JsonObject] | UnsetType = UNSET
-    """The messages, in all formats except `openai-responses` and `gemini`."""
+    """The window's messages. The format `openai-responses` uses `input` instead, and `gemini` uses
+    `contents`."""
     system: str | list[JsonObject] | UnsetType = UNSET
     """The system prompt, in the formats `anthropic` and `bedrock`."""
     input: list[JsonObject] | UnsetType = UNSET
@@ -305,7 +309,7 @@ class FormattedWindow(WindowMetadata, frozen=True, kw_only=True):
         msgspec.field(default=UNSET, name="toolConfig")
     )
     instructions: str | UnsetType = UNSET
-    """The system prompt, in the format `openai-responses`."""
+    """The system prompt. This field is used only with `format=openai-responses`."""
     tools: Tools | UnsetType = UNSET
 
 
@@ -339,11 +343,12 @@ class ErasureResponse(msgspec.Struct, frozen=True):
     ids: list[str]
     next_cursor: str | None
     kept_profiles: list[str]
-    """The ids of the profiles (remembered facts about a user) that were not erased, because
-    contexts outside the requested id prefix also use them."""
+    """The ids of the user profiles that were not erased. A profile holds the facts remembered about
+    a user. It is kept if the erasure was limited to an id prefix, and chats outside that prefix
+    still use it."""
     advice: str | UnsetType = UNSET
-    """Human-readable advice on how to finish the erasure. It is present if facts remembered about a
-    user were kept because other contexts still use them."""
+    """Human-readable advice on how to finish an incomplete erasure. It is present when the facts
+    remembered about a user could not be erased, because remaining contexts still use them."""
 
 
 class UsageRow(UsageSum, frozen=True):

@@ -67,7 +67,7 @@ class _Retry:
     """When and why to retry copying one shard to Postgres after a failure."""
 
     again_at: float
-    """When to retry, on the event loop's clock."""
+    """When to retry a shard's failed copy to Postgres, as a `loop.time()` value."""
     number: int
     """Number of earlier retries, which determines the backoff."""
     reason: str

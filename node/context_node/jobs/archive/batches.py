@@ -1,10 +1,10 @@
-"""Tracks which messages of a shard are not in Postgres yet, and groups them into batches.
+"""Tracks which of a shard's messages are not yet archived, and groups them into Postgres
+transactions.
 
-A batch is one transaction, and can cover several contexts. Each context's messages are copied in
-order, without gaps. The nodes keep a message at least until Postgres has committed it.
+Each context's messages are copied in order, without gaps. The nodes keep a message at least until
+Postgres has committed it.
 
-The backlog is tracked in memory, so a new leader rebuilds it by scanning the shard. The leader only
-estimates the backlog's size, to avoid reading every message.
+The list of waiting work is kept only in memory, so a new leader rebuilds it by scanning the shard.
 """
 
 import asyncio
@@ -179,8 +179,8 @@ class BatchLimits:
         )
 
     def trim_to(self, meta: ContextMeta, archived_seq: int) -> int:
-        """Return the seq of the newest message that may be deleted from the nodes' disks, given
-        that Postgres has the context's messages up to `archived_seq`."""
+        """Return the seq up to which a context's messages may be deleted from the nodes' disks.
+        `archived_seq` is the last seq that has been copied to Postgres."""
         keep = self.tail_keep
         return (
             meta.archive.trimmed_seq

@@ -195,8 +195,11 @@ def _problem(found: list[StoredMessage], wanted: range) -> tuple[str, str] | Non
 
 
 class _Cached(NamedTuple):
-    """The cached archive messages of one context. The number `incarnation` distinguishes the
-    context from deleted contexts with the same id."""
+    """One context's old messages, read back from the Postgres archive and cached in memory.
+
+    A deleted context's id can be reused, so `incarnation` says which context of that id they belong
+    to.
+    """
 
     incarnation: int
     by_seq: dict[int, StoredMessage]

@@ -141,7 +141,8 @@ def unchecked_hosts(given: str) -> list[str]:
 
 
 def read_file(path: Path) -> str:
-    """Read a URI from a file. Raises `ArchiveError`."""
+    """Read the Postgres connection URI from a file. Raises `ArchiveError` if the file is unreadable
+    or is not UTF-8."""
     try:
         return path.read_text(encoding="utf-8-sig")
     except OSError as error:

@@ -88,8 +88,8 @@ class LedShard:
     """Whether the shard must be scanned for unarchived messages again, for example after a
     restore."""
     former_backlog: Backlog | None = None
-    """While a rescan of the shard rebuilds the queue of contexts to archive, this holds the old
-    queue, and otherwise None. Metrics report the old queue until the new one is complete."""
+    """The previous queue of contexts to archive, kept while a new queue is being built, so that
+    metrics never report a half-built one. None at other times."""
     again: dict[str, int] = field(default_factory=dict)
     """The contexts to copy again, because the archive lost messages that the nodes still have. Maps
     each id to the last seq in the archive."""
@@ -97,30 +97,33 @@ class LedShard:
     """The ids of contexts that have messages missing from both Postgres and the nodes. The dict
     serves as an ordered set, so that the contexts can be rechecked in rotation."""
     files: dict[tuple[str, int], int] = field(default_factory=dict)
-    """For each context, how many changes its attachments had seen when they were last copied to
-    Postgres. While that count stays the same, they need not be copied again."""
+    """Each context's attachment change counter, as of the last copy to Postgres. If the counter has
+    not moved since, the attachments need not be copied again."""
     missed_ms: int = 0
     """When the archiver last found messages to be missing from both Postgres and the nodes (Unix
     ms). It looks for them again `LOST_AGAIN_MS` later."""
     last_erasure: int | None = None
-    """The number of the last entry copied to Postgres from the shard's audit log of erased data.
-    None if it is not known yet."""
+    """How far the shard's audit log of erasures has been copied to Postgres, as the number of the
+    last copied entry. None until it has been looked up there."""
     ledger_days: set[int] | None = None
-    """The days whose token usage totals still have to be copied to Postgres. None until this leader
-    has listed them."""
+    """The days for which the shard's daily token usage has yet to be copied to Postgres. It starts
+    as None, which means that all days must be copied."""
     may_lack_lineage: bool = True
-    """Whether this shard's rows in Postgres may still need a backfill. Release 0.2 did not write
-    the columns that describe edited and forked chats."""
+    """Whether Postgres may still hold rows that release 0.2 archived for this shard. Such rows need
+    a backfill of the columns that describe edits and forks."""
 
     @property
     def reported_backlog(self) -> Backlog:
-        """The contexts that are waiting to be archived, for the metrics. While the shard is being
-        rescanned for such contexts, the list from before the scan is returned."""
+        """The contexts that are waiting to be archived, as shown in the metrics. While that list is
+        being rebuilt, this is the previous list."""
         return self.backlog if self.former_backlog is None else self.former_backlog
 
     def add(self, context_id: str, bodies: Sequence[bytes], grown: bool = False) -> None:
-        """Queue a changed context for archiving. `bodies` are its new messages as JSON. Set `grown`
-        if the first one only updates a streaming answer, so that it is not counted twice."""
+        """Queue a changed context for archiving. `bodies` are its new messages as JSON.
+
+        Pass `grown=True` if `bodies[0]` is an update to a streaming answer. This avoids counting
+        that answer twice in the queue's size.
+        """
         self.backlog.add(context_id, bodies, grown)
         # The metrics show the former backlog until a running scan is complete.
         if self.former_backlog is not None:
@@ -137,10 +140,10 @@ class LedShard:
 
 
 class Copier:
-    """Copies a shard's messages and files to the Postgres archive, and erases there what users have
-    erased.
+    """Copies a shard's messages and files to the Postgres archive. When users erase data, it
+    deletes the archived copy too.
 
-    After connecting, set `archive_id` to the id that `Postgres.open` returns.
+    The caller must connect with `Postgres.open`, and assign the returned id to `archive_id`.
     """
 
     def __init__(
@@ -158,8 +161,8 @@ class Copier:
         self._health = health
         self._archive, self._limits, self._now_ms = archive, limits, now_ms
         self._policies: tuple[int, str, list[tuple[str, int, bytes]]] = (0, "", [])
-        """What was last written to the archive's policies table, as (Raft term, archive id, rows).
-        Used to skip the write when nothing has changed."""
+        """The policies that were last copied to Postgres, kept to avoid writing them again
+        unchanged. The tuple is (Raft term, id of the archive, policy rows)."""
         self._fenced: dict[int, tuple[int, int]] = {}
         """How often Postgres has rejected this node as an outdated leader. Maps each shard to (Raft
         term, number of rejections in that term)."""
@@ -409,8 +412,8 @@ class Copier:
         return True
 
     async def _keep_files(self, replica: Replica, led: LedShard, files: list[ContextFiles]) -> None:
-        """Delete attachments from Postgres that were removed from their contexts. `files` lists the
-        attachments that each context still has."""
+        """Delete the archived copies of attachments that no longer exist in the cluster. `files`
+        lists the attachments that each context still has."""
         if len(led.files) >= REMEMBERED_MAX:
             led.files.clear()
         for key, changes, sizes in files:

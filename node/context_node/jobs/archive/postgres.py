@@ -1,11 +1,12 @@
-"""Writes and reads the archive in Postgres.
+"""Reads and writes the archive, which is the copy of the chats in Postgres.
 
-A deposed Raft leader must not be able to write. Each write therefore stores its leader's term in
-the table `fences`, and fails if a newer term is already there. The code calls this *raising the
-fence*.
+Invariants:
 
-An archived message changes only when a user erases it. A schema created by a newer release is never
-modified.
+- A former Raft leader cannot write after its successor has. Each write records
+  its Raft term in the table `fences` ("raises the fence"), and fails if a newer
+  term is already there.
+- An archived message changes only when a user erases it.
+- A schema created by a newer release is never modified.
 """
 
 import asyncio
@@ -89,11 +90,11 @@ class Postgres:
         self._connector = Connector()
         self._pool: asyncpg.Pool[Any] | None = None
         self._likely_new: dict[int, tuple[int, str]] = {}
-        """The shards whose last write to Postgres found no duplicate rows. Their next write tries a
-        faster INSERT that assumes all rows are new.
+        """The shards that may try a faster INSERT, which assumes that no row is in Postgres yet. A
+        shard qualifies if its last write met no duplicates.
 
-        Each value is the last write's (Raft term, Postgres transaction id), used to detect whether
-        anyone else has written since.
+        Each shard maps to that write's `(Raft term, Postgres transaction id)`, for detecting
+        whether anyone else has written since.
         """
 
     async def open(self, cluster_id: str, *, only_reads: bool = False) -> str:
@@ -224,10 +225,10 @@ class Postgres:
         contexts: Sequence[ArchivedContext],
     ) -> bool:
         """Try to archive new messages with a single SQL statement. Returns False if nothing was
-        written and the slower `_put` is needed.
+        written, and the caller must fall back to the slower `_put`.
 
-        This shortcut requires that nobody else has archived the shard since our last write.
-        `raised_by` is that write's Postgres transaction id.
+        `raised_by` is the Postgres transaction id of this node's previous write for the shard. The
+        attempt fails if another node has archived the shard since.
         """
         joined = joined_columns(messages, contexts)
         # The single statement can only append messages in order. It cannot change older ones.
@@ -325,9 +326,12 @@ class Postgres:
             await connection.executemany(self._sql(sql.PUT_POLICY), rows)
 
     async def write_ledger(self, shard: int, term: int, rows: Sequence[Sequence[Any]]) -> None:
-        """Write a shard's daily token usage totals to Postgres. `rows` is the result of the query
-        `ledger.ROWS_OF_DAY`. Raises `Fenced` if the shard has a newer leader, or another
-        `ArchiveError`."""
+        """Write a shard's daily totals of token usage to Postgres. `rows` comes from the query
+        `ledger.ROWS_OF_DAY`.
+
+        Raises `Fenced` if the shard has a leader with a newer Raft `term`, and `ArchiveError` for
+        other failures.
+        """
         # Clients name the model, and Postgres cannot store U+0000.
         storable = [
             (shard, day, tenant, key_id, model.replace("\0", "\ufffd"), *rest)
@@ -353,14 +357,18 @@ class Postgres:
         return bool(rows)
 
     async def last_erasure(self, shard: int) -> int:
-        """Return the number of the last entry that Postgres has from a shard's audit log of erased
-        data, or 0 if it has none. Raises `ArchiveError`."""
+        """Return how far a shard's audit log of erasures has been copied to Postgres: the number of
+        the last copied entry, or 0. Raises `ArchiveError`."""
         async with self._statement() as connection:
             return int(await connection.fetchval(self._sql(sql.LAST_ERASURE), shard))
 
     async def write_erasures(self, shard: int, term: int, events: Sequence[NumberedEvent]) -> None:
-        """Write audit events about erased contexts and messages to the archive, so that a restore
-        can erase them again. Raises `Fenced`, `ArchiveError`."""
+        """Record in the archive which contexts and messages were erased, so that a restore does not
+        bring them back.
+
+        `term` is this leader's Raft term. Raises `Fenced` if a newer leader has taken over the
+        shard, and `ArchiveError` for other failures.
+        """
         rows = [
             (number, one.at_ms, one.subject, one.seq, with_digest(_encode(one), one.subject))
             for number, one in events
@@ -413,8 +421,8 @@ class Postgres:
     ) -> None:
         """Delete a context's attachments from Postgres, except those whose hashes are in `digests`.
 
-        Raises `ArchiveError` on failure. In particular, raises `Fenced` if the shard has a leader
-        with a newer Raft term than `term`.
+        Raises `Fenced` if the shard has a leader with a newer Raft `term`, and `ArchiveError` for
+        other failures.
         """
         async with self._fenced(shard, term) as (connection, _):
             await self._drop_files(connection, shard, [context], digests)
@@ -457,8 +465,12 @@ class Postgres:
 
     @asynccontextmanager
     async def _fenced(self, shard: int, term: int) -> AsyncIterator[tuple[Any, str]]:
-        """Begin a write transaction for a shard, and yield the connection and the transaction id.
-        Raises `Fenced` if a leader with a newer term has written."""
+        """Begin a Postgres transaction for archiving a shard, and yield `(connection, transaction
+        id)`.
+
+        `term` is the caller's Raft term. Raises `Fenced` if a newer leader of the shard has already
+        written to the archive, so that a former leader cannot overwrite its work.
+        """
         with archive_errors():
             async with self._transaction() as connection:
                 raised_by = await connection.fetchval(self._sql(sql.RAISE_FENCE), shard, term)

@@ -30,8 +30,8 @@ COMMAND_TIMEOUT_S: Final = 600.0
 """The statement timeout. It is long, because Postgres may have to sort millions of context ids."""
 
 AHEAD_MAX: Final = 100_000
-"""After an interrupted write, Postgres can hold more of a context's messages than it has recorded
-as archived. A restore recovers at most this many of those extra messages per context."""
+"""How many messages a restore reads past the seq that is recorded as a context's last archived one.
+Such messages exist if archiving was interrupted before it recorded its progress."""
 
 _event = msgspec.msgpack.Decoder(AuditEvent).decode
 _policy = msgspec.msgpack.Decoder(PolicyRecord).decode
@@ -69,8 +69,8 @@ class Totals:
 
 
 class ArchiveReader:
-    """Reads one archive. Call `open` first and `close` at the end. All methods raise
-    `ArchiveError`."""
+    """Reads contexts and messages from the Postgres archive. Call `open` first and `close` at the
+    end. Failures raise `ArchiveError`."""
 
     def __init__(self, options: PostgresOptions, connections: int) -> None:
         """Set up a reader with up to `connections` Postgres connections for reading messages, plus
@@ -168,8 +168,11 @@ class ArchiveReader:
         return found
 
     async def file(self, context_id: str, incarnation: int, digest: bytes) -> bytes | None:
-        """Return the content of the attachment with this SHA-256 digest, or None if it is missing
-        or damaged."""
+        """Read an attached file from the archive by its SHA-256 digest. Returns None if it is
+        missing or damaged.
+
+        `incarnation` tells apart contexts that have had the same id at different times.
+        """
         rows = await self._rows(sql.FILE_CHUNKS, context_id, incarnation, digest)
         content = b"".join([data for (data,) in rows])
         return content if sha256(content).digest() == digest else None
@@ -183,11 +186,11 @@ class ArchiveReader:
     async def stray(self, prefix: str = "") -> AsyncGenerator[Stray, None]:
         """Yield a report for each context that has orphaned messages in Postgres.
 
-        A message is orphaned if its context is missing from the contexts table, or is not recorded
-        there as archived up to that seq.
+        A message is orphaned if its context has no row, or if that row says that archiving has not
+        reached the message yet.
 
-        This scans the whole messages table. Wrap the generator in `contextlib.aclosing` if you
-        might not exhaust it.
+        This scans the whole messages table. Use `contextlib.aclosing` if you might stop iterating
+        early.
         """
         async with self._listed(sql.STRAY, prefix) as rows:
             async for row in rows:
@@ -199,8 +202,11 @@ class ArchiveReader:
         return int(await self._value(sql.NEWEST_SEQ, context_id, incarnation))
 
     async def last_contiguous_seq(self, row: ArchivedContextRow, last_seq: int) -> int:
-        """Return the highest seq, at most `last_seq`, up to which Postgres has a context's messages
-        without a gap. After an interrupted write, this can be higher than `row.archived_seq`."""
+        """Return the seq up to which Postgres has all of a context's messages, looking no further
+        than `last_seq`.
+
+        The recorded progress, `row.archived_seq`, can lag behind this if archiving was interrupted.
+        """
         whole = row.archived_seq
         for (seq,) in await self._rows(
             sql.SEQS_AFTER, row.id, row.incarnation, whole, last_seq, AHEAD_MAX
@@ -213,11 +219,11 @@ class ArchiveReader:
     async def messages(
         self, context_id: str, incarnation: int, first: int, last: int, *, bytes_max: int
     ) -> dict[int, CopiedMessage]:
-        """Read a context's messages from seq `first` through `last`, as a dict keyed by seq. A
-        damaged message has an empty body.
+        """Read a context's archived messages from seq `first` through `last`, keyed by seq.
+        `incarnation` tells apart contexts that have had the same id.
 
-        Reading stops early after `PAGE_MESSAGES` seqs or `bytes_max` bytes. The first message is
-        returned whatever its size.
+        The result is limited to `PAGE_MESSAGES` seqs and `bytes_max` bytes, but the first message
+        may be of any size. A damaged message has an empty body.
         """
         upto = min(last, first + PAGE_MESSAGES - 1)
         rows = await self._rows(sql.READ, context_id, incarnation, first, upto, bytes_max)

@@ -50,8 +50,8 @@ class ColumnValues(msgspec.Struct, frozen=True, gc=False):
 class MessageData(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """Bookkeeping that is archived with a message, so that the message can be restored exactly.
 
-    `info` holds its encoded token counts. `id` is the database row that keeps a retry from
-    appending the message twice. It is None if the client gave the message no id.
+    `info` holds the encoded token counts. `id` is the record of the id that the client gave the
+    message, if any, which is used to detect duplicate appends.
     """
 
     info: bytes
@@ -71,11 +71,8 @@ class ArchivedMessage(msgspec.Struct, frozen=True, gc=False):
 
 
 class Lineage(NamedTuple):
-    """Two columns of an archived chat that let SQL views recognize replaced and copied messages.
-
-    `active_bounds` says which messages the user still sees after any edits. If the chat began as a
-    copy of another, `copied_seq` is the last copied message.
-    """
+    """Records which messages of an archived chat the user still sees after edits, and which were
+    copied from another chat. The archive's SQL views use both."""
 
     active_bounds: str | None = None
     """The seqs of the messages that the user currently sees, leaving out those replaced by an edit
@@ -109,8 +106,8 @@ class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
     preamble: bytes | None = None
     """The context's encoded instructions and tools. None if the archive already has them."""
     held_revision: int = 0
-    """The version of the context that Postgres is expected to have already. Only later changes are
-    sent, so the write fails if Postgres has an older version."""
+    """The revision of this context that Postgres must already have. The archiver sends only the
+    changes since then, so the write fails if Postgres is further behind."""
     patched: Sequence[PatchedRow] = ()
     erasures: tuple[Erasure, ...] = ()
     """Requests to erase messages of this context that may not have been applied in Postgres yet."""
@@ -141,8 +138,8 @@ def message_row(
 def message_data(
     context_id: str, incarnation: int, seq: int, raw: bytes, node_data: bytes
 ) -> MessageData | None:
-    """Verify the checksum of an archived message, and decode its internal column `node_data`.
-    Returns None if the row is damaged."""
+    """Decode the bookkeeping data that was archived with a message, such as its token counts, from
+    `node_data`. Returns None if the row fails its checksum or cannot be decoded."""
     data = verified(node_data, context_id, incarnation, seq, raw)
     try:
         return None if data is None else _message_data(data)
@@ -153,8 +150,11 @@ def message_data(
 def read_messages(
     context_id: str, incarnation: int, rows: Iterable[tuple[int, str, bytes]]
 ) -> dict[int, CopiedMessage]:
-    """Decode a context's message rows from Postgres into a dict keyed by seq, in the same order. A
-    row that is damaged becomes a message with an empty body."""
+    """Decode a context's message rows from Postgres into `{seq: message}`, keeping their order. A
+    damaged row gives a message with an empty body.
+
+    `incarnation` tells apart contexts that have had the same id.
+    """
     found = {}
     for seq, text, node_data in rows:
         raw = text.encode()
@@ -166,11 +166,11 @@ def read_messages(
 def erased_row(
     context: ArchivedContext, seq: int, raw: bytes, node_data: bytes
 ) -> tuple[str, int, int, int, str, bool, bytes]:
-    """Build the SQL parameters that overwrite an archived message after an erasure (for
-    `schema.CHANGE_MESSAGE`).
+    """Build the parameters for the SQL statement that removes erased content from an archived
+    message (`schema.CHANGE_MESSAGE`).
 
-    Normally only the erased content is removed. If the stored row is corrupt, the whole message is
-    blanked.
+    `raw` and `node_data` are the current columns of the message's row. If they are corrupt, the
+    whole message is blanked.
     """
     key = context.context_id, context.incarnation, seq
     if (data := message_data(*key, raw, node_data)) is None:
@@ -187,8 +187,11 @@ def with_digest(data: bytes, *columns: str | int | bytes) -> bytes:
 
 
 def verified(node_data: bytes, *columns: str | int | bytes) -> bytes | None:
-    """Verify the checksum at the start of an archived row's `node_data`, which also covers
-    `columns`. Returns the data without the checksum, or None on a mismatch."""
+    """Check an archived row for corruption.
+
+    `node_data` is the row's binary column. It starts with a checksum of its own content and the
+    other `columns`. Returns that content, or None if the checksum is wrong.
+    """
     data = node_data[_DIGEST_BYTES:]
     return data if with_digest(data, *columns) == node_data else None
 
@@ -201,14 +204,15 @@ def context_row(
     held_revision: int = 0,
     patched: Sequence[PatchedRow] = (),
 ) -> ArchivedContext:
-    """Build the Postgres row for a context whose messages are being archived up to `seq`.
+    """Build a context's row for the Postgres archive.
 
     Args:
+        seq: The last message that is being archived now.
         held: The seq of the last message that Postgres already has.
-        unsealed: An answer that is still streaming, and all later messages. They are stored inside
-            this row until they are final.
-        held_revision: The version of the context's state that Postgres already has.
-        patched: The changes to messages' metadata since that version.
+        unsealed: Any answer that is still streaming, and the messages after it. They
+            are stored inside this row until they are final.
+        held_revision: The context's change counter when it was last archived.
+        patched: The edits to its messages' metadata since then.
     """
     meta = context.meta
     is_new = meta.rows.preamble_revision > held_revision
@@ -240,10 +244,11 @@ def context_row(
 
 
 def archived_lineage(context_id: str, incarnation: int, node_data: bytes) -> Lineage:
-    """Read from an archived chat which messages are on its current branch, and which were copied
-    from another chat.
+    """Return which of an archived chat's messages are current (not superseded by an edit or a
+    regenerated answer), and which were copied from another chat.
 
-    `node_data` is the chat's serialized state. If it is damaged, the result is empty.
+    This is read from `node_data`, the chat's serialized state. If that is damaged, the result is
+    empty.
     """
     record = verified(node_data, context_id, incarnation)
     return Lineage() if record is None else _lineage(read_meta(record))
@@ -273,14 +278,12 @@ def message_columns(messages: Sequence[ArchivedMessage]) -> tuple[list[Any], ...
 def joined_columns(
     messages: Sequence[ArchivedMessage], contexts: Sequence[ArchivedContext]
 ) -> tuple[list[Any], ...] | None:
-    """Pack new messages into parameters for the bulk INSERT `schema.ADD_BATCH`.
+    """Build the parameters for `schema.ADD_BATCH`, the fast way to insert messages into Postgres.
 
-    Returns one list per SQL parameter, with one value per context. For speed, the messages of a
-    context are joined column by column: all their roles form one string, all their token counts
-    another, and so on.
+    Each parameter is a list with one value per context. For example, the roles of a context's
+    messages are joined into one string, which Postgres splits again.
 
-    Returns None if the messages cannot be packed, for example because their seqs have a gap. The
-    caller must then use a slower INSERT.
+    Returns None if a slower INSERT is needed, for example because the seqs have a gap.
     """
     columns: tuple[list[Any], ...] = ([], [], [], [], [], [], [])
     befores, raws, roles, tokens, times, data, unfit = columns
@@ -312,11 +315,10 @@ def joined_columns(
 def _next_messages(
     context: ArchivedContext, messages: Sequence[ArchivedMessage], at: int
 ) -> Sequence[ArchivedMessage] | None:
-    """Take one context's messages out of a batch that holds those of many contexts, starting at
-    index `at`.
+    """Return the slice of `messages` that starts at index `at` and belongs to `context`. It may be
+    empty.
 
-    The result is empty if the context has no messages there. It is None if their seqs have a gap or
-    stop short of `context.seq`.
+    Returns None if the slice is incomplete: its seqs must be consecutive and end at `context.seq`.
     """
     if at == len(messages) or messages[at].context_id != context.context_id:
         return ()
@@ -329,7 +331,8 @@ def _next_messages(
 
 
 def held_columns(contexts: Sequence[ArchivedContext]) -> tuple[list[Any], ...]:
-    """Build the parameters of `schema.BEHIND`, which checks that the archive has lost nothing."""
+    """Build the parameters for the SQL query `schema.BEHIND`, which checks that Postgres still has
+    everything that was archived for these contexts."""
     return (
         [one.context_id for one in contexts],
         [one.incarnation for one in contexts],
@@ -361,8 +364,12 @@ def context_columns(contexts: Sequence[ArchivedContext], shard: int) -> tuple[An
 
 
 def listed_column(contexts: Sequence[ArchivedContext]) -> list[str]:
-    """Return one JSON array `[last_message_at, preview, copied_seq]` per context. This lets three
-    Postgres columns be sent in a single SQL parameter."""
+    """Pack three columns of each archived context into a JSON array, so that they take only one SQL
+    parameter.
+
+    The columns are the time of the last message, the preview text for lists of chats, and, if the
+    chat was copied from another, the last seq copied.
+    """
     return [
         msgspec.json.encode(
             (

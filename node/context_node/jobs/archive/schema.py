@@ -170,9 +170,8 @@ BEHIND: Final = """
     LEFT JOIN {schema}.contexts AS held USING (context_id, incarnation)
     WHERE coalesce(held.archived_seq, 0) < given.seq OR coalesce(held.revision, 0) < given.revision
 """
-"""SQL that finds the contexts for which Postgres has lost data. It compares each context's stored
-seq and revision with the expected ones. For those that fall short, it returns the id and the last
-stored seq."""
+"""SQL that finds the contexts for which Postgres has less data than the node has already archived.
+It returns each context's id and the last seq that Postgres still has."""
 
 PUT_MESSAGES: Final = """
     INSERT INTO {schema}.messages
@@ -216,8 +215,11 @@ _INSERT_CONTEXTS: Final = """
         created_at, updated_at, node_data, node_preamble, listed
     )
 """
-"""A SQL fragment that inserts rows into the archive's contexts table. Before using it, replace
-`$LISTED` with the query parameter that supplies the `listed` values, such as `$13`."""
+"""A SQL fragment that inserts rows into the archive's contexts table.
+
+Replace `$LISTED` with a query parameter, such as `$13`. That parameter supplies extra values for
+each context as JSON, such as its preview text and the time of its last message.
+"""
 _OR_UPDATE_CONTEXTS: Final = """
     ON CONFLICT (context_id, incarnation) DO UPDATE SET
         archived_seq = greatest(held.archived_seq, excluded.archived_seq),

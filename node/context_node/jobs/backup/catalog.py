@@ -150,11 +150,11 @@ def oldest_first(entries: list[Entry]) -> list[Entry]:
 
 
 def newest_of_clusters(entries: list[Entry], restored: Restored | None = None) -> list[Manifest]:
-    """Return each cluster's newest finished backup, in chronological order.
+    """Return each cluster's newest finished backup, oldest first.
 
-    A cluster is skipped if it has been replaced: its backup was restored into another cluster, and
-    it has made none since. Restores are normally detected from the new cluster's backups. Use
-    `restored` to supply one that no backup records yet.
+    Replaced clusters are left out. Cluster A counts as replaced if it was restored into cluster B
+    and has made no backup since. B's backups record that restore. If B has none yet, pass the
+    restore as `restored`.
     """
     manifests = [entry.manifest for entry in entries if entry.is_finished and entry.manifest]
     newest = {one.cluster_id: one for one in manifests}
@@ -181,11 +181,10 @@ def predecessors(entries: list[Entry], cluster_id: str) -> set[str]:
 
 
 def _ended(newest: Mapping[str, Manifest], restore: Restored | None) -> str | None:
-    """Return the id of the cluster whose backup `restore` loaded, if that cluster seems to have
-    been retired. Otherwise return None.
+    """Return the id of the cluster that a restore has replaced, or None.
 
-    It counts as retired if it has made no backup since the restore. `newest` maps each cluster id
-    to its newest backup.
+    If cluster B was restored from a backup of cluster A, and A has made no backup since, then A
+    counts as replaced. `newest` maps each cluster id to its newest backup.
     """
     if restore is None or (last := newest.get(restore.cluster_id)) is None:
         return None
@@ -193,7 +192,8 @@ def _ended(newest: Mapping[str, Manifest], restore: Restored | None) -> str | No
 
 
 def clusters_text(newest: Iterable[Manifest]) -> str:
-    """Describe clusters and their newest backups, for use in a message."""
+    """Format each cluster's newest backup for display, as in "1f2e3d4c (newest backup nightly, 120
+    contexts)"."""
     return "; ".join(
         f"{one.cluster_id[:8]} (newest backup {one.name}, {one.contexts:,} contexts)"
         for one in newest
@@ -316,11 +316,13 @@ async def check_backup(
     manifest: Manifest,
     on_progress: Callable[[int], None] = lambda _bytes: None,
 ) -> None:
-    """Download every data file of a backup and verify its hash. Raises `BackupDamaged`, which names
-    each damaged file, or another `BackupError`. `on_progress` gets the bytes read so far.
+    """Download every data file of a backup and verify its hash. `on_progress` gets the number of
+    bytes read so far.
 
-    If the storage is writable, the damage is also noted there, so that `backup list` shows it and
-    later backups do not reuse those files.
+    Raises `BackupDamaged` with the names of any damaged files, or `BackupError` for other failures.
+
+    Damage is also recorded in `destination`, if writable, so that `backup list` shows it and later
+    backups do not reuse those files.
     """
     problems: list[str] = []
     objects, done = manifest.objects(), 0
@@ -365,8 +367,8 @@ async def absent_objects(destination: Destination, objects: Iterable[StoredObjec
 async def _check_no_manifest_is_lost(destination: Destination, writers: set[str]) -> None:
     """Raise `BackupDamaged` if a backup has lost its manifest, the file that lists its contents.
 
-    `writers` has the ids of the backups that have data files but no manifest. That is acceptable
-    only for those recorded as deliberately abandoned.
+    Pass the ids of all backups that have data but no manifest as `writers`. Those that were
+    abandoned on purpose are ignored.
     """
     abandoned = (await destination.get(ABANDONED) or b"").decode(errors="replace").split()
     if lost := writers.difference(abandoned):

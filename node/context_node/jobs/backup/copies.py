@@ -31,8 +31,8 @@ from context_windows.window.window import Totals
 
 
 class ContextCopy:
-    """Converts one context's messages to rows that a shard can bulk-insert, as for a fork or a
-    restore. Keeps track of their count, total size and attachments."""
+    """Converts a context's messages to database rows when the context is copied or restored. It
+    also tallies the messages, their size and their attachments."""
 
     def __init__(self) -> None:
         self.last_seq = 0
@@ -42,8 +42,9 @@ class ContextCopy:
         self._new_files: list[FileRef] = []
 
     def messages(self, messages: Iterable[CopiedMessage]) -> RowBatch:
-        """Convert the next messages of the chat being copied to database rows. Their seqs continue
-        from the previous call. Invalid data raises one of the exceptions in `MALFORMED`."""
+        """Convert a batch of messages to database rows for a new copy of a chat. Pass the batches
+        in order, because this assigns consecutive seqs. Invalid data raises one of the exceptions
+        in `MALFORMED`."""
         batch = RowBatch(self.last_seq + 1, [], [])
         for message in messages:
             body, info, row = message.body, message.info, message.id_row
@@ -69,19 +70,18 @@ class ContextCopy:
     def end(
         self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
     ) -> ContextEnd:
-        """Build the record that is sent last when a context is copied, after all its messages. It
-        holds the context's settings, window and file list. It also holds `preamble`, the encoded
-        system prompt and tools."""
+        """Build the record that completes a context's copy, once all its messages have been sent.
+        It holds the settings, the window, the list of attachments, and the encoded system prompt
+        and tools (`preamble`)."""
         return ContextEnd(context_id, encode_record(meta, window), preamble, [*self.files.items()])
 
     def archived_end(
         self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
     ) -> ContextEnd:
-        """Build the record that completes a context's restore from Postgres: its settings, window
-        and list of attachments. Send it after the messages.
+        """Build the final record to send when restoring a context from Postgres. It follows the
+        messages, and holds the settings, the window and the list of attachments.
 
-        If the newest messages were never archived, the context is cut back to the last one that
-        was.
+        If Postgres lacks the newest messages, the restored context ends at the last archived one.
         """
         if meta.last_seq > (last_seq := self.last_seq):
             meta = meta_upto(meta, last_seq, Branch(meta.branch.between(1, last_seq)).head)
@@ -100,10 +100,11 @@ def chunks(digest: bytes, start: int, data: bytes) -> RowBatch:
 
 
 def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
-    """Prepare the state of a copied or restored context (`end`) for storing as a new context.
+    """Adapt the saved state of a context (`end`) so that a copy or restore can store it as a new
+    context.
 
-    The result is marked as not yet archived. It gets the number `incarnation`, which distinguishes
-    it from earlier contexts with the same id.
+    The new context is marked as not yet archived. `incarnation` is the number that tells it apart
+    from earlier contexts with the same id.
     """
     meta, window = read_record(end.record)
     meta.incarnation = incarnation
@@ -116,8 +117,8 @@ def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
 
 
 def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
-    """Return a copy of a context's state, cut off after message `last_seq`. `head` is the seq at
-    which the copy's active branch ends."""
+    """Return a copy of a context's state that omits the messages after `last_seq`. `head` is the
+    seq of the message from which the copied chat will continue."""
     new = meta.copy()
     new.last_seq, new.opened = last_seq, []
     new.tree = meta.tree.up_to(last_seq, head, meta.version)
@@ -138,10 +139,10 @@ def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
 
 
 def new_window(extents: list[Extent], version: int) -> WindowRecord:
-    """Create a temporary window for a context that is being copied. It is rebuilt once the copy is
-    complete.
+    """Create a provisional window for a context that is being copied, to be replaced when the copy
+    is complete.
 
-    `extents` lists the window's message ranges and summaries. `version` is the context's current
+    `extents` lists the messages and summaries to include. `version` is the context's current
     version.
     """
     return WindowRecord(extents, 0, 0, 0, False, [], version, Totals(), b"")

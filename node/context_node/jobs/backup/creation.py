@@ -67,8 +67,8 @@ PROGRESS_S: Final = 10.0
 prune` that the backup is still alive."""
 
 PROGRESS_SHARE: Final = 50
-"""Limits the cost of saving a backup's progress file. A save is due after uploading this many times
-the file's size in data, so 50 means 2% overhead."""
+"""How many bytes of data a backup uploads for each byte that it spends on saving its progress. At
+50, the overhead is about 2%."""
 
 _TICK_S: Final = 0.1
 _LAST_WRITE_S: Final = 5.0
@@ -345,11 +345,11 @@ class ShardCopy:
         self._base = base
         self._writer = LayerWriter(uploads)
         self._gone: list[int] = []
-        """The database keys of the contexts whose data in the previous backup cannot be reused, for
-        example because they have been deleted."""
+        """The database keys of the contexts that this incremental backup must not carry over from
+        the previous one, for example because they have been deleted."""
         self._replaced: list[int] = []
-        """The internal numbers of the contexts that are being copied again in full, because their
-        data in the previous backup is no longer valid (for example, a message was erased)."""
+        """The database keys of the contexts that this incremental backup must copy in full, for
+        example because a message was erased since the previous backup."""
         self._corrupt: dict[int, list[CorruptFile]] = {}
         """The attachments that could not be backed up because they are corrupt, keyed by the
         internal number of their context."""
@@ -418,9 +418,9 @@ class ShardCopy:
     async def _copy(self, listing: Listing, cursors: list[BackupCursor | None], below: int) -> None:
         """Back up the contexts in `listing` that are new or have changed since the previous backup.
 
-        For each context, `cursors` says what that backup already holds, or is None if it holds
-        nothing. `below` is used only to compute progress: it is the upper bound of the primary keys
-        of the shard's contexts.
+        Args:
+            cursors: How much of each context the previous backup holds, or None for nothing.
+            below: An upper bound on the shard's context row ids, used to report progress.
         """
         digests = dict(listing)
         pending = deque(
@@ -448,8 +448,12 @@ class ShardCopy:
         self.share = listing[-1][0] / below
 
     async def _copy_context(self, want: Want, response: RowsResponse) -> BackupCursor | None:
-        """Back up one context, given the first page of its rows in `response`. Returns a cursor
-        that tells the next backup where to continue, or None if the context no longer exists."""
+        """Back up one context. `response` is the first page of its data, which the caller has
+        already fetched.
+
+        Returns the position from which the next incremental backup can continue, or None if the
+        context no longer exists.
+        """
         ordinal, known = want.ordinal, want.known
         for _ in range(RESTARTS_MAX):
             cursor = None if response.batch is None else response.batch.cursor
@@ -470,8 +474,8 @@ class ShardCopy:
         """Add one context and its attachments to the backup. Returns False if the context or an
         attachment was deleted meanwhile.
 
-        `response` is the first page of the context's rows; this fetches the rest. `known` marks
-        where the previous backup ended, so that older attachments are skipped.
+        `response` holds the context's first rows, and the rest are fetched here. `known` says how
+        much of the context the previous backup already has.
         """
         header = None if response.batch is None else response.batch.header
         if header is None:
@@ -510,11 +514,11 @@ class ShardCopy:
         return True
 
     async def _add_archived(self, batch: BackupBatch) -> bool:
-        """Back up the messages that `batch` lacks because they are stored only in the Postgres
-        archive.
+        """Fetch the messages that are missing from `batch` from the Postgres archive, and write
+        them to the backup. Returns False if the context no longer exists.
 
-        To keep the order, messages in `batch` that precede them are written too, and removed from
-        it. The caller writes what remains. Returns False if the context no longer exists.
+        Messages must be written in order, so this may also write some of the batch's own. On
+        return, `batch` holds only what the caller still has to write.
         """
         hot, gaps, batch.messages, batch.missing = deque(batch.messages), batch.missing, [], []
         for first, last in gaps:
@@ -552,10 +556,10 @@ class ShardCopy:
 
 
 class _KnownCursors:
-    """Looks up how much of each context the previous backup already holds.
+    """Tells an incremental backup how much of each context the previous backup already holds.
 
-    Contexts must be looked up in ascending order of their numeric ids. Any that are passed over
-    count as deleted, and are appended to the list `gone`.
+    Look up every existing context, in order of primary key. A backed-up context that you skip is
+    taken to be deleted, and its key is appended to `gone`.
     """
 
     def __init__(self, cursors: AsyncIterator[BackupCursor], gone: list[int]) -> None:
@@ -564,10 +568,11 @@ class _KnownCursors:
         self._next: BackupCursor | None = None
 
     async def take(self, ordinal: int | None) -> BackupCursor | None:
-        """Return how much of a context is already in the previous backup, or None if nothing is.
+        """Return how far the previous backup got in the context with primary key `ordinal`, or None
+        if that backup lacks the context.
 
-        Call this with the primary key (`ordinal`) of every existing context, in ascending order,
-        and then with None to finish. Contexts that you skip are recorded as deleted.
+        Call this for every existing context in ascending order, because skipped ones are recorded
+        as deleted. Finish by passing None.
         """
         while (cursor := self._next or await anext(self._cursors, None)) is not None:
             if ordinal is not None and cursor.ordinal > ordinal:

@@ -3,13 +3,12 @@
 A backup still contains data that users erased after it was made. A restore therefore reads the
 saved audit events, and erases that data again.
 
-    erasures/CLUSTER/RANDOM    a checksummed file of erasure events; never modified or pruned
-    erasures/CLUSTER/index     lists these files, and the last saved event of each shard
-    audit/CLUSTER/calls/       events for administrative API calls, in the same layout
-    audit/CLUSTER/restored/    events inherited from the cluster that this one was restored from
+    erasures/CLUSTER/          erasures; never pruned
+    audit/CLUSTER/calls/       administrative API calls
+    audit/CLUSTER/restored/    events inherited through a restore
 
-Events are appended by replacing the newest file with a longer one. No lock is needed: if two
-processes save at once, some events are at worst uploaded twice.
+Each folder holds immutable, checksummed files of events, and an `index` that lists them. No lock is
+needed: if two processes save at once, some events are at worst uploaded twice.
 """
 
 import secrets
@@ -47,8 +46,8 @@ T = TypeVar("T")
 class _Index(msgspec.Struct):
     full: list[str] = []
     last: str = ""
-    """The path of the newest audit log file in the backup location, if that file has room for more
-    events. Otherwise empty."""
+    """The audit log is backed up as a series of files. This is the path of the one still being
+    filled, or empty if there is none."""
     positions: dict[int, NumberedEvent] = {}
     """For each shard, the newest audit event already uploaded to the backup storage. The next
     upload continues after it."""
@@ -61,9 +60,8 @@ class KnownErasures:
     def __init__(self) -> None:
         self._by_subject: dict[str, set[tuple[str, int, int, int, int]]] = {}
         self.used_clusters: set[str] = set()
-        """A restore repeats the erasures that clusters have logged to the backup storage. These are
-        the ids of the clusters with a matching erasure so far. Their audit logs are restored
-        too."""
+        """The ids of the clusters whose audit logs show that some of the data being restored was
+        erased. Those audit logs must be restored too."""
 
     def add(self, cluster_id: str, events: Iterable[AuditEvent]) -> None:
         for one in events:
@@ -74,11 +72,11 @@ class KnownErasures:
     def of(
         self, context_id: str, meta: ContextMeta, cluster_id: str, copied_at_ms: int = 0
     ) -> list[int]:
-        """Return the sorted seqs to erase from a restored context, so that erased messages do not
-        come back. `[0]` means the whole context.
+        """Return the sorted seqs of a context's erased messages that a restore would bring back,
+        and so must erase again. `[0]` means the whole context.
 
-        `meta` comes from the backup or archive being restored, which the cluster `cluster_id` wrote
-        at `copied_at_ms`.
+        `meta` is the context's record in the backup or archive. `cluster_id` and `copied_at_ms` say
+        which cluster made that copy, and when.
         """
         if not self._by_subject:
             return []
@@ -108,11 +106,13 @@ async def group_events(
     *,
     is_restored: bool = False,
 ) -> AsyncIterator[NumberedEvent]:
-    """Yield a shard's audit events, starting after `known`, the last one that the caller has seen.
+    """Yield the events in a shard's audit log, in order.
 
-    If the shard no longer has that event, for example after a disk rollback, start from the
-    beginning. With `is_restored`, read the events that were restored from a backup instead of those
-    recorded in this cluster.
+    Args:
+        known: Resume after this event. If the shard no longer has it, start from the
+            beginning.
+        is_restored: Read the events that were restored from a backup, instead of those
+            recorded by this cluster.
     """
     read = partial(ShardReader(backup_input, shard).events, is_restored=is_restored)
     events = await read(known.number if known else RESTORED.start)
@@ -196,10 +196,11 @@ async def _save(
 async def load_erasures(
     destination: Destination, known: KnownErasures, cluster_ids: Iterable[str] = ()
 ) -> None:
-    """Load the records of erased contexts and messages from the backup storage into `known`.
+    """Load the records of erased contexts and messages from the backup storage into `known`, so
+    that a restore does not bring them back.
 
-    Each cluster has its own folder there. The folders of `cluster_ids` are read even if they do not
-    show up when the storage is listed. Raises `BackupError`.
+    Reads the records of every cluster found there. Directory listings can be incomplete, so pass
+    any clusters that must not be missed as `cluster_ids`. Raises `BackupError`.
     """
     listed: dict[str, set[str]] = {name: set() for name in cluster_ids if name}
     async for file in destination.files(FOLDER):
@@ -216,11 +217,11 @@ async def load_trail(
     shards: int,
     on_notice: Callable[[str], None],
 ) -> dict[int, list[AuditEvent]]:
-    """Load the audit logs stored with the backups of `cluster_ids`, for restoring into the cluster
-    `target`.
+    """Read audit logs from backup storage, and return the events that the cluster `target` does not
+    have yet.
 
-    Returns the events that `target` lacks, by shard and oldest first. Each shard gets at most its
-    newest `EVENTS_MAX`.
+    `cluster_ids` says whose logs to read. The result maps each shard to its latest `EVENTS_MAX`
+    events, in chronological order.
 
     A damaged file only causes a warning through `on_notice`. Other failures raise `BackupError`.
     """
@@ -261,9 +262,8 @@ async def _saved_events(
 ) -> AsyncIterator[list[AuditEvent]]:
     """Yield the audit events saved in a backup folder, one list per file.
 
-    Reads the paths in `listed`, and any others that the folder's index file names, because
-    directory listings can be incomplete. If a file is missing or damaged, `BackupDamaged` is raised
-    after the rest have been read.
+    `listed` is the folder's directory listing. It may be incomplete, so the folder's index file is
+    consulted too. Raises `BackupDamaged` at the end if a file is missing or damaged.
     """
     index_path, read = f"{folder}/index", set[str]()
     for _ in range(_READS_MAX):  # A save may replace the last file in between.

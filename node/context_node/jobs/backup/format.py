@@ -48,11 +48,10 @@ class StoredObject(msgspec.Struct, frozen=True):
 
 
 class RowsObject(StoredObject, frozen=True):
-    """A manifest's entry for a data file that holds the database rows of some contexts.
+    """Describes one backup file that holds the database rows of several contexts.
 
-    The file starts with a small index of those contexts, which is all that the next incremental
-    backup has to download. `cursors_bytes` and `cursors_sha256` are the size and hash of that
-    index.
+    `cursors_bytes` and `cursors_sha256` are the size and hash of the index at the start of the
+    file. They let the next incremental backup download and verify the index alone.
     """
 
     cursors_bytes: int
@@ -92,9 +91,8 @@ class ShardBackup(msgspec.Struct, frozen=True):
     archive_id: str = ""
     """The id of the Postgres archive that the shard used; empty if it had none."""
     void: list[int] = []
-    """The internal numbers of the contexts that the next incremental backup must copy again in
-    full. This backup's copy of them is incomplete, because of a corrupt attachment or an
-    interruption."""
+    """The database keys of the contexts that were only partly backed up, because of a corrupt
+    attachment or an interruption. The next incremental backup copies them from scratch."""
     corrupt_files: list[CorruptFile] = []
     """The attached files that this backup lacks in whole or in part, because they were corrupt in
     the cluster. Their contexts are otherwise complete."""
@@ -117,17 +115,19 @@ class Versions(msgspec.Struct, frozen=True):
 OWN_VERSIONS: Final = Versions(__version__, DATA_FORMAT, NEWEST)
 
 _EARLIER_FORMATS: Final = {2: 3}
-"""The storage format version to label a backup with during an unfinished upgrade, so that the
-previous release can still restore it.
+"""Maps an older cluster protocol version (feature level) to its storage format version.
 
-The key is the cluster's feature level, a version number that rises only when the upgrade is
-finalized. Until then, no new fields are written.
+Until an upgrade is finalized, the cluster writes data in the older format. Its backups are labelled
+accordingly, so that the previous release can restore them.
 """
 
 
 def versions_at(level: int) -> Versions:
-    """Return the version numbers to write into a new backup's manifest. `level` is the cluster's
-    feature level: a number that increases each time an upgrade enables new features."""
+    """Return the versions to record in a new backup: the software release, the data format, and
+    `level`.
+
+    `level` is the cluster's feature level, which rises when an upgrade enables new features.
+    """
     return Versions(__version__, _EARLIER_FORMATS.get(level, DATA_FORMAT), level)
 
 
@@ -158,8 +158,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     """Number of bytes that this backup uploaded, without the files that it reuses from earlier
     backups."""
     warnings: list[str] = []
-    """Warnings for the user about data that this backup may lack. If there are any, later
-    incremental backups do not reuse its files."""
+    """Warnings for the user about data that this backup may lack. A backup with warnings is never
+    used as the base of an incremental backup."""
     seen: list[str] = []
     """The ids of the backups that existed when this one began. With these, older backups can be
     found even if the object store returns an incomplete list of files."""
@@ -220,7 +220,7 @@ class _Stamp(msgspec.Struct):
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
-    """Encode a manifest as a JSON file with a checksum."""
+    """Encode a backup's manifest, its table of contents, as JSON with a checksum."""
     body = msgspec.json.encode(manifest)
     number = manifest.versions.data_format
     return msgspec.json.encode(_Envelope(number, _hash(number, body), msgspec.Raw(body)))
@@ -240,8 +240,10 @@ def decode_manifest(data: bytes, path: str) -> Manifest:
 
 
 def check_versions(versions: Versions, what: str) -> None:
-    """Raise `BackupRefused` unless this release can read data with these versions. All earlier
-    releases are supported. `what` names the data in the error."""
+    """Raise `BackupRefused` if the data to restore is in a format that this release cannot read.
+
+    The formats of all earlier releases are supported. `what` names the data in the error message.
+    """
     if not FIRST_FORMAT <= versions.data_format <= DATA_FORMAT:
         numbers = "data format", versions.data_format, DATA_FORMAT
     elif versions.feature_level > NEWEST:
@@ -265,8 +267,9 @@ class BackupCursor(msgspec.Struct, frozen=True, array_like=True, gc=False):
     unchanged. If it has changed, for example after an erasure, the next backup copies the whole
     context."""
     checksum: bytes
-    """The checksum of the last complete message in the backup, or empty if that message existed
-    only in Postgres. It lets the next backup verify that it is continuing the same history."""
+    """The checksum of the context's last finished message in this backup. The next backup uses it
+    to verify that it continues the same history. Empty if the message was only in the Postgres
+    archive, and no longer on the nodes."""
     sealed_seq: int
     version: int
     key_number: int
@@ -287,8 +290,8 @@ class Header(msgspec.Struct, array_like=True, gc=False):
     since the previous backup."""
     unsealed: list[PackedMessage] = []
     unsealed_ids: list[PackedId] = []
-    """The client-chosen ids of the chat's unfinished tail at backup time: an answer that was still
-    streaming, and all messages after it."""
+    """If an answer was still streaming during the backup, the ids that the client gave to that
+    answer and to any later messages."""
     files: list[tuple[bytes, HeldFile]] = []
     """The files attached to the context's messages, as (SHA-256 of the content, details such as
     size and media type)."""
@@ -301,8 +304,8 @@ class BackupBatch(msgspec.Struct, array_like=True, gc=False):
     """The internal number of the context that these rows belong to. It is unique within the
     backed-up shard."""
     header: Header | None = None
-    """The context's settings, window and other mutable state. None except in the context's first
-    batch of rows."""
+    """The context's settings, window and other mutable state. A context is backed up in batches of
+    rows, and only its first batch sets this field."""
     messages: list[PackedMessage] = []
     """Messages in order of seq, continuing from the previous batch."""
     message_ids: list[PackedId] = []
@@ -320,15 +323,16 @@ class BackupBatch(msgspec.Struct, array_like=True, gc=False):
     """The edits to messages' metadata since the previous backup. If a message has several such
     rows, the last one wins."""
     chunks: list[tuple[bytes, int, bytes]] = []
-    """The content of the context's attachments, as (file digest, chunk number, data), in chunk
-    order. A file that several contexts share is stored once for each of them."""
+    """The content of the context's attachments, in order, as (file hash, chunk number, data). Each
+    context gets its own copy in the backup, even of a shared file."""
 
 
 class Policies(NamedTuple):
     """The named policies of a cluster, including deleted ones."""
 
     system: list[PolicyRow]
-    """The cluster's master copy of the named policies."""
+    """The policies as stored in the cluster's metadata. Each shard takes its own copy from
+    there."""
     shards: list[list[PolicyRow]]
     """Each shard's copy of the cluster's named policies, with the token counts of their
     instructions and tools."""

@@ -1,14 +1,14 @@
 """Writes, reads and merges the data files of incremental backups.
 
-For each shard, a backup saves the changes since the previous backup as a list of files, called a
-*layer*. A restore merges the layers, holding one file of each in memory. Every download is checked
-against its hash.
+A *layer* is the list of files that holds one shard's changes since the previous backup. A restore
+merges the layers, with one file per layer in memory at a time. Every download is checked against
+its hash.
 
-A file holds a small index of its contexts and then their rows, both as Zstandard-compressed
-MessagePack. Policies have a separate file, without an index.
+Each file starts with an index of its contexts, followed by their database rows. Both are
+Zstandard-compressed MessagePack. Policies have a separate file.
 
-A new backup reuses the files of older ones. If a file contains permanently deleted contexts or
-invalid rows, the new backup gets a cleaned copy. Older backups keep the original.
+Backups share files and never modify them. To drop erased contexts or invalid rows from a file, a
+new backup writes its own copy.
 """
 
 import asyncio
@@ -42,7 +42,8 @@ OBJECT_BYTES: Final = 2 << 20
 avoid splitting a context."""
 
 OBJECTS: Final = "objects"
-"""The folder for data files, with a subfolder for each backup that wrote any."""
+"""The name of the folder that holds the backed-up data. Each backup writes to its own subfolder,
+`objects/BACKUP_ID`."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _cursors = msgspec.msgpack.Decoder(list[BackupCursor])
@@ -83,18 +84,21 @@ class LayerWriter:
         self.layer: Layer = list(written)
         """The files that this backup has uploaded for the shard so far."""
         self.cut: list[int] = []
-        """`[n]` if context number `n` is only partly uploaded so far, and otherwise `[]`. If the
-        backup is interrupted, that context must be copied again."""
+        """The primary key of the context that is only partly uploaded, as a list of at most one
+        element. If the backup is interrupted, that context must be copied again."""
         self._uploads = uploads
         self._cursors: list[BackupCursor] = []
         self._batches: list[msgspec.Raw] = []
         self._bytes = self._first = self._last = 0
 
     async def add(self, batch: BackupBatch, *, is_last: bool = False) -> None:
-        """Add a batch of rows to the current backup file, and upload the file when it is full.
+        """Add a batch of a context's rows to the current backup file, and upload the file when it
+        is full.
 
-        Pass `is_last=True` for a context's last batch, which is the preferred place to end a file.
-        This modifies `batch`: its `cursor` is moved to the file's index.
+        Pass `is_last=True` for a context's last batch, so that files can end between contexts.
+
+        This clears `batch.cursor`. The value is saved in the file's index instead, where the next
+        incremental backup can read it without the rows.
         """
         size = self._uploads.object_bytes
         if batch.header is not None and self._bytes >= size:
@@ -136,8 +140,8 @@ async def read_object(destination: Destination, one: StoredObject) -> bytes:
 
 
 async def read_cursors(destination: Destination, one: RowsObject) -> list[BackupCursor]:
-    """Return how much of each context has been backed up, according to the backup file `one`. Only
-    the file's index is downloaded. Raises `BackupDamaged`."""
+    """Return a cursor for each context in the backup file `one`, which marks how far that context
+    has been backed up. The rest of the file is not downloaded. Raises `BackupDamaged`."""
     data = await _checked(destination, one.path, one.cursors_bytes, one.cursors_sha256)
     return _cursors.decode(zstandard.decompress(data))
 
@@ -152,7 +156,7 @@ async def read_rows(destination: Destination, one: RowsObject) -> Iterator[Backu
 
 
 def encode_policies(policies: Policies) -> bytes:
-    """Encode the named policies as a compressed data file."""
+    """Serialize and compress the cluster's named policies for a backup."""
     return zstandard.compress(_encode(policies))
 
 
@@ -211,10 +215,11 @@ async def merged_batches(
 async def merged_cursors(
     destination: Destination, layers: Sequence[Layer]
 ) -> AsyncIterator[BackupCursor]:
-    """Yield how far each context of a shard has been backed up, oldest context first.
+    """Yield one cursor per context of a shard, which says how much of that context is already
+    backed up. The oldest context comes first.
 
-    `layers` are the shard's incremental backups. Each context's position comes from the newest one
-    that contains it.
+    `layers` is the shard's chain of incremental backups. If several have a cursor for the same
+    context, the newest wins.
     """
     readers = [await _LayerReader.open(one, partial(read_cursors, destination)) for one in layers]
     while leading := _leading(readers):
@@ -288,8 +293,8 @@ async def without_contexts(
 
 
 async def with_few_layers(uploads: Uploads, layers: Sequence[Layer]) -> list[Layer]:
-    """Limit a shard's incremental backup to `LAYERS_MAX` increments (`layers`) by merging the
-    newest ones. Returns the resulting list, or raises `BackupError`."""
+    """Merge the newest increments (`layers`) of a shard's backup, so that at most `LAYERS_MAX`
+    remain. Returns the new list, or raises `BackupError`."""
     kept = [layer for layer in layers if layer]
     if len(kept) <= LAYERS_MAX:
         return kept
@@ -327,8 +332,12 @@ def _with_cursors(
 
 
 def _accept_next_chunk(chunk: tuple[bytes, int, bytes], due: dict[bytes, int]) -> bool:
-    """Return whether `chunk` is the next piece of its attached file, and advance that file's
-    counter if so. `due` holds the counters, as {file hash: next chunk number}."""
+    """Accept a chunk of an attached file only if it is next in order, and return whether it was
+    accepted.
+
+    `chunk` is (file hash, chunk number, data). `due` maps each file's hash to the number expected
+    next, and is updated in place.
+    """
     digest, number, _ = chunk
     if due.get(digest) != number:
         return False
@@ -343,8 +352,11 @@ def _take_unsealed(ordinal: int, header: Header) -> BackupBatch | None:
 
 
 def _leading(readers: list[_LayerReader[Item]]) -> list[tuple[_LayerReader[Item], Item]]:
-    """Pick the readers to take from next when merging incremental backups: those whose current item
-    has the lowest context number. Returns (reader, item) pairs in the order of `readers`."""
+    """Do one step of a sorted merge of backup increments, which have one reader each.
+
+    Returns (reader, current item) for every reader that is at the lowest context key (`ordinal`),
+    in the order of `readers`.
+    """
     present = [(reader, reader.item) for reader in readers if reader.item is not None]
     if len(present) < 2:
         return present

@@ -105,8 +105,8 @@ class Remainder(msgspec.Struct, array_like=True):
     ids_after_seq: int
     keys_after_number: int
     id: bytes | None = b""
-    """A backup's cursor into the `message_ids` table: the `id` of the last row read. None once all
-    of the context's rows have been read."""
+    """Where a backup resumes reading a context's rows in the `message_ids` table: after this
+    message id. None if no rows are left."""
     key: bytes | None = b""
 
 
@@ -119,8 +119,8 @@ class Want(msgspec.Struct, frozen=True, array_like=True):
     """Where the previous backup of this context ended, so that only newer rows are read. If None,
     all rows are read."""
     remainder: Remainder | None = None
-    """The continuation token from the previous response, if the context's rows did not all fit in
-    it."""
+    """Where to continue reading a context that is too large to back up in one request. None on the
+    first request."""
 
 
 class StateQuery(msgspec.Struct, frozen=True, tag="state"):
@@ -168,10 +168,11 @@ class FileQuery(msgspec.Struct, frozen=True, tag="file"):
 
 
 class EventsQuery(msgspec.Struct, frozen=True, tag="events"):
-    """A backup's request for a page of a shard's audit log, starting at event number `first`.
+    """A request for a page of a shard's audit log, to back it up. The page starts at event number
+    `first`.
 
-    With `is_restored`, it reads the events that this cluster inherited from a restored backup
-    instead of its own.
+    A cluster that was restored from a backup also keeps the original cluster's events. Set
+    `is_restored` to read those instead.
     """
 
     first: Annotated[int, msgspec.Meta(ge=-(2**62), le=2**62)]
@@ -181,8 +182,8 @@ class EventsQuery(msgspec.Struct, frozen=True, tag="events"):
 Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery | EventsQuery
 
 PageRequest = tuple[Number, Query, Annotated[int, msgspec.Meta(ge=0)] | None]
-"""A request for one page of data to back up, as (shard, query, minimum Raft log index). The
-optional index keeps a lagging replica from answering with outdated data."""
+"""A backup's request for data from a shard, as (shard number, query, Raft log index). If the index
+is given, only a replica that has reached it may respond."""
 
 
 class ShardState(msgspec.Struct, frozen=True):
@@ -205,11 +206,11 @@ class RowsResponse(msgspec.Struct, frozen=True, array_like=True):
     """One page of a context's database rows, or None if the context has been permanently
     deleted."""
     is_continuation: bool = False
-    """True if only the rows added since the previous backup are being sent, and False if the whole
-    context is. When a context takes several responses, only the first one's value counts."""
+    """Whether this context's backup is incremental, with only the rows added since the previous
+    backup. Meaningful only in the first response for each context."""
     remainder: Remainder | None = None
-    """The token with which to request the context's remaining rows, or None if this response
-    completes the context."""
+    """A backup reads a large context in several pages. This is the cursor for the next page, or
+    None on the last one."""
 
 
 def read_page(connection: apsw.Connection, query: Query) -> bytes:
@@ -241,7 +242,8 @@ def read_page(connection: apsw.Connection, query: Query) -> bytes:
 
 
 def encode_response(applied_index: int, result: object) -> bytes:
-    """Encode a query's result as MessagePack, with the log index at which it was read."""
+    """Encode data that a backup has requested from a shard, as MessagePack. `applied_index` is the
+    shard's position in the Raft log when the data was read."""
     return _encode((applied_index, result))
 
 
@@ -352,11 +354,11 @@ class _Page:
         return rows
 
     def _fill(self, batch: BackupBatch, remainder: Remainder, trimmed_seq: int) -> bool:
-        """Add a context's next rows to `batch`, up to the page's size limit. Returns True if no
-        rows are left.
+        """Read a context's next database rows into a backup `batch`, as many as fit. Returns True
+        once all have been read.
 
-        `remainder` says where to continue, and is updated in place. Messages up to `trimmed_seq`
-        have moved to Postgres, so they are not reported as missing.
+        `remainder` is the read position, and is advanced in place. Missing messages are noted in
+        the batch, except those up to `trimmed_seq`, which have moved to Postgres.
         """
         ordinal, end = batch.ordinal, remainder.end
         if remainder.seq < end.sealed_seq:
@@ -427,8 +429,8 @@ class BackupInput(Protocol):
 
 
 class ShardReader:
-    """Queries one shard for a backup. Any replica may respond, but never with an older state than
-    the previous response had. Methods raise `BackupError`."""
+    """Reads one shard's data for a backup. Successive reads never go back in time, even if
+    different replicas serve them. Methods raise `BackupError`."""
 
     def __init__(self, backup_input: BackupInput, shard: int) -> None:
         self._input = backup_input
@@ -436,8 +438,9 @@ class ShardReader:
         self._index: int | None = None
 
     async def state(self) -> ShardState:
-        """Read the shard-wide state for a backup, such as the applied Raft index and the policies.
-        The result includes all writes that were acknowledged before this object's first query."""
+        """Read the shard's data that belongs to no single context, such as its policies and its
+        applied Raft index. It reflects every write that was acknowledged before the backup began to
+        read this shard."""
         return await self._ask(StateQuery(), tuple[int, ShardState])
 
     async def listing(self, after: int, below: int) -> Listing:

@@ -1,10 +1,10 @@
-"""Removes old backups, and then the data files that no remaining backup needs.
+"""Prunes backups: removes the old ones, and then the data files that no remaining backup needs.
 
-Several prunes may run at once. An incremental backup may run too, even though it reuses an old
-backup's files. The order of steps ensures that at least one side sees the conflict:
+Several prunes may run at once. A prune may also race with an incremental backup that wants to reuse
+an old backup's files. One always notices the other, because they work in opposite order:
 
-- A prune first deletes the old backup's manifest, and then checks which files are in use.
-- A backup first marks the files as in use, and then checks that the old manifest still exists.
+- The prune deletes the old backup's manifest, then checks which files are in use.
+- The new backup marks the files as in use, then checks that the old manifest exists.
 """
 
 import asyncio
@@ -150,8 +150,14 @@ async def _remove(destination: Destination, entry: Entry) -> bool:
 async def _collect(
     destination: Destination, found: Survey, removed: list[Entry], kept: list[Entry]
 ) -> int:
-    """Delete the data files that none of the `kept` backups needs, and return the bytes freed. Only
-    files in the earlier listing `found`, or of the `removed` backups, are considered."""
+    """Delete the data files that no remaining backup needs, and return the bytes freed.
+
+    Args:
+        found: An earlier listing of `destination`. Newer files are spared unless they
+            belong to `removed`, because a backup may have just begun.
+        removed: The backups that were deleted.
+        kept: The backups that remain.
+    """
     # Only files from before `kept` was listed are candidates. Newer ones may belong to a backup
     # that has just begun.
     sizes = dict(found.objects)
@@ -173,10 +179,11 @@ async def _collect(
 
 
 async def _possible_bases(destination: Destination, entry: Entry, ids: set[str]) -> set[str]:
-    """Return the backups among `ids` whose data files the backup `entry` might depend on.
+    """Guess which of the backups in `ids` the incremental backup `entry` builds on, erring towards
+    too many.
 
-    This is a cautious guess for when `entry` was written by an unsupported release, so that its
-    list of files cannot be parsed.
+    A guess is needed when an unsupported release wrote `entry`, because its list of files cannot be
+    parsed.
     """
     paths = catalog.progress_path(entry.id), catalog.manifest_path(entry.id)
     text = b"".join([await destination.get(path) or b"" for path in paths])

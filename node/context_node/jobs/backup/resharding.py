@@ -38,8 +38,8 @@ SPLIT_VERSION: Final = 2
 it whenever the split changes, or a resumed restore would skip the wrong parts."""
 
 PART_BYTES: Final = 512 << 10
-"""The size in bytes at which a restore sends its buffered rows to a shard. A request can be
-somewhat larger."""
+"""How many bytes of backup data a restore collects before sending them to a shard in one request.
+This is a threshold, so requests can be somewhat larger."""
 
 WAITING_BYTES_MAX: Final = 32 << 20
 """Maximum bytes that a restore buffers while it collects rows into one request per shard. With many

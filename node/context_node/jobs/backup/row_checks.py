@@ -95,10 +95,10 @@ _objects = msgspec.json.Decoder(dict[str, Any])
 
 
 def read_message(seq: int, body_json: bytes, packed_info: bytes) -> str | None:
-    """Validate a message that is being restored, and return its client-chosen id, if any.
+    """Validate a message from a backup, and return the id that the app gave it, if any.
 
-    Raises one of the exceptions in `MALFORMED` if the message cannot be decoded, has the wrong seq,
-    or disagrees with the token counts in `packed_info`.
+    `packed_info` holds the message's stored role and token counts. Raises one of the exceptions in
+    `MALFORMED` if the JSON is invalid, or does not match `seq` or `packed_info`.
     """
     body, info = _bodies.decode(body_json), info_decoder.decode(packed_info)
     _check_depth(body_json)
@@ -156,8 +156,8 @@ def check_rewrite(version: int, record: bytes) -> None:
 
 
 def check_patched(rows: Sequence[PatchedRow]) -> None:
-    """Validate a backup's rows of edited message metadata. Raises `Unprocessable` if one is
-    malformed."""
+    """Validate the backup rows that record edits to messages' metadata. Raises `Unprocessable` if
+    one is malformed."""
     try:
         for row in rows:
             _check_object(row.members)
@@ -352,7 +352,8 @@ def _extents_problem(extents: Sequence[Extent], last_seq: int) -> str:
 
 
 def _check_object(data: bytes) -> None:
-    """Raises one of `MALFORMED` if `data` is not a JSON object."""
+    """Check that `data` is a JSON object and is not nested too deeply. The tuple `MALFORMED` lists
+    the exceptions that this may raise."""
     _objects.decode(data)
     _check_depth(data)
 

@@ -20,7 +20,8 @@ from context_node.state.shard.context import ContextMeta
 from context_windows.window.ranges import Range
 
 RELATED_MAX: Final = 100
-"""Maximum number of messages that semantic matching adds to a search."""
+"""Maximum number of messages that a search finds by embedding similarity, in addition to its
+keyword matches."""
 
 READ_BYTES: Final = 1 << 20
 """How many bytes of stored vectors a search processes at a time. Other searches can run between
@@ -28,8 +29,8 @@ these steps."""
 
 
 class Related(NamedTuple):
-    """The result of a semantic search. `coverage` says whether all, some or none of the context's
-    messages could be searched."""
+    """The result of a semantic search in one chat: the similar messages, and how much of the chat
+    could be searched (`coverage`)."""
 
     closeness: dict[int, float]
     """Each message's similarity to the query, by seq, in (0, 1]."""
@@ -37,8 +38,11 @@ class Related(NamedTuple):
 
 
 class Embeddings:
-    """Searches a node's messages by meaning. To keep the vectors current, the caller must run
-    `indexer.run`, and call `indexer.note` whenever a context changes."""
+    """Semantic search over a node's messages, using embedding vectors.
+
+    To get new messages indexed, keep `indexer.run` going in the background, and call `indexer.note`
+    whenever a context changes.
+    """
 
     def __init__(
         self,
@@ -112,15 +116,18 @@ class Embeddings:
 
 
 def _slices(branch: Branch, last: int, count: int) -> Iterator[list[Range]]:
-    """Split the seqs in `branch`, up to `last`, into groups of at most `count`, so that their
-    vectors can be read in small steps. Each group is a list of ranges."""
+    """Split a chat's messages up to seq `last` into batches of at most `count`, for reading their
+    embeddings. Only messages in `branch` are included. Each batch is a list of seq ranges."""
     for first in range(1, last + 1, count):
         if ranges := branch.between(first, min(last, first + count - 1)):
             yield ranges
 
 
 def _best(seqs: NDArray[np.int64], scaled: Floats) -> dict[int, float]:
-    """Return the `RELATED_MAX` best matches as {seq: similarity}, given parallel arrays of both.
-    Only positive similarities count, and ties go to the newer message."""
+    """Return the `RELATED_MAX` messages most similar to a search query, as `{seq: similarity}`.
+
+    `scaled[i]` is the similarity of message `seqs[i]`. Only positive values count, and ties go to
+    the newer message.
+    """
     order = np.lexsort((-seqs, -scaled))[:RELATED_MAX]
     return {int(seqs[at]): float(scaled[at]) for at in order if scaled[at] > 0}

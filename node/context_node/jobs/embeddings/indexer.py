@@ -68,7 +68,8 @@ PROBE_S: Final = 60.0
 """Interval between checks that the embedding model in use has not been replaced."""
 
 RESCAN_S: Final = 30.0
-"""Delay before retrying messages that could not be read, as when the archive is down."""
+"""Seconds to wait before trying again to embed messages that could not be read, for example because
+the Postgres archive was down."""
 
 BACKOFF: Final = Backoff(first_s=0.5, max_s=60.0)
 
@@ -136,13 +137,14 @@ class Indexer:
         """The shards that must still be scanned for messages without embeddings, as `{shard: (time
         to resume the scan, last context id scanned)}`."""
         self._erased: set[str] = set()
-        """The ids of contexts in which data was erased, and whose vectors still have to be cleaned
-        up."""
+        """The ids of contexts that may still have embeddings of erased messages, and await
+        cleanup."""
         self._examined: dict[int, object] = {}
-        """The shards whose embeddings have been checked against their messages.
+        """The shards that have already been checked for obsolete embeddings, such as those of
+        erased messages.
 
-        Each value is the shard's database at that time, or None if the shard was not on this node.
-        A shard is checked again when its database is replaced.
+        Maps each shard to the database that was checked, so that replacing the database triggers a
+        new check. The value is None if the shard is not on this node.
         """
         self._changing = asyncio.Lock()
         """Serializes changes to the vector database, so that storing new vectors cannot race with
@@ -151,8 +153,8 @@ class Indexer:
 
     @property
     def queued(self) -> int:
-        """The approximate number of contexts that wait to be embedded. A shard that has not been
-        scanned for such contexts yet counts as one."""
+        """The approximate number of contexts that are waiting for embeddings. Each shard that has
+        not been checked yet adds 1, since it may hold some."""
         unexamined = self._shards.count - len(self._examined)
         return len(self._queue) + len(self._batch) + len(self._scans) + unexamined
 
@@ -189,11 +191,13 @@ class Indexer:
             self._store.close()
 
     async def in_thread(self, job: Callable[[], T], *, is_deleting: bool = False) -> T:
-        """Run `job` on the vector database's thread, and return its result. Raises `RunError` if
-        the database fails.
+        """Run `job` on the vector database's thread, and return its result.
 
-        A failed database is deleted and rebuilt, unless the cause is a full disk. `is_deleting`
-        marks a job that erases user data: if it fails, the database is always deleted.
+        On a database error, this raises `RunError` and deletes the database so that it is rebuilt.
+        If the disk is merely full, the database is kept.
+
+        Set `is_deleting` if the job erases user data. Any database error then deletes the database,
+        so that the data cannot survive.
         """
         if self._worker.is_closed:
             raise RunError("store", "The node is stopping.")
@@ -306,8 +310,8 @@ class Indexer:
         return True
 
     async def _embed_batch(self) -> None:
-        """Embed the next messages of the contexts at the front of the queue. Contexts that are not
-        finished afterwards return to the end of the queue."""
+        """Compute and store embeddings for one batch of messages, taken from the contexts that have
+        waited longest. A context with messages left over is queued again."""
         self._batch = again = list(islice(self._queue, BATCH_TEXTS))
         for context_id in self._batch:
             del self._queue[context_id]
@@ -399,9 +403,8 @@ class Indexer:
             await asyncio.sleep(WATCH_S)
 
     async def _examine(self, shard: int) -> None:
-        """Resynchronize a shard's stored vectors with its messages, if changes may have been
-        missed. That can happen after a restart, a Raft snapshot, a restore, or a move of the shard
-        to another node."""
+        """Bring a shard's embedding vectors up to date if the indexer may have missed changes to
+        its messages, as after a restart or a restore."""
         replica = self._replica(shard)
         if replica is None and not self._has_left(shard):
             self._examined.pop(shard, None)

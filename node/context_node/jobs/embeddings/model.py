@@ -147,7 +147,8 @@ class Model:
         self.fingerprint = b""
 
     def forget_queries(self) -> None:
-        """Clear the cache of query vectors."""
+        """Clear the cached embeddings of search queries, as is needed after a change of model or an
+        erasure."""
         self._queries.clear()
 
     async def close(self) -> None:
@@ -326,8 +327,8 @@ class LocalModel:
                 raise RunError("config", reason)
 
     async def embed(self, texts: Sequence[str]) -> list[bytes]:
-        """Have the child process compute an embedding vector for each text. Raises `RunError`. The
-        caller must set a timeout."""
+        """Return an embedding vector for each text, computed by a local model in a subprocess.
+        Raises `RunError` on failure. The caller must set a timeout."""
         return [await self._embed_one(text) for text in texts]
 
     async def _embed_one(self, text: str) -> bytes:
@@ -389,13 +390,13 @@ def cosines(query: bytes, joined: bytes) -> Floats:
 
 
 def closeness(found: Floats, unrelated: Floats) -> Floats:
-    """Normalize similarity scores, so that they are comparable across embedding models. The median
-    becomes 0, and an exact match stays 1.
+    """Rescale a query's cosine similarities so that they are comparable across embedding models.
+    The median becomes 0, and an exact match stays 1.
 
     Args:
-        found: The scores to normalize: a query's cosine similarities to a chat's messages.
-        unrelated: The query's similarities to unrelated sample texts. These count towards the
-            median, to keep it reliable for short chats.
+        found: The similarities to rescale, one per message.
+        unrelated: Similarities to unrelated sample texts. They are included in the
+            median, because a short chat has too few messages for a reliable one.
     """
     # The cap prevents a division by zero when most messages equal the query.
     ordinary = min(0.99, float(np.median(np.concatenate([found, unrelated]))))

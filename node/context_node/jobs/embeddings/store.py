@@ -64,7 +64,7 @@ class Progress(NamedTuple):
 
 
 Row = tuple[int, bytes]
-"""The seq of a message and its vector."""
+"""A pair of a message's seq and its encoded embedding vector."""
 
 
 class VectorStore:
@@ -110,14 +110,15 @@ class VectorStore:
         return cast(tuple[str, bytes], rows[0]) if rows else ("", b"")
 
     def begin_model(self, name: str, fingerprint: bytes) -> None:
-        """Delete all vectors, and record the model that will produce the new ones."""
+        """Switch to a new embedding model, and delete the vectors that the old one produced."""
         self.reset()
         self._database.execute("INSERT INTO model VALUES(?, ?)", (name, fingerprint))
 
     # Each read returns one row, because each further one would wait for the interpreter lock.
 
     def progress(self, context_ids: Sequence[str]) -> dict[str, Progress]:
-        """Return how far each context is embedded. Unknown contexts are left out."""
+        """Return how far the embedding of each context's messages has progressed, by context id.
+        Contexts that the embeddings database does not know are left out."""
         text = self._database.execute(
             "SELECT json_group_array(json_array(id, shard, incarnation, created_at, seq, erasures))"
             " FROM contexts WHERE id IN (SELECT value FROM json_each(?))",
@@ -160,10 +161,9 @@ class VectorStore:
         """Delete message embeddings, leaving no trace of them in the database's files.
 
         Args:
-            gone: The ids of the contexts whose embeddings are all deleted.
-            kept: The contexts that keep some embeddings, as (progress, seqs to delete) pairs.
-                `progress` says up to which message the context counts as indexed. Embeddings of
-                later messages are deleted too.
+            gone: The ids of the contexts that lose all their embeddings.
+            kept: A `(progress, seqs)` pair for each context that loses only some. It loses
+                those of the messages in `seqs`, and of all messages after `progress.seq`.
         """
         between = "DELETE FROM vectors WHERE key BETWEEN ? AND ?"
         with self._database as database:
@@ -192,6 +192,6 @@ class VectorStore:
 
 
 def remove_vectors(data_dir: str) -> None:
-    """Remove the file of vectors, if there is one. Raises `OSError`."""
+    """Delete the node's database of message embeddings, if it exists. Raises `OSError`."""
     for suffix in ("-wal", "-journal", ""):
         Path(data_dir, FILE_NAME + suffix).unlink(missing_ok=True)

@@ -48,8 +48,8 @@ class Refused(RunError):
 
 
 class HttpCalls:
-    """The HTTP client for models and webhooks. It reads their API keys from files in `keys_dir`.
-    Call `close` at the end."""
+    """The HTTP client with which the node calls models and webhooks, for example to get a summary.
+    API keys are read from files in `keys_dir`. Call `close` when done."""
 
     def __init__(self, keys_dir: Path | None = None) -> None:
         self._keys_dir = keys_dir
@@ -156,11 +156,10 @@ def _find_proxy(url: str) -> str | None:
 
 
 def check_status(status: int, data: bytes, advices: Mapping[int, str] | None = None) -> None:
-    """Raise `RunError` unless a summary model or webhook responded with a 2xx status. The subclass
-    `Refused` means that the input was at fault, for example by being too long.
+    """Raise `RunError` if an HTTP request for a summary got a status other than 2xx.
 
-    `data` is the response body. `advices` maps statuses to troubleshooting hints for the error
-    message, replacing the default hints.
+    If the input was at fault, for example too long, the error is the subclass `Refused`. `data` is
+    the response body. `advices` overrides the troubleshooting hints for each status.
     """
     if not 200 <= status < 300:
         code = _error_code(data)

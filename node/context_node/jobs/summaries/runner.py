@@ -64,23 +64,24 @@ WRITE_TRIES, WRITE_PAUSE_S = 5, 0.5
 leaderless or overloaded."""
 
 WORKING_S = 900.0
-"""For this many seconds after a successful summary, HTTP 400 errors from the model are left out of
-the policy's status.
+"""For how many seconds a policy's summarizing model is assumed to work after it has written a
+summary.
 
-The recent success shows that the policy works, so the error is probably caused by a single chat.
+An HTTP 400 error during that time is probably caused by one chat, so it is not reported as a
+problem with the policy.
 """
 
 REFUSED_CONTEXTS_MIN = 3
-"""A summarizing model or webhook is reported as unhealthy once it has rejected this many different
-chats, with no success for `WORKING_S` seconds."""
+"""How many different chats a model or webhook must refuse to summarize before it is reported as
+unhealthy. It must also have gone `WORKING_S` seconds without a success."""
 
 REVIEW_S = 1.0
 """Seconds between updates of the health status that says whether summarizing models and webhooks
 work."""
 
 STOP_S = 2.0
-"""A node that shuts down cancels its running summaries. This is the timeout, in seconds, for
-recording such a cancellation."""
+"""Seconds that a stopping node may spend recording that it has abandoned a summary. The record lets
+the next leader retry without waiting for a timeout."""
 
 _LATE = VersionConflict, ContextNotFound, ContextTombstoned
 """The errors that mean that the context changed or was deleted before its summary arrived."""
@@ -93,7 +94,8 @@ class CompactorCounters:
     running: int = 0
     done: int = 0
     seconds: float = 0.0
-    """Total seconds spent on background summaries and webhook calls, including failed ones."""
+    """Total seconds spent compacting windows in the background with a model or a webhook, including
+    failed attempts."""
 
 
 @dataclass(slots=True)
@@ -117,12 +119,12 @@ class _Failing:
 
 
 class Compactors:
-    """Shortens full windows in the background, by having a model or a webhook replace their old
+    """Compacts full windows in the background, by asking a model or a webhook to summarize old
     messages.
 
     Args:
         jitter: Returns a random number in [0, 1), to vary the delay before a retry.
-        tenant_of: Returns a context id's tenant, so that calls are shared fairly among tenants.
+        tenant_of: Maps a context id to its tenant, for fair scheduling.
     """
 
     def __init__(
@@ -158,9 +160,9 @@ class Compactors:
         """When each tenant last started a summary, so that the tenant that has waited longest can
         go next."""
         self._works_until_s: dict[str, float] = {}
-        """For each policy that recently produced a summary, the time until which it is assumed to
-        work. Until then, a request that the summary model rejects is blamed on the chat, not on the
-        policy."""
+        """The time until which each policy is assumed to be configured correctly, because it
+        recently produced a summary. If the model rejects a summary request before then, the failure
+        is not reported as a problem with the policy."""
         self._calls = HttpCalls(options.compactor_keys_dir)
 
     def paused_count(self) -> int:
@@ -215,9 +217,12 @@ class Compactors:
         self.circuits.note(config, self._loop.time(), has_failed=False)
 
     def _candidates(self) -> list[Key]:
-        """Return the contexts that wait for a summary, in the order in which to start them. Tenants
-        with fewer running summaries come first, then those served longest ago. Within a tenant, the
-        longest wait comes first."""
+        """Return the contexts that are waiting for a summary, highest priority first.
+
+        For fairness, tenants with fewer summaries in progress come first. Ties go to the tenant
+        that was served least recently. Within a tenant, the context that has waited longest comes
+        first.
+        """
         if len(self._busy) >= self._options.compactions_max:
             return []
         waiting: defaultdict[str, list[Key]] = defaultdict(list)
@@ -270,12 +275,11 @@ class Compactors:
             self._runs.due.wake()
 
     def _pause_ms(self, key: Key, compactor: Compactor, shows_error: bool) -> int:
-        """Mark a context's summary as running and return 0, or return the milliseconds that it must
-        wait.
+        """Try to start summarizing a context. Returns 0 after marking the job as running, or the
+        milliseconds to wait if its model or webhook is busy or keeps failing.
 
-        A summary waits while its model or webhook is busy or keeps failing. `shows_error` says
-        whether the context already reports a failure. If not, it may run once without calling the
-        failing service, just to record the error.
+        `shows_error` says whether the context already warns its clients about the failing service.
+        If not, the job starts anyway, but only to record that warning.
         """
         address, tenant = compactor.address(), self._tenant_of(key[1])
         if address in self._full_addresses():
@@ -325,8 +329,11 @@ class Compactors:
 
     @asynccontextmanager
     async def _charging(self, run: CompactorRun) -> AsyncIterator[list[Any]]:
-        """Yield a list in which to collect the `usage` of the model's responses. When the block
-        ends, even with a `RunError`, those tokens are added to the tenant's usage."""
+        """A context manager that charges a tenant for the tokens spent on a summary.
+
+        Append the `usage` of each model response to the yielded list. The tokens are charged on
+        exit, even after a `RunError`.
+        """
         billed: list[Any] = []
         try:
             yield billed
@@ -429,8 +436,8 @@ the longest retry delay, so failures are never forgotten between retries."""
 class _Circuit:
     failures: int = 0
     until_s: float = 0.0
-    """The time until which calls to a failing model or webhook are paused. If it has not failed
-    often enough to be paused, this is the time of its last failure."""
+    """When a failing model or webhook may be called again. After the first few failures there is no
+    pause, so this is simply the time of the last failure."""
 
 
 class Circuits:
@@ -475,8 +482,8 @@ class Circuits:
         return config in self._failing and self._failing[config].failures >= FAILURES_MAX
 
     def open_count(self, now_s: float) -> int:
-        """Count the circuit breakers that are pausing calls to a failing summary model or webhook.
-        Those whose last pause ended over `FORGOTTEN_S` seconds ago are ignored."""
+        """Count the summary models and webhooks that have failed often enough for calls to them to
+        be paused. Each counts until `FORGOTTEN_S` seconds after its last pause ends."""
         return sum(
             circuit.failures >= FAILURES_MAX and now_s < circuit.until_s + FORGOTTEN_S
             for circuit in list(self._failing.values())

@@ -1,13 +1,10 @@
 """Decides which contexts need a summary, and which of their messages to summarize.
 
-A context is queued when its window outgrows the policy's threshold. Any messages that the window
-has already dropped are summarized first.
+A context is queued when its window outgrows the policy's threshold. When a shard gets a new leader,
+that node scans the shard to rebuild the queue, so no context is missed.
 
-The queue must never miss a context, so a new leader rebuilds it by scanning its shard. Needless
-entries are harmless, because each is checked again before work begins.
-
-Each attempt is recorded in the Raft log, so that no other node repeats it. The summary is discarded
-if its messages have changed in the meantime.
+Each attempt to summarize is recorded in the Raft log, so that no other node repeats it. A summary
+is discarded if the original messages changed while it was being written.
 """
 
 import asyncio
@@ -78,12 +75,14 @@ class Due:
     at_ms: int = 0
     """The earliest time (Unix ms) at which to try summarizing this context."""
     seen_version: int = -1
-    """The context's version when a check last found nothing to summarize, or -1. The context leaves
-    the queue only after a second check at the same version, so that a concurrent append is not
-    missed."""
+    """The context's version when the scheduler last found nothing to summarize in it, or -1.
+
+    A message may arrive during such a check. So the scheduler keeps checking until it sees the same
+    version twice.
+    """
     address: str = ""
-    """The address of the busy model server or webhook for which this context's summary is waiting.
-    Empty if it is not waiting for one."""
+    """If summarizing this context has to wait because a model server or webhook is busy, this is
+    that server's address. Otherwise it is empty."""
     tenant: str | None = None
     """The context's tenant, for fair scheduling. None until it is looked up."""
 
@@ -247,16 +246,16 @@ ITEMS_AT_ONCE = 100
 windows take at most 0.5 ms, so they are handled on the event loop."""
 
 TURN_S = 0.05
-"""Maximum seconds for which the summary scheduler delays a Raft log write, in the hope of sharing
-one fsync with clients' writes."""
+"""The maximum seconds that the summary scheduler waits for a client's write before making its own,
+so that both can share one fsync of the Raft log."""
 
 WRITE_MS = 5_000
 """Milliseconds allowed for storing a summary, on top of the model's timeout. An attempt that
 exceeds both is presumed dead, and another may start."""
 
 FAILURE_MS = 15 * 60_000
-"""Milliseconds for which a failed summary is shown in its policy's status. It is shown longer if
-the context is still waiting for a retry."""
+"""Milliseconds for which a policy's status keeps reporting a failed attempt to summarize a chat.
+The error stays longer if a retry is still pending."""
 
 MESSAGES_PER_READ = 8
 
@@ -266,10 +265,10 @@ ReadMessages = Callable[[Replica, Context, list[Range]], Awaitable[list[StoredMe
 
 
 class CompactorRun(msgspec.Struct, frozen=True, kw_only=True):
-    """One attempt to have a model or a webhook shorten a context's window.
+    """One attempt to have a model or a webhook summarize part of a window.
 
-    `covers` is the seq range of the messages to replace, as read at the context's `version`. If
-    those messages change in the meantime, the result is discarded.
+    `covers` is the first and last seq to summarize. `version` is the window's version when the
+    messages were read. If they change during the attempt, the summary is discarded.
     """
 
     key: Key
@@ -290,7 +289,8 @@ class CompactorRun(msgspec.Struct, frozen=True, kw_only=True):
     used_tokens: int
     """The total tokens of the messages that this run is to summarize."""
     max_tokens: int
-    """The token limit for the summary, or for the messages that a webhook returns."""
+    """The token limit for the text that will replace a window's old messages, whether a
+    summarization model or a webhook writes it."""
     tokenizer: str
     model: str
     messages: bytes
@@ -346,18 +346,18 @@ class Scheduler:
         )
 
     async def turn(self) -> None:
-        """Briefly delay writing a summary until other writes are about to go to disk, so that they
-        can share one fsync."""
+        """Wait briefly for the node's next batch of disk writes. Call this before saving a summary,
+        so that it can share the batch's fsync."""
         await self._store.next_batch(TURN_S)
 
     async def begin(
         self, key: Key, pause_ms: Callable[[Compactor, bool], int]
     ) -> CompactorRun | None:
-        """Prepare a context's next summary: choose the messages, and record the attempt in the Raft
-        log. Returns the job to run, or None if none is due.
+        """Choose the next messages to summarize in a context, and record the attempt in the Raft
+        log. Returns the job to run, or None if no summary is due.
 
-        The callback `pause_ms` returns how long to postpone the job, or 0 to go ahead. It receives
-        the summarizer's settings and whether the last attempt failed.
+        `key` is (shard, context id). `pause_ms(summarizer, failed_last_time)` lets the caller
+        postpone the job: it returns a delay, or 0 to go ahead.
         """
         due = self.due.get(key)
         replica = self._shards.held(key[0])
@@ -424,11 +424,11 @@ class Scheduler:
     async def _read_evicted(
         self, replica: Replica, context: Context, plan: Plan, window: Window
     ) -> tuple[int, list[Item]]:
-        """Fetch messages that left the window without being summarized, so that a summary can still
-        cover them. Reads about one window's worth, oldest first.
+        """Fetch messages that were dropped from the window unsummarized, so that the next summary
+        can include them. Reads about as many as fit in a window, oldest first.
 
-        Returns (seq at which that summary should start, messages). The list is empty if there are
-        none or the read fails.
+        Returns (first seq to summarize, messages), or `(0, [])` if there are none or the read
+        fails.
         """
         if not (evicted := context.meta.window.unsummarized):
             return 0, []
@@ -460,11 +460,10 @@ class Scheduler:
         now_ms: int,
         pause_ms: Callable[[Compactor, bool], int],
     ) -> tuple[Context, Plan, Compactor] | None:
-        """Return (context, window settings, summarizer settings) if a queued context can be
-        summarized now.
+        """Check whether a context that is waiting for a summary can get one now.
 
-        Otherwise return None. The context is rescheduled if it is too early, or dropped from the
-        queue if it needs no summary.
+        If so, return (context, window settings, summarizer settings). Otherwise postpone the
+        context or remove it from the queue, and return None.
         """
         context = replica.context(key[1])
         if context is None or context.meta.status != ACTIVE:
@@ -493,9 +492,11 @@ class Scheduler:
     async def fail(
         self, run: CompactorRun, error: str, retry_in_ms: int, *, blames_policy: bool = False
     ) -> None:
-        """Record that an attempt to summarize failed, and when to retry. Clients see `error` as a
-        warning on the context's window, so it must not quote messages. With `blames_policy`, it
-        also appears in the policy's status."""
+        """Record that an attempt to summarize a chat failed, and when to retry.
+
+        Clients see `error` as a warning, so it must not quote any messages. Set `blames_policy` to
+        show the error in the status of the chat's policy too.
+        """
         error = error[:ERROR_CHARS_MAX]
         if blames_policy:
             self._errors[run.policy] = Failure(self._now_ms(), error, run.key, run.compactor)
@@ -573,8 +574,11 @@ async def _read_run(
 
 
 def _read_range(items: Sequence[Item], choice: Choice, last_seq: int) -> tuple[bytes, int]:
-    """Return the window's messages that were chosen for a summary, as (JSON array, total tokens).
-    `last_seq` is the context's newest seq."""
+    """Return the input for a summary, as (JSON array of messages, total tokens).
+
+    `items` is the whole window, and `choice` is the range to summarize. `last_seq` is the context's
+    newest seq.
+    """
     inside = items_in(items, choice.first, choice.last, last_seq)
     messages = b"[%b]" % b",".join([item.body for item in inside])
     return messages, sum(item.tokens for item in inside)

@@ -46,10 +46,11 @@ class Endings:
     histories: HistoryReader
 
     async def seal(self, live: LiveContext, seq: int, ending: Interruption) -> None:
-        """Mark the streaming answer `seq` as interrupted, with the reason `ending` in its metadata.
+        """Mark the streaming answer `seq` as interrupted, and record the reason (`ending`) in its
+        metadata.
 
-        Any unsaved text is saved too, if the app that streamed it has opted in. Raises
-        `VersionConflict` on a concurrent write, such as that app's own final save.
+        Text that has reached the node since the last save is stored too, if the app allowed that.
+        Raises `VersionConflict` if another write to the context gets there first.
         """
         context, draft = require_context(live.replica, live.id), live.drafts.get(seq)
         if draft is None:
@@ -69,13 +70,11 @@ class Endings:
             live.drafts.pop(seq, None)
 
     async def mark(self, live: LiveContext, seq: int, ending: Interruption) -> int:
-        """Record that an answer was interrupted before any of its text was stored.
+        """Record that the answer to message `seq` was interrupted before any text was stored.
 
-        This appends an empty assistant message after message `seq`, with the reason `ending` in its
-        metadata. The model never sees it.
-
-        Returns the new message's seq. If none is needed, as when the chat has moved on, returns
-        `seq`.
+        The record is an empty assistant message, never shown to the model, with the reason
+        (`ending`) in its metadata. Returns its seq. Returns `seq` itself if nothing was appended,
+        for example because the chat already has newer messages.
         """
         meta = require_context(live.replica, live.id).meta
         version = meta.version
@@ -132,9 +131,9 @@ def _sealed(stored: dict[str, Any], ending: Interruption) -> NewMessage:
 
 
 def _ended(part: dict[str, Any]) -> dict[str, Any]:
-    """Return a finished version of one content block of an interrupted AI SDK message. Text that
-    was still streaming is marked `done`, and a tool call without a result is marked as
-    cancelled."""
+    """Mark one content block of an interrupted answer as finished, and return it. The block is in
+    the format of Vercel's AI SDK. Streaming text becomes `done`, and a tool call without a result
+    is cancelled."""
     state = str(part.get("state"))
     # A message counts as unfinished for as long as one of its tool calls lacks a result.
     if part_kind(part) == CALL_AND_RESULT and not state.startswith("output-"):

@@ -52,11 +52,12 @@ another write changes the chat at the same time."""
 
 @dataclass(kw_only=True, eq=False)
 class Leases(Operations):
-    """Manages leases. A lease is an app's temporary right to stream an answer. The app keeps
-    renewing it, so the node notices if the app dies.
+    """Manages leases, the locks that apps hold while they stream an answer. An app must keep
+    renewing its lease, so the node notices if the app dies.
 
-    Call `check_level` first, because older nodes do not support leases. Each operation raises
-    `ContextNotFound` for an unknown context, and `ContextTombstoned` for a deleted one.
+    First call `check_level`, which verifies that all nodes are new enough to support leases. Each
+    operation raises `ContextNotFound` for an unknown context, and `ContextTombstoned` for a deleted
+    one.
     """
 
     answers: LiveAnswers
@@ -64,8 +65,11 @@ class Leases(Operations):
     writes: Writes
     level: Callable[[], int]
     _tenures: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """How long this node has led each of its shards, as `(Raft term, seconds)`. After a change of
-    leader, apps get time to reconnect before their unfinished answers count as abandoned."""
+    """How long this node has led each shard, as `{shard: (Raft term, seconds)}`.
+
+    A new leader uses this to give apps time to reconnect before it marks their streaming answers as
+    abandoned.
+    """
 
     def check_level(self) -> None:
         """Check that all nodes are new enough to support heartbeats (leases) for streaming answers.
@@ -131,11 +135,11 @@ class Leases(Operations):
     async def release_lease(
         self, context_id: str, lease_id: str, seq: int, ending: Interruption | None
     ) -> None:
-        """Release the lock that an app's worker holds while it writes an answer, so that another
-        worker can take over at once.
+        """Release an app's lock on writing an answer, so that another process can take over at
+        once.
 
-        `seq` is the last message that it worked on. If the answer was interrupted, `ending` says
-        why, and is stored in the history.
+        `seq` identifies the last message that the app worked on. If the answer was interrupted,
+        pass the reason as `ending` to record it in the chat.
         """
         live = await self._find(context_id, lease_id)
         lease = live.leases.get(lease_id) or _add(live, lease_id)
@@ -209,12 +213,12 @@ class Leases(Operations):
         return live
 
     async def _is_free(self, live: LiveContext, lease_id: str) -> bool:
-        """Try to claim a question for the app process that wants to answer it, and return whether
-        it may start.
+        """Return whether an app process may start to answer a question, which only one may do at a
+        time.
 
-        Call this when this leader knows of no other claim. A previous leader may still have granted
-        one, so the replicated state is checked. If there is such a claim, returns False until it
-        must have expired.
+        The first to ask is recorded through Raft, and may start at once. Any other is refused until
+        all leases granted by the shard's previous leader have expired. The caller must check the
+        current leader's leases.
         """
         # Leases exist only in memory, so the first worker for each question leaves an idempotency
         # key as a durable trace. The patch itself changes nothing: it removes a field that never
@@ -249,8 +253,11 @@ class Leases(Operations):
                 del live.drafts[seq]
 
     async def _end(self, live: LiveContext, lease_id: str, ending: Interruption | None) -> None:
-        """Release the lock (lease) that an app holds while it generates an answer. Any partial
-        answer is first made final, and marked with the reason `ending`, by default "abandoned"."""
+        """Release the lock that an app holds while it generates an answer.
+
+        An answer that is still streaming is closed first. `ending` is recorded as the reason why it
+        was cut short, and defaults to "abandoned".
+        """
         lease = live.leases.setdefault(lease_id, Lease())
         for _ in range(ATTEMPTS_MAX):
             with suppress(VersionConflict):
@@ -268,8 +275,8 @@ class Leases(Operations):
 
 
 def _revoke_replaced(live: LiveContext, new_id: str) -> None:
-    """Stop the streaming answers that a regenerated answer or an edited question has made obsolete.
-    `new_id` identifies the writer of the new answer, which keeps running."""
+    """Stop streaming the old answers after a user regenerates an answer or edits a question.
+    `new_id` is the id of the lock held for the new answer, which keeps streaming."""
     branch, new = require_context(live.replica, live.id).meta.branch, live.leases.get(new_id)
     for lease_id, lease in live.leases.items():
         is_other_turn = lease.seq and _turn_of(lease_id) and lease is not new
@@ -281,8 +288,11 @@ def _revoke_replaced(live: LiveContext, new_id: str) -> None:
 
 
 def _turn_of(lease_id: str) -> str:
-    """Return the part of a lease id that names the question being answered: `turn-7` for
-    `turn-7:worker-a`. Returns "" if there is no colon."""
+    """Return the part of a lease id before the last colon, or "" if there is no colon.
+
+    A lease is a worker's lock on answering a question. In `turn-7:worker-a`, `turn-7` identifies
+    the question.
+    """
     return lease_id.rpartition(":")[0]
 
 

@@ -18,8 +18,8 @@ from context_node.state.api.answers import LEASE_LEVEL, Piece
 from context_node.state.api.errors import ApiError, MessageNotFound, TooLarge
 
 WATCH_S = 2
-"""How many seconds a shard's leader waits for more text of a streaming answer before it responds to
-a poll."""
+"""The timeout, in seconds, when another node long-polls a shard's leader for more text of a
+streaming answer."""
 
 RETRY_S = 0.25
 """The pause before asking the leader again for an answer's new text after a failure, for example
@@ -39,10 +39,10 @@ class LiveText(Operations):
     async def show_piece(
         self, context_id: str, piece: Piece, message_bytes_max: int, may_store: bool
     ) -> None:
-        """Send the unsaved text of a streaming answer to the clients that are watching it.
+        """Send new text of a streaming answer to the clients that are watching, without saving it.
 
-        `may_store` lets the node save this text itself if the app never finishes the answer. Raises
-        `TooLarge` if the message would exceed `message_bytes_max`.
+        If `may_store` is true, the node may save the text later, should the app abandon the answer.
+        Raises `TooLarge` if the message would exceed `message_bytes_max`.
         """
         live = self._with_draft(context_id, piece.seq)
         draft = live.drafts[piece.seq]
@@ -57,10 +57,10 @@ class LiveText(Operations):
 
     @read(On.SHARD_LEADER)
     async def watch_draft(self, context_id: str, seq: int, known: Piece | None) -> Piece | None:
-        """Wait up to `WATCH_S` seconds for the streaming answer `seq` to grow. Returns its unsaved
-        text, or None if there is none.
+        """Wait up to `WATCH_S` seconds for more text in the streaming answer `seq`.
 
-        Other nodes use this to long-poll the leader. `known` is the result of their previous call.
+        Returns the text that has arrived since the answer was last saved, or None. Other nodes
+        long-poll the shard's leader with this, passing their previous result as `known`.
         """
         live = self._with_draft(context_id, seq)
         draft = live.drafts[seq]

@@ -75,9 +75,11 @@ from context_windows.preparation.prepared_messages import PreparedMessage
 logger = logging.getLogger("contextstore.service")
 
 FORWARDED_BYTES_MAX = 32 << 20
-"""In a cluster, the response to an append includes the window only up to this size. The response
-may be relayed between nodes, and exceeding their size limit (twice this) would lose the
-acknowledgement."""
+"""The largest window that a cluster returns in the response to an append.
+
+This is half the size limit for messages between nodes. A response that is too large to relay would
+be lost, and the client would not learn that its append succeeded.
+"""
 
 
 class Stepped(msgspec.Struct, frozen=True, array_like=True):
@@ -97,8 +99,8 @@ class Retry:
     count: int = 0
     """How many attempts at this append have been rejected so far."""
     calls: Sequence[str] = ()
-    """The ids of tool calls to load from the history before the append is retried. The append
-    contains their results, but the calls themselves are no longer in the window."""
+    """The ids of old tool calls that the next attempt must load from the history. This is needed
+    when a client appends a tool result whose call has already left the window."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -115,9 +117,9 @@ class Appends(Operations):
     defaults: Defaults
     answers: LiveAnswers
     check_derived: Callable[[str, int], Awaitable[None]]
-    """A callback that erases newly appended messages if they were derived from a message that has
-    been erased. This keeps erased content from coming back. It takes the context id and the first
-    new seq."""
+    """A callback that keeps an append from bringing erased text back, for example in a search
+    tool's result. Given the context id and the first appended seq, it erases any new message that
+    took text from an erased one."""
 
     @write(On.SHARD_LEADER)
     async def append(self, context_id: str, request: Append) -> Appended:
@@ -159,14 +161,12 @@ class Appends(Operations):
     async def window_for(
         self, context_id: str, settings: CallSettings, read: ReadWindow, may_write: bool
     ) -> WindowJson | None:
-        """Return the window for a request that brings its own settings, such as a model or a
-        budget.
+        """Save `settings`, such as a model or a budget, to the context and return its window.
 
-        New settings must first be saved to the context. If that is needed and `may_write` is false,
-        this returns None.
+        Returns None if the settings differ from the stored ones but `may_write` is false.
 
-        Raises `SettingsNeeded` if the client sent an unknown hash in place of its settings, and the
-        errors of `WindowReads.window`.
+        A client may send just a hash of settings that it has sent before. An unknown hash raises
+        `SettingsNeeded`. For other errors, see `WindowReads.window`.
         """
         async with self.settings.lock(context_id):
             replica, context = await find_context(self.shards, context_id)
@@ -189,10 +189,10 @@ class Appends(Operations):
     async def _window(
         self, replica: Replica, context_id: str, settings: CallSettings | None, read: ReadWindow
     ) -> WindowJson:
-        """Read the window to return in the response to a write.
+        """Read the window to include in the response to a write.
 
-        `settings` are those that the request asked for, such as a model. Raises `Unavailable` if
-        the context no longer has them.
+        If the write specified `settings`, such as a model, raises `Unavailable` if they have been
+        changed in the meantime.
         """
         # No read barrier is needed: the replica has applied that write and all earlier ones (H5).
         window = await self.windows.read_on(replica, context_id, read)
@@ -234,7 +234,7 @@ class Appends(Operations):
     ) -> Appended:
         """Store any settings sent with an append, such as a model, and then append its messages.
 
-        `read` is the window request that will follow, if any. The model that it names can affect
+        Pass `read` if the client also asks for the window, since the model named there can affect
         the token budget.
         """
         # This also validates the parents, so it comes before anything is written.
@@ -296,8 +296,9 @@ class Appends(Operations):
     async def _append_branch(
         self, replica: Replica, context_id: str, request: Append, if_version: int | None = None
     ) -> Appended:
-        """Append a linear sequence of messages as one Raft command, retrying if a concurrent write
-        interferes. If `if_version` is given, the context must be at that version."""
+        """Append consecutive messages to a chat in one Raft command, retrying if a concurrent write
+        interferes. If `if_version` is given, the append succeeds only if the context is at that
+        version."""
         # `request.if_version` is not used, because storing the request's settings may have advanced
         # the version.
         attempt = partial(self._try_append, replica, context_id, request, if_version, Retry())
@@ -414,10 +415,10 @@ class Appends(Operations):
     async def _with_parent(
         self, replica: Replica, command: AppendMessages, request: Append, retry: Retry
     ) -> AppendMessages:
-        """Work out which message an append should follow, and return `command` with that `parent`.
+        """Return `command` with its `parent` set: the message that the new messages will follow.
 
-        The parent may be an older message, as when a user edits a question. The command then also
-        carries the window for that point in the chat.
+        This need not be the newest message. When a user edits a question, the chat continues from
+        an earlier point, and the command also gets the window for that point.
         """
         await reserve_memory(window_bytes(replica.context(command.context_id)))
         await replica.read_barrier()
@@ -439,8 +440,9 @@ class Appends(Operations):
         return replace(command, parent=await self.loader.new_head(replica, context, seq))
 
     async def _find_parent(self, replica: Replica, context: Context, request: Append) -> int | None:
-        """Return the seq of the message that the new messages should follow, or None if they simply
-        go at the end of the current conversation."""
+        """Return the seq of the message after which an append continues the chat, or None for the
+        chat's current end. An edit, for example, continues after the message that precedes the
+        edited one."""
         meta, first = context.meta, request.messages[0]
         if request.replaces is not None:
             return meta.tree.parent(find_seq(replica, context, request.replaces))
@@ -458,10 +460,10 @@ class Appends(Operations):
         return None
 
     async def _propose(self, replica: Replica, command: AppendMessages, retry: Retry) -> Appended:
-        """Propose an append to Raft, and return its result.
+        """Make one attempt to commit an append through Raft, and return its result.
 
-        Raises `Stale` if the caller must try again. `retry` carries state between attempts: their
-        count, and any old tool calls that must be loaded from the history first.
+        If this raises `Stale`, try again with the same `retry` object, which records what the next
+        attempt needs.
         """
         # An earlier attempt was rejected because a new tool result belongs to a call that has left
         # the window. Load such calls from the history, and attach them.
@@ -481,8 +483,9 @@ class Appends(Operations):
 
 
 def _with_window_basis(command: AppendMessages, context: Context) -> AppendMessages:
-    """Return a copy of an append command that fails with `Stale` if the window is rewritten before
-    the command is applied. Call this before adding data that depends on the current window."""
+    """Return `command` with a precondition: it fails with `Stale` if the window is compacted or
+    edited before the command is applied. Use this when the command carries data computed from the
+    current window."""
     assert command.basis is not None
     if command.basis.epoch is not None:
         return command
@@ -510,10 +513,10 @@ def _branch_starts(messages: Sequence[NewMessage]) -> list[int]:
 
 
 def _branch_request(request: Append, start: int, end: int, last_seq: int) -> Append:
-    """Build the append request for one branch of an imported chat, `request.messages[start:end]`.
-    Edits give a chat several branches, which must be appended one at a time.
+    """Build the request that appends one branch of an imported chat.
 
-    `last_seq` is the newest seq already in the context.
+    A chat branches where a message was edited, and each branch needs its own append. This one
+    consists of `request.messages[start:end]`. `last_seq` is the newest seq already stored.
     """
     first = request.messages[start]
     parent = first.parent or 0
@@ -532,8 +535,8 @@ def _branch_request(request: Append, start: int, end: int, last_seq: int) -> App
 
 
 def _may_name_parent(request: Append, context: Context | None) -> bool:
-    """Return whether new messages might branch off from an earlier message, as an edited question
-    does, instead of going at the end of the conversation."""
+    """Return whether an append might attach its messages somewhere other than the end of the chat.
+    That happens, for example, when the user edits an earlier question."""
     first = request.messages[0]
     if request.parent is not None or request.replaces is not None or first.parent is not None:
         return True

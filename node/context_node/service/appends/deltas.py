@@ -1,8 +1,9 @@
-"""Supports clients of release 0.2, which save a streaming message by sending only its new text (a
-delta). Newer clients use `service.answers` instead.
+"""Lets clients of release 0.2 save a streaming message by sending only its new text (a delta).
+Newer clients are served by `service.answers`.
 
-The leader turns each delta into an ordinary append of the whole message. This avoids the old Raft
-command for deltas, `GrowMessage`, so that the next release can remove it.
+The leader adds the text to the stored message, and writes the whole message to the Raft log. It
+avoids `GrowMessage`, the old Raft command for deltas, so that the next release can drop that
+command.
 """
 
 from collections.abc import Sequence
@@ -43,13 +44,13 @@ class Deltas(Operations):
 
     @write(On.SHARD_LEADER)
     async def append_delta(self, context_id: str, delta: Delta) -> Appended:
-        """Add text to a streaming message. A retry returns the result of the first attempt.
+        """Add text to a stored message that is still streaming. Safe to retry.
 
-        Besides the errors of an append, this raises:
+        Raises the same errors as appending a message, and also:
 
         - `MessageNotFound` if the message does not exist.
         - `VersionConflict` if it is finished, or has changed since the client last saved it.
-        - `Unprocessable` if a JSON path in `delta` does not lead to a string.
+        - `Unprocessable` if `delta` adds text to a field that is not a string.
         - `TooLarge` if the message would exceed its size limit.
         """
         # The idempotency key is derived from the delta, so that a retry cannot add its text twice.
@@ -100,8 +101,8 @@ def _grown(stored: dict[str, Any], delta: Delta) -> NewMessage:
 
 
 def _changed(stored: dict[str, Any], delta: Delta) -> tuple[Any, Any, Any]:
-    """Add newly streamed text (`delta`) to a stored message, and return its updated `(parts,
-    metadata, source)`. `source` records the SDK format in which the message was sent, if any."""
+    """Add newly streamed text (`delta`) to a stored message. Returns the message's new content
+    blocks, its metadata, and a record of the SDK format that it was sent in (or None)."""
     # The paths in a delta refer to the message as the client sent it, for example in OpenAI's
     # format.
     source = stored.get("source")
@@ -138,8 +139,8 @@ def _too_large(name: str, bytes_max: int) -> TooLarge:
 def _with_text(value: Any, path: Sequence[str | int], text: str) -> Any:
     """Return a copy of a JSON value with `text` appended to the string at `path`.
 
-    Raises `LookupError` if there is no such string, or if the end of the string has been moved out
-    to a stored file.
+    Raises `LookupError` if there is no such string, or if it ends in a placeholder for an attached
+    file.
     """
     if not path and type(value) is str and not parse_stub(value[-STUB_CHARS:]):
         return value + text

@@ -16,34 +16,36 @@ from context_windows.tokens.vocabularies import ESTIMATES
 from context_windows.window.items import Item
 
 USAGE_TOLERANCE_MIN = 50
-"""How many tokens our count of a window may differ from the model provider's before ours is
-corrected. For large windows, the tolerance is 2% instead. It saves a write after most model
-calls."""
+"""Our token count of a window is corrected only if it differs from the model provider's by more
+than this many tokens, and by more than 2%. Ignoring small differences avoids a write after most
+model calls."""
 
 SUM_RATIO_MIN = 1.7
-"""The threshold for suspecting that a provider's token usage is the sum of several model calls, as
-a multiple of the window's tokens.
+"""If a provider reports at least this many times the input tokens that we counted, it may have
+added up several model calls.
 
-Two calls would give about 2. This is a little lower, because our own count may be too high.
+Two calls would give about 2. The threshold is a little lower, because our own count may be too
+high.
 """
 
 BILLED_RATIO_MIN = 0.6
-"""If a provider bills less than this share of the window's tokens, the model cannot have been sent
-the whole window. Such a figure is not used to correct the store's token count."""
+"""The store corrects its token estimates with the usage that providers report. A report below this
+fraction of the estimate is ignored, because the model cannot have been sent the whole window."""
 
 
 def reported_extra(
     context: Context, billed: int, used: int, new: Sequence[PartInfo] = ()
 ) -> int | None:
-    """Return how many tokens to add to our count of a window, so that it matches the provider's
-    count.
+    """Return how many tokens to add to our count of a window, so that it matches the model
+    provider's count.
 
     Returns None if the two already roughly agree, or if the provider's count is implausible.
 
     Args:
         billed: The provider's count of input tokens.
         used: Our count of the same input.
-        new: The content of any messages that the same request appends.
+        new: The content being appended. Tool use in it suggests that `billed` may
+            cover several model calls.
     """
     extra = calibration(context.meta) + billed - used
     tolerance = max(USAGE_TOLERANCE_MIN, billed // 50)
@@ -60,10 +62,10 @@ def reported_extra(
 def answered_extra(
     context: Context, given: Sequence[NewMessage], prepared: Sequence[PreparedMessage]
 ) -> int | None:
-    """Return how many tokens to add to our count of a window, so that it matches what the provider
-    billed for a new answer. Returns None if the count should stay as it is.
+    """Compare our token count of a prompt with the count that the provider reported with its
+    answer. Return the tokens to add to our future counts, or None to leave them as they are.
 
-    `given` holds the messages being appended, with the answer last. `prepared` holds the same
+    `given` holds the messages being appended, ending with that answer. `prepared` holds the same
     messages with our token counts.
     """
     meta, window, last = context.meta, context.window, given[-1]
@@ -99,12 +101,13 @@ def _is_answer(message: PreparedMessage | Item) -> bool:
 
 
 def _may_be_a_sum(input_tokens: int, used_tokens: int, parts: Sequence[PartInfo]) -> bool:
-    """Guess whether a provider's reported `input_tokens` adds up several model calls, as can happen
-    when an answer uses tools.
+    """Guess whether a provider's token count is a total over several model calls, and so useless as
+    the size of one window. This can happen when an answer uses tools.
 
-    Such a total must be ignored. It would make the window seem far too large, and most messages
-    would be evicted. `used_tokens` is our own count of the window, and `parts` describes the
-    answer's content.
+    Args:
+        input_tokens: The count that the provider reported.
+        used_tokens: Our own count of the window.
+        parts: The answer's content, such as text and tool calls.
     """
     # OpenAI's hosted tools, Anthropic's code execution and the AI SDK's `totalUsage` report such
     # sums without saying so.
@@ -117,8 +120,8 @@ def _may_be_a_sum(input_tokens: int, used_tokens: int, parts: Sequence[PartInfo]
 
 
 def _last_turn(newest_first: Iterable[Item]) -> Iterator[PartInfo]:
-    """Yield the content blocks (text, tool calls and tool results) of the latest answer in a
-    window, starting with its newest message."""
+    """Yield the text, tool calls and tool results of the model's latest answer in a window. An
+    answer that uses tools spans several messages, which are read newest first."""
     is_answered = False
     for item in newest_first:
         if item.role != "user" or item.is_results_alone():

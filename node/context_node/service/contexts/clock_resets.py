@@ -21,8 +21,8 @@ CONTEXTS_AT_ONCE = 50
 
 @dataclass(kw_only=True, eq=False)
 class ClockResets(Operations):
-    """The operation that repairs a shard after a node's clock ran ahead, by moving timestamps from
-    the future back to the present. See `state.shard.clock_resets`."""
+    """Repairs the timestamps that a node wrote while its clock was ahead, by resetting them to the
+    present. See `state.shard.clock_resets`."""
 
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Lets this node scan only one shard at a time for future timestamps, to limit memory use."""

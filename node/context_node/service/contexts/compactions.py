@@ -84,8 +84,8 @@ class Compactions(Operations):
     loader: WindowLoader
     preparer: MessagePreparer
     _replays: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
-    """Allows one policy preview at a time, because replaying a chat occupies a core and holds all
-    its messages in memory."""
+    """Limits the node to one trial of a policy at a time. A trial replays a chat to show what the
+    policy would do, which occupies a core and holds the messages in memory."""
 
     @write(On.SHARD_LEADER)
     async def compact(self, context_id: str, request: Compact) -> Rewritten:
@@ -103,8 +103,8 @@ class Compactions(Operations):
     async def _rewrite_command(
         self, context_id: str, request: Compact
     ) -> tuple[Replica, RewriteWindow | RebuildWindow]:
-        """Build the command for a compaction request, and return it with the replica to propose it
-        on."""
+        """Build the Raft command that compacts a window as a client has requested. Returns (this
+        node's replica of the context's shard, command)."""
         replica, context = await find_with_memory(self.shards, context_id)
         if request.rebuild:
             return replica, await self._rebuild_command(replica, context, request)
@@ -249,10 +249,11 @@ class Compactions(Operations):
 def _check_replaced_files(
     context: Context, request: Compact, replacement: Sequence[PreparedMessage]
 ) -> None:
-    """Raise `Unprocessable` if a client's summary introduces a new large file.
+    """Raise `Unprocessable` if a client's summary attaches a large file that none of the summarized
+    messages has.
 
-    A summary may only reuse the files of the messages that it replaces, because a file is kept only
-    while an ordinary message refers to it.
+    A file is stored only while a message in the chat's history refers to it. A reference from a
+    summary would not keep it.
     """
     first, last = request.covers or (1, request.through_seq or context.meta.last_seq)
     for file in (file for message in replacement for file in message.files):
@@ -277,8 +278,8 @@ async def _preamble(state: ShardState, config: Config, own: Preamble) -> Preambl
 
 
 def _as_new(row: StoredMessage, is_pinned: bool) -> NewMessage:
-    """Convert a stored message back to a `NewMessage`, so that its tokens can be recounted as if it
-    were appended under different settings."""
+    """Convert a stored message back to a `NewMessage`, so that the chat can be replayed to try out
+    a different policy."""
     stored, info = msgspec.json.decode(row.body), info_decoder.decode(row.info)
     # The server adds an overhead for each message, so a total without it came from the client.
     is_given = info.tokens == sum(part.tokens for part in info.parts)

@@ -1,11 +1,10 @@
 """Changes a context's settings, such as its model, budget and policy.
 
-Settings are saved with a PUT request, but any append or read can override them. Each change
-replaces the context's one stored window (promise W12 in docs/promises.md).
+Any append or read can override the saved settings, and must get a window that matches its overrides
+(promise W12 in docs/promises.md). But a context stores only one window at a time.
 
-Concurrent requests with different settings could therefore get each other's windows. To prevent
-that, a request holds `settings.lock(context_id)` on the leader from applying its settings until it
-has read the window.
+So a request takes `settings.lock(context_id)` on the leader, applies its settings, and reads the
+window before it releases the lock.
 """
 
 import asyncio
@@ -150,11 +149,11 @@ class ContextSettings:
         call: CallSettings | None,
         read: ReadWindow | None = None,
     ) -> bool:
-        """Return whether the context exists and already has any settings that the client sent in
-        `call`.
+        """Return whether the context already has the settings that came with a request (`call`), so
+        that no update is needed. False if the context does not exist.
 
-        If the request also reads the window, pass `read`, because the model that it names can
-        affect the token budget.
+        `read` holds the request's options for reading the window, if any. They can affect the token
+        budget.
         """
         if (context := replica.context(context_id)) is None:
             return False
@@ -175,14 +174,14 @@ class ContextSettings:
         if_version: int | None = None,
         may_create: bool = False,
     ) -> int | None:
-        """Store the settings that came with a request (`call`), and rebuild the window if
-        necessary.
+        """Apply the settings that a client included in an append or a read (`call`), and rebuild
+        the window if necessary.
 
-        Returns the client's expected version (`if_version`), adjusted so that this write does not
-        make the request fail its own version check.
+        `if_version` is the version number that the client expects the context to have. Saving
+        settings can raise that number, so this returns the value to check against instead.
 
-        Raises `SettingsNeeded` if the client sent only a hash of its settings, and the hash does
-        not match.
+        A client may send just a hash of its settings. Raises `SettingsNeeded` if that hash does not
+        match the stored one.
         """
         context = replica.context(context_id)
         if context is not None and not replica.machine.needs_settings(context):
@@ -224,8 +223,12 @@ class ContextSettings:
     async def _prepared(
         self, replica: Replica, command: PutConfig, request: PutContext
     ) -> PutConfig:
-        """Prepare a change of a context's settings for the Raft log. Returns `command` with token
-        counts for the new instructions and tools, and with any changes that the window needs."""
+        """Complete a `command` that changes a context's settings, so that it is ready for the Raft
+        log.
+
+        This counts the tokens of the new system prompt and tools, and works out how the window must
+        change to suit the new settings.
+        """
         state, context = replica.machine, replica.context(command.context_id)
         if context is None:
             # The empty basis matches no context, so the command is retried if another request
@@ -256,13 +259,13 @@ class ContextSettings:
         own: Preamble,
         replaces_counts: bool,
     ) -> PutConfig:
-        """Return `command`, a change of settings, with any update that the window needs as a
-        result. For example, a larger budget brings older messages back.
+        """Add to a change of settings (`command`) any update that the window needs, and return the
+        new command. For example, a larger budget brings older messages back into the window.
 
         Args:
             config: The new settings.
             own: The new system prompt and tools.
-            replaces_counts: Whether to recount tokens even where the client supplied a count.
+            replaces_counts: Whether to recount tokens even where the client gave a count.
         """
         state, meta = replica.machine, replica.machine.live_meta(context).copy()
         old_tools = tools_in_force(replica, meta.config, context.preamble.tools)
@@ -299,8 +302,8 @@ class ContextSettings:
 
 
 def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> PutContext:
-    """Add the context's current model to a request that resets its token budget, because the
-    default budget can depend on the model.
+    """Fill in the context's current model if `request` names none. This is for requests that reset
+    the token budget to its default, which can depend on the model.
 
     Raises `Unprocessable` while the cluster is still upgrading from release 0.2.
     """
@@ -338,8 +341,11 @@ def _check_room_for_default(config: Config, preamble: Preamble) -> None:
 
 
 def settings_needed() -> SettingsNeeded:
-    """Build the error that asks a client to send its settings in full, because the hash that it
-    sent in their place does not match the context's settings."""
+    """Build the error that asks a client to resend a request with its full settings.
+
+    A client may send just a hash of the settings. It gets this error if the context has a different
+    hash.
+    """
     return SettingsNeeded(
         "settings_hash does not match the context's settings; send the request again with settings."
     )
@@ -357,11 +363,11 @@ def _has_hash(context: Context, call: CallSettings, read: ReadWindow | None) -> 
 
 
 def _hash_with_model(call: CallSettings, read: ReadWindow | None) -> str:
-    """Return a string that identifies both a request's settings (`call.hash`) and the model for
-    which it reads the window.
+    """Return the hash of a request's settings, followed by the name of the model for which it wants
+    a window.
 
-    The hash alone is not enough when the model in `read` overrides the one in the settings. The
-    context stores this string to recognize later requests with the same combination.
+    A context stores this string to recognize requests whose settings it has already applied. The
+    model is included because `read` can override the one in the settings.
     """
     return f"{call.hash} {read.model} {read.model_family}" if read else call.hash
 
@@ -373,8 +379,8 @@ def _model_budget(read: ReadWindow | None) -> int:
 
 
 def _for_model(context: Context | None, request: PutContext, read: ReadWindow | None) -> PutContext:
-    """Return the settings in `request`, adjusted so that the token budget suits the model that will
-    receive the window. A budget that the request sets explicitly is never changed."""
+    """Adjust the settings in `request` so that the token budget suits the model that will receive
+    the window. If `request` has an explicit budget, it is returned unchanged."""
     own = context and (context.meta.overridden or context.meta.config)
     if request.token_budget is not None:
         return request
@@ -393,8 +399,10 @@ def _for_model(context: Context | None, request: PutContext, read: ReadWindow | 
 
 
 async def _exceeds(window: Window, plan: Plan, recounts: Sequence[Recount] | None = None) -> bool:
-    """Return whether the window is large enough to need compaction. If `recounts` gives new token
-    counts, they are first written into `window`, so pass a copy."""
+    """Return whether the window is large enough to need compaction.
+
+    Pass `recounts` to check with new token counts, as for another model. That modifies `window`.
+    """
 
     def check() -> bool:
         if recounts:

@@ -1,8 +1,8 @@
-"""Handles writes to a context other than appends, such as deleting it or pinning a message.
+"""Handles writes to a context other than appends, such as deleting it or changing its settings.
 
-Each request is validated before it becomes a command in the Raft log, so that bad input cannot stop
-a shard. The leader puts token counts, hashes and the current time into the command, so that every
-replica gets the same result. See docs/promises.md for both guarantees.
+Requests are validated before they enter the Raft log, so that bad input cannot crash a shard. The
+leader also computes token counts, hashes and timestamps beforehand, so that all replicas get the
+same result. See docs/promises.md.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -105,9 +105,11 @@ class Writes(Operations):
         return StoredContext(is_created, find_view(replica, context_id, has_preamble=True))
 
     def withdrawing(self, context_id: str) -> AbstractAsyncContextManager[None]:
-        """Return a context manager to put around a write that may delete or hide messages. The
-        user's other chats may quote those messages in their windows, so on exit it waits until such
-        quotes are removed."""
+        """Return a context manager for a write that may delete or hide messages.
+
+        Recall may have copied those messages into the windows of the user's other chats. Leaving
+        the block waits until the copies are removed.
+        """
         return self.withdrawals.awaited(self.shards.replica_for(context_id), [context_id])
 
     def new_id(self, prefix: str, owner: str, key: str | None) -> str:
@@ -167,9 +169,11 @@ class Writes(Operations):
 
     @write(On.SHARD_LEADER)
     async def report_usage(self, context_id: str, request: Usage) -> ContextView:
-        """Calibrate the window's token count against the input tokens that the model's provider has
-        billed, and return the context's description. A figure that is implausible for a single
-        model call is ignored."""
+        """Correct the window's token estimate with the count that the provider reported for a model
+        call. An implausible count is ignored.
+
+        Returns the context's settings and status.
+        """
         replica, context = await find_context(self.shards, context_id)
         used = request.used_tokens
         if used is None:
@@ -292,11 +296,11 @@ class Writes(Operations):
     async def clear(
         self, context_id: str, through: MessageName | None, key: str | None = None
     ) -> Rewritten:
-        """Give the model a fresh start, by hiding all messages up to `through` from it. `through`
-        defaults to the newest message. System messages at the start of the chat stay visible.
+        """Give the model a fresh start by hiding the chat so far, except for its opening system
+        messages.
 
-        Each call replaces the previous call's cut-off, so `through=0` shows the messages again.
-        Raises the same errors as `hide`.
+        `through` is the last message to hide, by default the newest. Call again with `through=0` to
+        undo this. Raises the same errors as `hide`.
         """
 
         async def change(replica: Replica, context: Context, old: Hiding) -> Hiding:

@@ -64,8 +64,8 @@ class BucketWatch:
         self._is_outdated = credentials_dir is not None
 
     async def run(self) -> None:
-        """Check the object storage every `PROBE_S` and whenever its credentials change, until
-        cancelled."""
+        """Monitor the health of the bucket that stores attached files, until cancelled. A test read
+        is made every `PROBE_S` seconds, and whenever the credentials change."""
         loop = asyncio.get_running_loop()
         probe_at_s, probe_error, last = 0.0, None, None
         while True:

@@ -78,8 +78,8 @@ SEND_RETRY_S = 0.5
 
 
 AHEAD_FILES_MAX = 4
-"""How many files of a response are prefetched concurrently, to hide the object storage's
-latency."""
+"""How many attached files are downloaded concurrently from object storage for one response, so that
+their delays overlap."""
 
 RANGE_FILE_BYTES_MAX = 64 << 20
 """The most bytes of base64-encoded attachments in one request to a webhook that summarizes
@@ -195,10 +195,10 @@ class Files(Operations):
     async def leader_file_piece(
         self, context_id: str, digest: bytes, start: int, size: int
     ) -> bytes:
-        """Read part of an attachment on the shard's leader.
+        """Read a byte range of an attached file from the shard's leader.
 
-        A follower that finds a file corrupt repeats the read here. That way the leader, which
-        tracks the files to repair, can notice the damage too.
+        A follower calls this after finding the file corrupt. The leader keeps the list of files to
+        repair, so it must get a chance to see the damage too.
         """
         return await self._piece(context_id, digest, start, size)
 
@@ -241,15 +241,15 @@ class Files(Operations):
     async def inline_files(
         self, pieces: Iterable[tuple[str, bytes]], keys: Container[str]
     ) -> AsyncIterator[bytes]:
-        """Stream the JSON of stored messages, replacing each file's placeholder with the file's
-        content.
+        """Stream the JSON of stored messages with their attached files filled in. As stored, a
+        message has only a placeholder for each file.
 
-        The first few files are read before streaming begins, so that a failure (`Unavailable`) can
-        still set the HTTP status. Later failures raise an `ApiError` from the iterator.
+        The first few files are read up front, so that a failure (`Unavailable`) can still set the
+        HTTP status. Later failures raise an `ApiError` from the iterator.
 
         Args:
             pieces: The JSON to send, as `(context id, JSON)` pairs.
-            keys: Secret markers that tell real placeholders from text that imitates one.
+            keys: The secret strings that genuine placeholders contain, to prevent forgery.
         """
         groups = _groups(
             each if isinstance(each, bytes) else (context_id, each)
@@ -263,11 +263,11 @@ class Files(Operations):
     async def inline_in_chunks(
         self, context_id: str, json: bytes, keys: Container[str]
     ) -> AsyncIterator[bytes]:
-        """Stream the JSON of stored messages, replacing each file placeholder with the file's
-        content. `keys` are the random strings that mark the placeholders.
+        """Stream the JSON of messages with their attached files embedded.
 
-        This is slower than `inline_files`, but holds only one chunk in memory. Raises
-        `FileNotFound` or `Unavailable` during iteration if a file cannot be read.
+        In the stored `json`, each file is only a placeholder, marked with one of the random strings
+        in `keys`. This is slower than `inline_files`, but holds only one chunk in memory. Iteration
+        raises `FileNotFound` or `Unavailable` if a file cannot be read.
         """
         for piece in split_at_stubs(json, keys):
             if isinstance(piece, bytes):
@@ -320,12 +320,8 @@ class Files(Operations):
         yield speller.end()
 
     async def _beginnings(self, group: Sequence[_Piece]) -> list[bytes]:
-        """Fetch the first `PIECE_BYTES` of several attached files concurrently, and return them in
-        order.
-
-        `group` is a part of a response body, made of JSON bytes and references to files. The JSON
-        is skipped.
-        """
+        """Fetch the first `PIECE_BYTES` of each attached file in `group` concurrently, and return
+        them in order. Items of `group` that are not file references are ignored."""
         files = [piece for piece in group if not isinstance(piece, bytes)]
         reads = [self.file_piece(name, stub.digest, 0, PIECE_BYTES) for name, stub in files]
         try:
@@ -338,8 +334,8 @@ class Files(Operations):
     async def _send_chunks(
         self, context_id: str, upload: bytes, digest: bytes, content: bytes, start: int
     ) -> None:
-        """Send the shard's leader up to `SENT_BYTES` of a file that is being uploaded, beginning at
-        offset `start`. Retries after temporary failures."""
+        """Send one slice of an uploaded file, `content[start : start + SENT_BYTES]`, to the shard's
+        leader. Retries after temporary failures."""
         data = content[start : start + SENT_BYTES]
         for tries_left in reversed(range(SEND_TRIES)):
             try:
@@ -358,8 +354,11 @@ class Files(Operations):
     async def store_chunks(
         self, context_id: str, upload: bytes, digest: bytes, size: int, start: int, data: bytes
     ) -> None:
-        """Write one section of an uploaded file to the shard's Raft log. `data` begins at offset
-        `start`, and `size` is the length of the whole file. Safe to retry."""
+        """Write one section of an uploaded file to the shard's Raft log. Safe to retry.
+
+        `data` begins at offset `start` of the file. `digest` and `size` describe the whole file,
+        and `upload` is the upload's id.
+        """
         replica = self.shards.replica_for(context_id)
         replica.machine.check_serves()
         if replica.machine.changes.pending_bytes > UNSTORED_BYTES_MAX:
@@ -389,9 +388,11 @@ class Files(Operations):
 
     @read(On.SHARD_REPLICA)
     async def cancel_forks(self, shard: int, source_ids: list[str]) -> None:
-        """Abort any unfinished copying (forking) of the contexts `source_ids` into this shard. Call
-        this after erasing text from those contexts, so that the copies start over without that
-        text."""
+        """Cancel this shard's unfinished copies (forks) of the chats `source_ids`.
+
+        Call this after erasing text from those chats, because a half-made copy may still contain
+        it.
+        """
         replica = self.shards.replica(shard)
         await replica.read_barrier()
         for name, load in list(replica.machine.uploads.items()):
@@ -400,7 +401,8 @@ class Files(Operations):
 
     @write(On.SHARD_LEADER)
     async def end_upload(self, context_id: str, upload: bytes) -> None:
-        """End an upload, and discard the files that no message refers to. Idempotent."""
+        """Close the upload whose id is `upload`. Any of its files that were not attached to a
+        message are discarded. Safe to call twice."""
         replica = self.shards.replica_for(context_id)
         accepted(await replica.propose(EndUpload(self.now_ms(), upload, context_id)))
 
@@ -413,10 +415,10 @@ def file_not_found(digest: bytes) -> FileNotFound:
 
 
 def _groups(pieces: Iterable[_Piece]) -> Iterator[list[_Piece]]:
-    """Split a response into groups with at most `AHEAD_FILES_MAX` attached files each, to limit how
-    many files are prefetched at once.
+    """Group the pieces of a response body, so that its attached files can be prefetched a few at a
+    time.
 
-    Each piece is either JSON text or a file. At least one group is always yielded.
+    A piece is either JSON text or a file. Each group has at most `AHEAD_FILES_MAX` files.
     """
     group: list[_Piece] = []
     count = 0

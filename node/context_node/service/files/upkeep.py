@@ -83,8 +83,8 @@ class IdleUploads:
 
 @dataclass(slots=True)
 class _Led:
-    """The progress of moving a shard's attached files to object storage, and of deleting unused
-    ones there. Only the shard's leader tracks this, and it starts afresh in each Raft term."""
+    """A shard leader's progress in moving attachments to object storage and deleting unused ones.
+    It is reset after each election."""
 
     term: int
     search_at_s: float = 0.0
@@ -96,8 +96,8 @@ class _Led:
 
 @dataclass(eq=False)
 class FileMover:
-    """Moves attached files from the shards' SQLite databases to object storage, and deletes them
-    there when no message refers to them any more."""
+    """Moves attached files from the shards' SQLite databases to object storage. Also deletes stored
+    objects that no message refers to any more."""
 
     shards: ShardDirectory
     bucket: Destination
@@ -175,8 +175,8 @@ class FileMover:
                 raise BackupDamaged(f"The file {damaged[0].hex()} does not match its hash here.")
 
     async def _move(self, replica: Replica, term: int, digest: bytes, size: int) -> bool:
-        """Copy one file to the object storage, and commit its location. Returns False if the
-        content does not match its digest."""
+        """Upload an attached file to object storage, and record its new location in the Raft log.
+        Returns False only if the file is corrupt, meaning that its SHA-256 is not `digest`."""
         chunks: list[bytes] = []
         hashed = sha256()
         for start in range(0, size, PIECE_BYTES):
@@ -203,9 +203,11 @@ class FileMover:
         return True
 
     async def _delete_orphans(self, replica: Replica, term: int) -> None:
-        """Delete the shard's files in object storage that nothing refers to. Files written in a
-        Raft term later than `term` are left alone, because a newer leader may be about to use
-        them."""
+        """Delete the shard's unused files from object storage.
+
+        `term` is the Raft term in which this node is the leader. Files from later terms are kept,
+        because a newer leader may be about to use them.
+        """
         # This no-op is a barrier. An object's name is proposed only in its own term, so none of
         # these names can be committed after it.
         accepted(await replica.propose(EndUpload(self.now_ms(), b"", "")))

@@ -93,11 +93,11 @@ class Audit(Operations):
     async def shard_audit(
         self, shard: int, wanted: AuditFilter, before: tuple[int, int], limit: int
     ) -> list[NumberedEvent]:
-        """Return a page of one shard's audit events that match `wanted`. The page starts before the
-        position `before`, given as `(time in ms, event number)`.
+        """Return a page of one shard's audit events that match `wanted` and are older than
+        `before`, a pair of `(time in ms, event number)`.
 
-        This cluster's own events come first, then those restored from a backup. Each group has up
-        to `limit` events, newest first.
+        The page has up to `limit` events that happened in this cluster, followed by up to `limit`
+        that were restored from a backup. Each group is sorted newest first.
         """
         replica = await self.shards.current(shard)
         if replica.machine.changes.audit or replica.machine.changes.restored_events:

@@ -44,7 +44,8 @@ KEY_SCANS_PER_TTL = 24
 lifetime. With a lifetime of one day, 24 means once an hour."""
 
 FIRST_KEY_SCAN_S = 60.0
-"""The longest that a new leader waits before it first scans for expired idempotency keys."""
+"""The maximum seconds between a node becoming a shard's leader and its first scan of that shard for
+expired idempotency keys."""
 
 _RETENTION = Actor(cause="retention")
 
@@ -57,7 +58,8 @@ class _Progress:
     key_scan_at_s: float
     """When the next scan for expired idempotency keys is due, on the event loop's clock."""
     key_ordinal: int = 0
-    """The primary key of the context at which the scan for expired idempotency keys will resume."""
+    """Where the scan for expired idempotency keys will resume: the database id of the next context
+    to check."""
     settings: object = None
     """The retention settings that applied when the leader last looked for expired contexts. If they
     have changed since, all contexts must be checked again."""

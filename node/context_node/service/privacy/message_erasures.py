@@ -59,8 +59,8 @@ FORKS_MAX, FORKS_WAIT_S = 100, 2.0
 erasing a message. The client is told about them because they may still contain the message."""
 
 LONG_VERSIONS = REWRITES_MAX // 2
-"""The number of past windows at which erasing a message is split into several Raft commands. The
-message has to be removed from every past window that its context has saved."""
+"""Erasing a message also removes it from the context's saved earlier windows. If there are at least
+this many of those, the work is split into several Raft commands."""
 
 READ_BYTES = 1 << 20
 """How many bytes of a chat's history to read at a time when looking for copies of an erased
@@ -70,8 +70,8 @@ message's text."""
 class Erasing(msgspec.Struct, frozen=True, array_like=True):
     """The result of erasing a message.
 
-    `version` is the context's new version. `derived` has the seqs of messages that were erased too
-    because they copied its text, such as a search tool's results.
+    `version` is the context's version number afterwards. `derived` lists the seqs of other messages
+    that had to be erased with it, such as a search result that repeated its text.
     """
 
     version: int
@@ -110,11 +110,13 @@ class MessageErasures(Operations):
     async def erase_derived(
         self, context_id: str, erased: Erased, actor: Actor = NO_ACTOR
     ) -> list[int]:
-        """Erase a context's messages that were derived from erased ones, and return their seqs. An
-        example is a remembered fact whose source message was erased.
+        """Cascade an erasure to this context. For example, a remembered fact is erased along with
+        the message from which it was learned.
 
-        `erased` lists the erased sources, as {context id: seqs}. Call this on the shard's leader.
-        Raises `ArchiveUnavailable` if old messages cannot be read.
+        `erased` lists the messages already erased, as {context id: seqs}. Returns the seqs that
+        this call erases.
+
+        Must run on the shard's leader. Raises `ArchiveUnavailable` if old messages cannot be read.
         """
         found = set[int]()
         # An entry of a profile may be replaced in the meantime, and pass its sources on.
@@ -157,9 +159,11 @@ class MessageErasures(Operations):
         return erased_seqs(context.meta.history.erasures)
 
     async def _derived(self, context_id: str, first_seq: int) -> list[tuple[int, set[Source]]]:
-        """Find a context's messages that contain text taken from other messages, such as the
-        results of a history search. Returns `(seq, source messages)` for each, starting at
-        `first_seq`."""
+        """Find the messages that repeat text from other messages, as a search tool's results do.
+
+        Scans the context from `first_seq` on. Each match is returned as `(its seq, the messages
+        that its text came from)`.
+        """
         replica, found = self.shards.replica_for(context_id), list[tuple[int, set[Source]]]()
         while (context := replica.context(context_id)) and (known := context.meta.history.derived):
             ranges = Branch([*known.ranges]).between(first_seq, context.meta.last_seq)
@@ -196,8 +200,11 @@ class MessageErasures(Operations):
     async def erase_restored(
         self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
     ) -> None:
-        """Repeat the erasure of a message, because restoring an older backup has brought the
-        message back. Does nothing if it is already gone."""
+        """Erase a message again after restoring a backup has brought it back. Does nothing if it is
+        already gone.
+
+        `incarnation` tells apart contexts that have had the same id.
+        """
         attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
         with suppress(ContextNotFound):
             await self.proposer.repeat(context_id, attempt)
@@ -230,9 +237,11 @@ class MessageErasures(Operations):
     async def _archived_copies(
         self, replica: Replica, context: Context, scope: ErasureScope
     ) -> tuple[StoredMessage, ...]:
-        """Fetch from the archive the old messages needed to repair the window after an erasure.
-        Erasing a message also removes any summary of it, so the other summarized messages return to
-        the window."""
+        """Fetch the archived messages that an erasure brings back into the window.
+
+        For example, erasing message 3 deletes a summary of messages 1 to 5, so the other four are
+        needed again.
+        """
         meta = context.meta
         if not meta.archive.trimmed_seq or (on_branch := scope.on(meta.branch)) is None:
             return ()
@@ -250,11 +259,11 @@ class MessageErasures(Operations):
     async def _recounts(
         self, replica: Replica, context: Context, seq: int, archived: Sequence[StoredMessage]
     ) -> tuple[Recount, ...]:
-        """Recount, for the chat's current model, the tokens of the messages that an erasure puts
-        back into the window.
+        """Count the tokens of the messages that return to the window when message `seq` is erased.
+        Their stored counts may be for a model that the chat no longer uses.
 
-        For example, erasing message 3 deletes a summary of messages 1 to 5, so the other four come
-        back.
+        For example, erasing message 3 deletes a summary of messages 1 to 5, so the other four
+        return.
         """
         if not context.meta.history.recounted_seq:
             return ()
@@ -267,11 +276,11 @@ class MessageErasures(Operations):
 def _uncounted(
     context_id: str, seq: int, archived: Sequence[StoredMessage], rules: Rules, copy: MachineCopy
 ) -> list[Item]:
-    """Simulate erasing message `seq`, and return the window entries whose tokens would need
-    recounting.
+    """Return the messages and summaries whose tokens must be recounted before message `seq` is
+    erased. The erasure is only simulated, on `copy`.
 
-    Erasing a message also removes any summary of it, which brings older messages back into the
-    window. Their token counts may be for a model that the chat no longer uses.
+    Erasing a message also removes any summary of it, so older messages return to the window. Those
+    may have been counted for a model that the chat no longer uses.
     """
     if (context := copy.machine.contexts.get(context_id)) is None:
         raise not_found(context_id)
@@ -284,11 +293,11 @@ def _uncounted(
 
 
 async def _erase_past_windows(replica: Replica, context: Context, command: EraseMessage) -> int:
-    """Erase a message from the saved snapshots of a context's earlier windows, using several Raft
-    commands. Returns the newest context version that was cleaned.
+    """Remove an erased message from a context's saved past windows in batches, if there are too
+    many for one Raft command.
 
-    Does nothing and returns 0 if there are few snapshots, because the main erase command can then
-    handle them all.
+    Returns the context version up to which they are now clean. Returns 0 if there are so few that
+    `command` can clean them itself.
     """
     # Go from newest to oldest, because windows refer to summaries that are stored with earlier
     # ones.

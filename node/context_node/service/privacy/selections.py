@@ -1,8 +1,9 @@
-"""Finds or erases all of a user's contexts, selected by id prefix and metadata, one page at a time.
+"""Finds or erases all of a user's data, one page at a time. The user's chats are selected by id
+prefix and metadata.
 
-This includes the user's *profile*, a separate context with the facts remembered about them. A
-profile's id does not name the user, so we find it through the chats that use it. It is left alone
-if an unselected chat uses it too.
+Facts remembered about a user are stored in a separate context, the *profile*. Its id does not name
+the user, so it is found through the chats. A profile is included only if every chat that uses it is
+selected.
 """
 
 import asyncio
@@ -33,9 +34,12 @@ PAGE_CONTEXTS = 1_000
 """The most matching contexts in one page, when listing or erasing all of a user's data."""
 
 SCOPES_AT_ONCE, RECORDS_AT_ONCE = 1_000, 50
-"""Batch sizes for finding the contexts that hold a user's remembered facts, to export or erase
-them. Possible ids are looked up once `SCOPES_AT_ONCE` have been collected, with `RECORDS_AT_ONCE`
-in each database query."""
+"""Batch sizes for finding user profiles to export or erase. A profile holds the facts remembered
+about a user.
+
+- `SCOPES_AT_ONCE`: how many profile ids to collect before checking which exist.
+- `RECORDS_AT_ONCE`: how many ids to check in one database query.
+"""
 
 PURGES_AT_ONCE = 100
 """How many contexts a node purges at once when it erases a user. A larger batch would block other
@@ -85,8 +89,8 @@ class PageStart(NamedTuple):
     shard: int = 0
     after: str = ""
     has_kept_profiles: bool = False
-    """Whether an earlier page of this export or erasure skipped the facts remembered about a user.
-    That happens when the request covers only some of the chats that share those facts."""
+    """Whether an earlier page of this export or erasure skipped a profile (the facts remembered
+    about a user). A profile is skipped if chats outside the request also use it."""
 
 
 FIRST_PAGE = PageStart()
@@ -100,8 +104,11 @@ class Selection:
     contexts: list[Selected] = field(default_factory=list)
     next: PageStart | None = None
     kept_profiles: list[str] = field(default_factory=list)
-    """The ids of the user profiles (remembered facts) to leave out of an export or erasure, because
-    chats outside the selection also use them. Always empty when selecting by metadata."""
+    """The ids of the user profiles that this export or erasure skips.
+
+    A profile holds the facts remembered about a user. It is skipped if the request covers only some
+    of the chats that share it. Requests that select chats by metadata skip none.
+    """
 
 
 @dataclass(kw_only=True, eq=False)
@@ -191,10 +198,11 @@ class Selections(Operations):
     async def _profiles(
         self, selector: Selector, chats: Sequence[Selected]
     ) -> tuple[list[Selected], list[str]]:
-        """Find the user profiles (remembered facts) that belong to `chats`.
+        """Find the profiles of the users who own `chats`. A profile holds the facts remembered
+        about a user.
 
-        Returns two lists: the profiles used only by chats that match `selector`, and the ids of the
-        profiles that other chats use too.
+        Returns (exclusive profiles, ids of shared profiles). A profile is shared if a chat that
+        does not match `selector` also uses it.
         """
         profiles: dict[RecallScope, Selected] = {}
         for shard, ids in self._by_shard(one.id for one in chats).items():
@@ -211,10 +219,11 @@ class Selections(Operations):
     async def profiles_of_chats(
         self, shard: int, selector: Selector, context_ids: list[str]
     ) -> list[tuple[RecallScope, Selected]]:
-        """Find the user profiles to export or erase along with the given chats.
+        """Find the profiles (remembered facts) of the given chats' users, so that an export or
+        erasure covers them too. Returns `(user, profile)` pairs.
 
-        A profile holds the facts remembered about a user. Returns `(user, profile)` pairs. Profiles
-        that match the request's `selector` are skipped, since they are included anyway.
+        `selector` is the filter of the export or erasure. Profiles that it already matches are
+        skipped.
         """
         replica, found = await self.shards.current(shard), dict[RecallScope, Selected]()
         scopes: dict[str, RecallScope] = {}
@@ -251,10 +260,10 @@ class Selections(Operations):
     async def _first_chats(
         self, selector: Selector, scopes: Sequence[RecallScope], *, is_selected: bool
     ) -> dict[RecallScope, str]:
-        """Return the id of one chat that matches `selector` from each scope. A scope is a group of
-        chats, such as one user's. Scopes without a match are left out.
+        """Find one chat that matches `selector` in each of `scopes`, which are groups of chats such
+        as one user's. Returns `{scope: chat id}` for the groups that have one.
 
-        `is_selected=False` inverts the search, to find undeleted chats that do not match.
+        With `is_selected=False`, find an undeleted chat that does not match instead.
         """
         found: dict[RecallScope, str] = {}
         for shard in range(self.shards.count):
@@ -266,11 +275,10 @@ class Selections(Operations):
     async def first_chats_in_shard(
         self, shard: int, selector: Selector, scopes: list[RecallScope], is_selected: bool
     ) -> list[tuple[RecallScope, str]]:
-        """Find one example chat in this shard for each scope (a group of chats, such as one
-        user's). Returns `(scope, chat id)` pairs.
+        """For each group of chats in `scopes`, such as one user's chats, find the first one in this
+        shard that matches `selector`. Returns `(scope, chat id)` pairs.
 
-        If `is_selected` is true, the chat must match `selector`. Otherwise it must not match, and
-        must not be deleted.
+        `is_selected=False` inverts the search, to find an undeleted chat that does not match.
         """
         replica, found = await self._stored_replica(shard), []
         for scope in scopes:

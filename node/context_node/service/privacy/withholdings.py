@@ -49,9 +49,11 @@ value is None for a chat that is not a fork."""
 
 @dataclass(kw_only=True, eq=False)
 class Withholdings(Operations):
-    """Hides messages from searches by a user's other chats, so that a fact that the user has asked
-    to forget cannot be found again. The operations are idempotent, and also work while a backup is
-    being restored."""
+    """Keeps the model from relearning a fact that a user has asked it to forget.
+
+    The messages that the fact came from are excluded from searches made in the user's other chats.
+    These operations are idempotent, and also work during a restore.
+    """
 
     withdrawals: Withdrawals
     files: Files
@@ -59,12 +61,11 @@ class Withholdings(Operations):
     tenants: Tenants
 
     async def withhold(self, scope: RecallScope, sources: Iterable[Source]) -> None:
-        """Stop a user's chats from quoting the messages behind a fact that the user asked to
-        forget.
+        """Keep recall from finding a fact again after a user has asked to forget it.
 
-        `scope` identifies the user, and `sources` lists the messages. Each source chat is hidden
-        from the other chats, from its start through the answer to the listed message. The same goes
-        for its forks.
+        `scope` identifies the user, and `sources` are the messages where the fact came up. The
+        user's other chats lose access to each such message, its answer, and everything before it in
+        its chat. Copies of that chat are restricted in the same way.
 
         Fails while any shard is unavailable.
         """
@@ -82,10 +83,11 @@ class Withholdings(Operations):
             due = _copies(done, dict(chain(*map(dict.items, listed))))
 
     async def withhold_turns(self, seqs: Mapping[str, int]) -> None:
-        """Hide the beginning of each given chat from searches by the user's other chats.
+        """Stop sharing some chats' early messages with the same user's other chats.
 
-        For example, `{"chat-1": 7}` hides messages 1 to 7 of that chat, and the answer to message
-        7. Use `withhold` to cover the chats' forks as well.
+        For example, after `{"chat-1": 7}`, a search from another chat no longer finds messages 1 to
+        7 of `chat-1`, nor the answer to message 7. Unlike `withhold`, this does not extend to
+        forked copies of the chats.
         """
         by_shard: defaultdict[int, dict[str, int]] = defaultdict(dict)
         for context_id, seq in seqs.items():
@@ -93,12 +95,13 @@ class Withholdings(Operations):
         await gather_all(self.withhold_in_shard(*each) for each in by_shard.items())
 
     async def withhold_restored(self, replica: Replica, context_id: str, seq: int) -> None:
-        """Stop a user's other chats from quoting the messages in which an erased fact about the
-        user was learned. This is needed after a restore, because the backup may predate the
-        erasure.
+        """After a restore, keep an erased fact about a user from coming back through recall.
 
-        The fact is stored as message `seq` of `context_id`. Call this before erasing it again. Does
-        nothing for an ordinary chat message.
+        A remembered fact, such as "lives in Oslo", cites the chat messages that it came from. This
+        hides those messages from the user's other chats.
+
+        Facts are themselves stored as messages, and `context_id` and `seq` identify this one. Call
+        this before erasing the restored fact. Does nothing if the message is not a fact.
         """
         context = replica.context(context_id)
         if context and (scope := profile_scope(context_id, context.meta.metadata)):
@@ -107,10 +110,11 @@ class Withholdings(Operations):
 
     @write(On.SHARD_LEADER)
     async def withhold_in_shard(self, shard: int, seqs: dict[str, int]) -> None:
-        """Stop old messages in this shard from being found or quoted by their user's other chats.
+        """Hide the older messages of some chats in this shard from search and recall in the same
+        user's other chats.
 
-        For example, `seqs={"chat-1": 12}` covers `chat-1` from its start through message 12 and the
-        answer to it.
+        For example, `seqs={"chat-1": 12}` hides messages 1 to 12 of `chat-1`, and the answer to
+        message 12.
         """
         replica = await stored_replica(self.shards, shard)  # Only a flush shows restored contexts.
         if replica.level() < SINCE[WithholdMessages]:
@@ -128,11 +132,8 @@ class Withholdings(Operations):
                         accepted(await replica.propose(command))
 
     async def _command(self, replica: Replica, context: Context, seq: int) -> WithholdMessages:
-        """Build the Raft command that hides the start of a chat from searches by the user's other
-        chats.
-
-        It covers all messages up to `seq`, and the model's answers to message `seq`.
-        """
+        """Build the Raft command that stops the user's other chats from recalling this chat's
+        messages up to `seq`. The model's answers to message `seq` are hidden from them too."""
         last_seq, tree = context.meta.last_seq, context.meta.tree
         through_seq = min(seq, last_seq + 1)
         try:
@@ -165,11 +166,11 @@ def _origin(metadata: bytes) -> Source | None:
 
 
 def _copies(withheld: Mapping[str, int], origins: Origins) -> dict[str, int]:
-    """Find the copies of messages that are being hidden from search, so that they can be hidden
-    too. Copies arise when one chat is forked from another.
+    """Given messages to hide from search, find their copies in other chats, which must be hidden
+    too.
 
-    `withheld` gives the messages as `{context id: last seq to hide}`, and the copies are returned
-    in the same form. `origins` maps each fork to the chat that it came from.
+    Both `withheld` and the result have the form `{context id: last seq to hide}`. `origins` maps
+    each copied (forked) chat to its source.
     """
     related: defaultdict[str, list[Source]] = defaultdict(list)
     for fork_id, origin in origins.items():

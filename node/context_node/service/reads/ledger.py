@@ -17,9 +17,10 @@ from context_node.storage.databases.ledger import sums_by
 
 Column = Literal["day", "model", "key_id", "purpose"]
 Sums = dict[int | str, list[int]]
-"""Token usage totals, keyed by what a report is grouped by, such as the day or the model.
+"""The totals of a token usage report, with one entry per group, such as a day or a model.
 
-Each value is `[model calls, *TokenUsage.counts, tokens saved by shortening windows]`.
+Each value lists the number of model calls, then the token counts in the order of
+`TokenUsage.counts`, then the tokens saved by shortening windows.
 """
 
 
@@ -36,15 +37,16 @@ class Ledger(Operations):
 
     @write(On.SHARD_LEADER)
     async def note_usage(self, shard: int, charge: Charge, key: str | None) -> None:
-        """Record the usage of one model call in the given shard."""
+        """Record the token usage of one model call in the given shard. A retry with the same
+        idempotency `key` adds nothing."""
         accepted(await self.shards.replica(shard).propose(NoteUsage(self.now_ms(), charge, key)))
 
     async def usage(self, days: int, prefix: str) -> tuple[range, dict[Column, Sums]]:
-        """Sum the token usage of the last `days` days, including all acknowledged writes. `prefix`
-        selects tenants by the start of their context ids.
+        """Sum the tokens that model calls have used in the last `days` days. `prefix` selects
+        tenants, such as `acme:`. All acknowledged writes are included.
 
-        Returns the range of days covered (UTC days since 1970) and the totals. These are grouped in
-        four separate ways: by day, by model, by API key and by the purpose of the model call.
+        Returns (days covered, totals). Days are numbered from 1970, in UTC. The totals have four
+        breakdowns: by day, model, API key and purpose of the call.
         """
         today = self.now_ms() // DAY_MS
         wanted = range(today + 1 - days, today + 1)
@@ -60,11 +62,12 @@ class Ledger(Operations):
     async def shard_usage(
         self, shard: int, first_day: int, prefix: str
     ) -> dict[Column, list[tuple[int | str, list[int]]]]:
-        """Return one shard's token usage as four tables of totals: by day, model, API key and
-        purpose.
+        """Return one shard's token usage, totalled separately by day, model, API key and purpose of
+        the model call.
 
-        Only usage since `first_day` (in days since 1970) counts, and only for tenants whose id
-        prefix starts with `prefix`.
+        Args:
+            first_day: The first day to include, in days since 1970.
+            prefix: Selects tenants. "acme:" also includes "acme:eu:", and "" includes all.
         """
         replica = await self.shards.current(shard)
         if replica.machine.changes.charges:

@@ -35,8 +35,8 @@ from context_node.storage.errors import StorageError
 CURSOR_CHARS_MAX = 1024
 
 PAGE_BYTES_MAX, WHOLE_PAGE = 2 << 20, 200
-"""Size limits for one page of a list of contexts. A page is filled `WHOLE_PAGE` contexts at a time,
-and ends early once their metadata and policies exceed `PAGE_BYTES_MAX` bytes."""
+"""When contexts are listed, a page is cut short once their metadata and policies exceed
+`PAGE_BYTES_MAX` bytes. The size is checked after every `WHOLE_PAGE` contexts."""
 
 VIEWS_PER_STEP = 8
 """How many contexts are fetched from a shard at a time to fill a page of a listing. The number is
@@ -47,10 +47,9 @@ NODE_TIMEOUT_S = 0.5
 writes may wait for the answer, to check the tenant's storage limit."""
 
 ShardTotals = dict[int, tuple[int, list[Totals]]]
-"""Storage usage by shard number.
+"""The storage used by the contexts under some id prefixes, as `{shard: (index, totals)}`.
 
-Each value is `(index, totals)`. `index` is the shard's position in the Raft log when it was
-measured. `totals` has one entry for each context id prefix that was asked about.
+`totals` has one entry per prefix. `index` is the Raft log index at which the shard was measured.
 """
 
 
@@ -126,13 +125,12 @@ class Lists(Operations):
     async def list_positions(
         self, shard: int, index: int, asked: ShardList, before: Position | None
     ) -> list[Position]:
-        """Return the sort keys of this shard's contexts that could appear on the next page of a
-        listing.
+        """Return the sort keys of one shard's candidates for the next page of a list of contexts.
 
         Args:
-            index: The Raft log index that the replica must reach before it is read.
-            before: An optional upper bound. Contexts that sort after it cannot make the page, which
-                other shards have already filled.
+            index: The Raft log index to wait for, so that the list reflects recent writes.
+            before: If set, skip contexts that sort after this key. Other shards have already
+                supplied enough earlier ones to fill the page.
         """
         replica = await self.replica_at(shard, index)
         wanted = ListFilter(asked.request)
@@ -143,9 +141,11 @@ class Lists(Operations):
     async def list_views(
         self, shard: int, index: int, asked: ShardList, ids: list[str]
     ) -> list[ContextView]:
-        """Return the API descriptions of the contexts `ids`, to fill a page of a listing. Skips
-        contexts that no longer match the filter in `asked`. The replica first catches up to the
-        Raft log `index`."""
+        """Fetch the details of the contexts `ids` for one page of a list of contexts. Those that no
+        longer match the request `asked` are skipped.
+
+        Waits until the local replica has applied Raft log entry `index`.
+        """
         replica = await self.replica_at(shard, index)
         wanted, changes = ListFilter(asked.request), replica.machine.changes
         views = []
@@ -187,8 +187,8 @@ class Lists(Operations):
 
     @read(On.NODE)
     async def totals_on(self, node: int, prefixes: list[str]) -> ShardTotals:
-        """Sum the contexts, messages and bytes under each id prefix, for the shards that `node`
-        leads."""
+        """Return the storage usage (contexts, messages and bytes) of the shards that `node` leads.
+        There are separate totals for each context id prefix in `prefixes`, such as `acme:`."""
         return await self._read_totals(
             [one for one in self.shards.replicas() if one.leads], prefixes
         )
@@ -210,8 +210,8 @@ class Lists(Operations):
 
 
 def _steps(found: list[tuple[Position, int]]) -> Iterator[tuple[int, list[str]]]:
-    """Split the contexts on a page of a listing into small batches to fetch. Yields `(shard,
-    context ids)` with at most `VIEWS_PER_STEP` ids each."""
+    """Group contexts by shard, so that their details can be fetched in batches. Yields `(shard,
+    context ids)`, with at most `VIEWS_PER_STEP` ids each."""
     ids: dict[int, list[str]] = {}
     for (_, context_id), shard in found:
         ids.setdefault(shard, []).append(context_id)

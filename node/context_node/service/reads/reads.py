@@ -29,9 +29,11 @@ PAGE_BYTES_MAX = 8 << 20
 message, however large."""
 
 PAGE_SIBLINGS_MAX = 100_000
-"""In a page of messages, each message lists its alternative versions, such as regenerated answers.
-These lists grow quadratically, so the page is cut short once they have this many entries in
-total."""
+"""The maximum number of references to alternative messages in one page of a chat's history. A page
+with more is cut short.
+
+If an answer was generated 100 times, each version lists all 100, which makes 10,000 references.
+"""
 
 EXPORT_BYTES = 1 << 20
 """About how many bytes of messages are read and sent at a time when a chat is exported."""
@@ -42,8 +44,8 @@ class Reads(Operations):
     """The operations that read a context or its messages. Each raises `ContextNotFound` for an
     unknown context.
 
-    By default, a read sees every acknowledged write. With `local=N`, it accepts possibly stale data
-    from this node, as long as the context is at version N or later.
+    By default, a read sees every acknowledged write. Pass `local=N` to accept this node's possibly
+    stale copy, provided that the context's change counter (`version`) has reached N.
     """
 
     histories: HistoryReader
@@ -53,7 +55,7 @@ class Reads(Operations):
     async def get_context(self, context_id: str, local: int | None = None) -> ContextView:
         """Return a context's settings and status, without its messages.
 
-        To allow a stale read, pass the lowest acceptable version of the context as `local`.
+        If `local` is given, the result may be out of date, but its `version` is at least `local`.
         """
         return describe_context(
             *await find_context(self.shards, context_id, local), has_preamble=True
@@ -75,10 +77,10 @@ class Reads(Operations):
         Args:
             from_seq: Where to start. A negative number counts from the end. None means the
                 first message, or the newest if `descending`.
-            local: The oldest version of the context that the caller accepts from a lagging
-                replica. None requires the latest data.
+            local: Accept stale data, provided that the context's change counter (`version`)
+                has reached this number. None requires the latest data.
             branch: Which messages to show if the chat has edits or regenerated answers.
-            is_shared: Return only the messages that the user's other chats may see.
+            is_shared: Return only messages that recall may quote in the user's other chats.
         """
         replica, context = await find_context(self.shards, context_id, local)
         shown = context.meta.shared() if is_shared else shown_branch(context.meta, branch)
@@ -108,11 +110,11 @@ class Reads(Operations):
         local: int | None = None,
         branch: Shown = "active",
     ) -> Page:
-        """Return the last `limit` messages of a chat, oldest first, after skipping the newest
-        `offset`.
+        """Return the last `limit` messages of a chat, oldest first. `offset` skips that many from
+        the end.
 
-        To allow a stale read from this node's replica, pass the lowest acceptable context version
-        as `local`.
+        Passing `local=N` allows a possibly stale read from this node's replica, provided that it
+        has at least version N of the context.
         """
         replica, context = await find_context(self.shards, context_id, local)
         shown = shown_branch(context.meta, branch)
@@ -130,10 +132,11 @@ class Reads(Operations):
         ranges: list[Range],
         descending: bool,
     ) -> Page:
-        """Read one page of a chat's history: the seqs in `ranges`, up to about `PAGE_BYTES_MAX`.
+        """Read the messages whose seqs are in `ranges`, stopping at about `PAGE_BYTES_MAX`.
 
-        `branch` is the view of the chat that the client asked for, such as "active" or "all".
-        `shown` holds all the seqs in that view.
+        Edits and regenerated answers give a chat several branches. `branch` is the client's choice
+        among them, such as "active" or "all". `shown` holds all the seqs of that choice, and is
+        used to find the previous and next pages.
 
         Raises `ContextNotFound` if the context is erased during the read.
         """
@@ -179,7 +182,8 @@ class Reads(Operations):
     async def find_seq(self, context_id: str, message_id: str, local: int | None = None) -> int:
         """Look up a message's seq by its client-assigned id. Raises `MessageNotFound`.
 
-        To allow a stale read, pass the lowest acceptable version of the context as `local`.
+        If `local` is given, a replica that lags behind may answer, provided that its copy of the
+        context has reached version `local`.
         """
         replica, context = await find_context(self.shards, context_id, local)
         return find_seq(replica, context, message_id)

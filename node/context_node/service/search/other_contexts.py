@@ -1,10 +1,11 @@
-"""Searches a user's other chats for messages to quote in the window when a new question arrives.
+"""Searches a user's other chats for messages that match a new question, so that recall can add them
+to the window.
 
 `matches` asks each shard for its best hits, and `messages` then fetches their text. Slow and
-unreachable shards are skipped, because appending the question waits for this search.
+unreachable shards are skipped, because the client is waiting.
 
-A chat is always marked as shared before its text is fetched. A later erasure in that chat then
-knows to look for quotes in the others.
+Before any text is copied from a chat, that chat is marked as shared. The mark tells a later erasure
+to look for the copies.
 """
 
 import asyncio
@@ -55,25 +56,22 @@ READ_BYTES_MAX = 4 << 20
 from the user's other chats."""
 
 LATE_SCOPES_MAX = 1_000
-"""The maximum number of users whose search timeouts are tracked per shard.
+"""The maximum number of users for whom a shard is individually marked as slow.
 
-After a timeout, only that user's searches skip the slow shard. Beyond this many users, all searches
-skip it until it recovers.
+When a search times out on a shard, that user's next searches skip the shard. If this happens to
+more users than the limit, everyone's searches skip it until it recovers.
 """
 
 MATCH_SHARE_MIN, MATCH_TERMS_MAX = 0.3, 16
-"""Thresholds for whether a message from another chat is relevant to a question.
-
-Each word of the question has a weight, which is higher for rare words. The weights of the top
-`MATCH_TERMS_MAX` words are summed. The words that a message matches must reach `MATCH_SHARE_MIN` of
-that sum.
-"""
+"""To be recalled, a message from another chat must match at least `MATCH_SHARE_MIN` of the
+question's words, weighted by rarity. For a long question, that threshold is computed from its
+`MATCH_TERMS_MAX` rarest words only."""
 
 # Length stands in for frequency here: a user's few chats are too little text to show which words
 # are common.
 WORD_BYTES = 5
-"""When other chats are searched for a question, words shorter than this many bytes get less weight,
-because they are mostly filler such as "the" or "of"."""
+"""In a search across a user's chats, query words shorter than this many bytes get less weight.
+Short words are mostly filler, such as "the" or "of"."""
 
 _GRAMMAR = frozenset(
     query_terms(
@@ -89,7 +87,7 @@ Result = TypeVar("Result")
 
 
 class Located(NamedTuple):
-    """The address of a message that a search has found in another chat."""
+    """Identifies a message that was found by a search across a user's chats."""
 
     context_id: str
     incarnation: int
@@ -98,8 +96,8 @@ class Located(NamedTuple):
 
 @dataclass(slots=True)
 class Asking:
-    """The state of one search through a user's other chats: which chats it may cover, and whether
-    it had to skip any."""
+    """A search in progress across a user's chats. Holds the filter that selects the chats, and
+    whether the results are incomplete."""
 
     peers: Peers
     is_partial: bool = False
@@ -119,8 +117,8 @@ class OtherContexts(Operations):
     """The timeout, in seconds, for each request to a shard while searching a user's other chats.
     The search continues without the shards that exceed it."""
     _late: dict[int, set[RecallScope | None]] = field(default_factory=dict)
-    """For each shard, the users whose searches recently timed out there and now skip it. If the set
-    contains None, all users skip the shard."""
+    """The shards that searches skip after a recent timeout or error, as {shard number: the users
+    affected}. A None among the users stands for everyone."""
 
     async def matches(self, asking: Asking, question: str) -> ShardMatches:
         """Search a user's other chats for messages relevant to `question`. Returns the combined
@@ -161,18 +159,22 @@ class OtherContexts(Operations):
         return replace(hits, results=results)
 
     async def mark(self, scope: RecallScope, context_ids: Iterable[str]) -> None:
-        """Record that text from these contexts may be copied into the user's other chats (`scope`).
+        """Flag contexts whose text recall is about to copy into the user's other chats. `scope`
+        identifies the user.
 
-        Call this before copying any text. Otherwise, erasing a message later would miss its copies.
+        Call this before copying any text. Without the flag, erasing a message would leave its
+        copies behind.
         """
         await gather_all(self.mark_context(each, scope) for each in {*context_ids})
 
     async def messages(
         self, asking: Asking, wanted: Iterable[Located], question: str, chars_max: int
     ) -> list[Said]:
-        """Fetch the `wanted` messages from a user's other chats, each shortened to the passage of
-        about `chars_max` characters that best matches `question`. Skips erased and hidden
-        messages."""
+        """Fetch excerpts of the `wanted` messages from a user's other chats. Each excerpt is the
+        passage that best matches `question`, and has about `chars_max` characters.
+
+        Messages that are erased or hidden from the model are skipped.
+        """
         by_shard: defaultdict[int, list[Located]] = defaultdict(list)
         for source in wanted:
             by_shard[shard_for(source.context_id, self.shards.count)].append(source)
@@ -208,11 +210,11 @@ class OtherContexts(Operations):
         ask: Callable[[int], Awaitable[Result]],
         scope: RecallScope | None,
     ) -> list[Result]:
-        """Query shards concurrently with `ask(shard)`, as part of searching a user's other chats.
-        Returns the results that arrive in time.
+        """Call `ask(shard)` for all `shards` concurrently, and return the results that arrive in
+        time.
 
-        Shards that are unreachable, or recently timed out for this user (`scope`), are skipped. If
-        any result is missing, the search (`asking`) is marked as partial.
+        A shard is skipped if it is unreachable, or recently timed out for the user whom `scope`
+        identifies. Sets `asking.is_partial` if any result is missing.
         """
         until_s = asyncio.get_running_loop().time() + self.wait_s
 
@@ -246,10 +248,9 @@ class OtherContexts(Operations):
 
     @write(On.SHARD_LEADER)
     async def share_profile(self, shard: int, scope: RecallScope) -> list[ProfileEntry]:
-        """Return the facts remembered about a user, for showing in a chat's window.
+        """Return the facts remembered about a user, to be copied into a chat's window.
 
-        As a side effect, the facts are marked as shared, so that erasing one later also removes it
-        from windows.
+        Also records that such copies exist, so that erasing a fact later removes its copies too.
         """
         replica = await self.shards.current(shard)
         replica.machine.check_serves()
@@ -261,20 +262,20 @@ class OtherContexts(Operations):
 
     @write(On.SHARD_LEADER)
     async def mark_context(self, context_id: str, scope: RecallScope) -> None:
-        """Mark a chat as one whose messages may be quoted in the windows of other chats. The mark
-        tells a later erasure to remove those quotes too. `scope` identifies the other chats,
-        usually by their user."""
+        """Record that recall may copy this chat's messages into other chats' windows, so that
+        erasing a message later also removes the copies. `scope` selects those other chats, usually
+        by their user."""
         await self._mark(self.shards.replica_for(context_id), context_id, scope)
 
     @write(On.SHARD_LEADER)
     async def share_messages(
         self, shard: int, peers: Peers, wanted: list[Located], question: str, chars_max: int
     ) -> list[Said]:
-        """Return the passages of the `wanted` messages that best match `question`, for quoting in
-        another chat. Erased and hidden messages are skipped.
+        """Return the passages of the `wanted` messages that best match `question`, for recall to
+        copy into another chat's window. Erased and hidden messages are skipped.
 
-        As a side effect, the source chats are marked as quoted, so that a later erasure also
-        removes the quotes.
+        This also flags the chats that the passages come from, so that erasing a message later
+        removes its copies too.
         """
         replica, scope = await self.shards.current(shard), peers.scope
         seqs: defaultdict[tuple[str, int], list[int]] = defaultdict(list)
@@ -307,8 +308,8 @@ class OtherContexts(Operations):
     def _shared_seqs(
         self, replica: Replica, context: Context, peers: Peers, seqs: Iterable[int]
     ) -> list[int]:
-        """Return those `seqs` that other chats may quote: messages that are finished, and neither
-        hidden nor erased."""
+        """Filter `seqs` to the messages that recall may show in the user's other chats. Hidden,
+        erased and still streaming messages are left out."""
         meta = context.meta
         shown = peers.shown(context.id, meta, self.tenants)
         # Without the flag in `shared_in`, a later erasure would not remove the quotes.
@@ -321,9 +322,11 @@ class OtherContexts(Operations):
 def source_scores(
     found: ShardMatches, question: str, weights: Mapping[str, float]
 ) -> dict[Located, float]:
-    """Score the search matches from a user's other chats by their relevance to `question`. The
-    messages just before and after a match get part of its score, so that they can be quoted with
-    it."""
+    """Score the messages found in a user's other chats by their relevance to `question`.
+
+    The messages next to a match get part of its score, so that recall can include the surrounding
+    conversation.
+    """
     scores = candidate_scores(found, query_terms(question), weights)
     by_context: defaultdict[tuple[str, int], dict[int, float]] = defaultdict(dict)
     for position, score in ranking.best(scores, MATCHES_MAX):

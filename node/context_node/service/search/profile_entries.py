@@ -13,8 +13,9 @@ from context_node.state.shard.erasures import erased_seqs
 from context_windows.window.ranges import merged, without
 
 READ_BYTES_MAX = 4 << 20
-"""The most bytes that are read from the context that holds a user's remembered facts. It is a
-safeguard against apps that append to that context directly, bypassing the usual size limit."""
+"""The maximum number of bytes to read when loading the facts remembered about a user. The facts are
+stored as messages in a context, which an app could make arbitrarily large by appending to it
+directly."""
 
 
 async def read_entries(

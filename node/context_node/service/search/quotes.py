@@ -23,12 +23,12 @@ from context_windows import formats, tokens
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
 
 QUOTE_DIVISOR = 4
-"""When search results are quoted in a window, each gets up to `1 / QUOTE_DIVISOR` of the tokens set
-aside for them. This keeps one long message from crowding out the others."""
+"""Keeps one long message from crowding out the others that recall adds to a window. Each may use up
+to `1 / QUOTE_DIVISOR` of recall's token budget."""
 
 QUOTE_TOKENS_MIN, QUOTE_TOKENS_MAX = 48, 500
-"""When a relevant old message is quoted in a window, it is cut to a token limit that grows with the
-budget. These are the lowest and highest values of that limit."""
+"""Bounds on the token limit for each message that recall adds to a window. Between these bounds,
+the limit is a fixed fraction of recall's token budget."""
 
 CHARS_PER_TOKEN_MAX = 6
 """A generous estimate of the characters in a token. It is used to cut a long message roughly to
@@ -50,20 +50,19 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
     text: str
     is_excerpt: bool
     words: int
-    """The approximate number of words that the message had before it was shortened for quoting."""
+    """The approximate word count of the whole message, even if `text` is only an excerpt."""
     source: str = ""
-    """The id of the other chat that the message comes from; empty if it is from the current
-    chat."""
+    """The id of the chat in which recall found this message, or "" for the current chat."""
 
 
 def read_said(
     rows: Iterable[BodyRow], question: str, chars_max: int, source: str = ""
 ) -> list[Said]:
-    """Extract from each message the passage that best matches `question`, for quoting to the model.
-    A passage has up to about `chars_max` characters. System messages are skipped.
+    """Return the passage of each message that best matches `question`, to show to the model.
+    Passages are cut to about `chars_max` characters, and system messages are skipped.
 
-    If the messages come from another chat, pass its id as `source`. Their passwords and API keys
-    are then masked.
+    When the passages will be shown in a different chat, set `source` to the id of the chat they
+    come from. This masks any passwords and API keys in the text.
     """
     # Messages that were derived from other messages are not quoted in other chats.
     messages = [
@@ -101,12 +100,11 @@ class Quoter:
             QUOTE_TOKENS_MIN, min(QUOTE_TOKENS_MAX, block_tokens // QUOTE_DIVISOR)
         )
         self.chars_max = CHARS_PER_TOKEN_MAX * self._tokens_max
-        """The maximum number of characters to take from an old message when quoting it in a
-        window."""
+        """The maximum length, in characters, of an excerpt that recall adds to a window."""
 
     def frame_tokens(self, opening: str) -> int:
-        """Quotes of old messages are wrapped in a single message in the window. Return the token
-        count of that wrapper without any quotes, given its `opening` text."""
+        """Count the tokens of overhead for adding recalled messages to a window. They are wrapped
+        in one message, between the texts `opening` and `CLOSING`."""
         part = {"type": "text", "text": opening + CLOSING}
         (count,) = tokens.count_parts(self._config.tokenizer, [part], self._config.model)
         return MESSAGE_OVERHEAD_TOKENS + count

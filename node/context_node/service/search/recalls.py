@@ -56,13 +56,14 @@ from context_windows.window.ranges import merged
 logger = logging.getLogger("contextstore.recall")
 
 DEFAULT_SHARES = {"always": 0.75, "asked": 0.75, "auto": 0.15}
-"""The default fraction of a window that old messages found by search may fill, for each value of
-the policy setting `recall.when`. It is low for `auto`, because that mode aims to save cost."""
+"""The fraction of a window that recalled messages may fill by default. It depends on the policy's
+`recall.when`: recall runs for every question (`always`), on request (`asked`), or when it seems
+useful (`auto`). `auto` gets little room because it aims to save cost."""
 
 SHARE_MIN_WITH_NOTES = 0.18
-"""The default share of a window for quoting relevant old messages is raised to this if the policy
-keeps notes on dropped messages. The notes crowd out chat messages, and the extra quotes make up for
-that."""
+"""The minimum fraction of a window that recall gets by default if the policy keeps notes, which are
+key sentences from dropped messages. Notes leave less room for whole messages, so recall gets more
+to compensate."""
 
 DEFAULT_TOKENS_MAX = 6_000
 """The default limit on how many tokens of old messages a search may add to the window for one user
@@ -72,8 +73,8 @@ question. More would raise the cost and add only weak matches."""
 # the window. The bar is lower for a large window, which has a fair match for most questions.
 RATIO, LARGE_RATIO = 1.5, 1.0
 LARGE_BUDGET = 8_000
-"""The token budget from which a window counts as large. Old messages found by search are added to a
-large window more readily, because they raise its cost only slightly."""
+"""With a token budget of at least this size, recall accepts weaker matches. A few extra messages
+add little to the cost of such a large window."""
 
 MESSAGES_PER_READ = 32
 MESSAGES_MAX = 2_000
@@ -82,13 +83,13 @@ READ_BYTES_MAX = 16 << 20
 question."""
 
 SHARED_MAX, SHARED_TOKENS_MIN = 400, 24
-"""Limits on fetching messages from a user's other chats to quote in a window. At most `SHARED_MAX`
-are fetched per question. To estimate how many will fit, each is assumed to take `SHARED_TOKENS_MIN`
-tokens."""
+"""Limits on recall from a user's other chats. `SHARED_MAX` is the most messages to fetch for one
+question. `SHARED_TOKENS_MIN` is the assumed size of a message, for estimating how many will fit in
+the window."""
 
 SHARED_ATTEMPTS = 2
-"""How many attempts at an append may search the user's other chats for messages to quote. Later
-retries skip that search."""
+"""Appending a question can trigger a search of the user's other chats. If the node has to retry the
+append, it skips that search after this many attempts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,8 +105,8 @@ class _Search:
     tokens_max: int
     ratio: float
     free_tokens: int
-    """How many more tokens the window can take after this append without triggering compaction. May
-    be negative."""
+    """How many tokens recall can add to the window without triggering compaction. It is negative if
+    the messages being appended already trigger it."""
     has_profile: bool
 
 
@@ -137,11 +138,10 @@ class Recaller:
     async def with_candidates(
         self, replica: Replica, command: AppendMessages, request: Append, attempts: int = 0
     ) -> AppendMessages:
-        """Search for old messages that are relevant to a new question, so that the window can quote
-        them.
+        """Run recall for an append: search for earlier messages that match the user's new question.
 
-        Returns `command` with the matches attached, or unchanged if no search is called for.
-        `attempts` counts the earlier tries of this append.
+        Returns `command` with the matches attached, or unchanged if recall does not apply. After
+        several failed `attempts` at the append, the user's other chats are no longer searched.
         """
         context = replica.context(command.context_id)
         if context is None:
@@ -198,12 +198,13 @@ class Recaller:
         *,
         needs_profile: bool,
     ) -> Candidates:
-        """Collect the extra text that may be added to the window to help answer a new question.
+        """Find earlier messages and remembered facts that recall could add to the window for a new
+        question.
 
         Args:
-            search: How to search for relevant old messages, or None to skip that.
+            search: What to search for, or None to skip the search for messages.
             asking: Which of the user's other chats to include, or None for this chat only.
-            needs_profile: Whether to fetch the facts remembered about the user too.
+            needs_profile: Whether to fetch the facts remembered about the user.
         """
         shared = asking and Shared(asking.peers.scope, replica.applied_index)
         if asking and shared and needs_profile:

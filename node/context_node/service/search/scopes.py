@@ -24,10 +24,10 @@ CHATS_PER_SLICE = 50
 
 
 class Peers(msgspec.Struct, frozen=True, array_like=True):
-    """Selects the other chats that a chat may search and quote, usually those of the same user.
+    """Selects the other chats that recall may search, usually those of the same user.
 
-    It excludes deleted chats. It also excludes the searching chat's copies and its original, which
-    may still contain messages that the chat has hidden or erased.
+    Deleted chats are excluded. So are chats copied from the current one, and the chat that it was
+    copied from. They may still contain messages that the current chat has hidden or erased.
     """
 
     scope: RecallScope
@@ -47,8 +47,8 @@ class Peers(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def shown(self, context_id: str, meta: ContextMeta, tenants: Tenants) -> Branch | None:
-        """Return the seqs that a search across a user's chats may read in this context. Returns
-        None if the filter excludes the context, for example because it is another user's."""
+        """Return the seqs in `context_id` that a search across one user's chats may read. Returns
+        None if the whole context is off limits, for example because it is another user's."""
         if not self.has(context_id, meta, tenants):
             return None
         return meta.visible() if context_id == self.own_id else meta.shared()
@@ -56,8 +56,8 @@ class Peers(msgspec.Struct, frozen=True, array_like=True):
     def search(self, text: str, limit: int) -> SearchContexts:
         """Build a request to search all of a user's chats for `text`.
 
-        The results can include messages that must not be shared between chats. Filter them with the
-        `shown` method.
+        Before showing a result in another chat, check with `self.shown` that the message may be
+        shared.
         """
         scope = self.scope
         return SearchContexts(text, scope.tenant, {scope.key: scope.value}, limit, limit)
@@ -80,8 +80,11 @@ def peers_of(context: Context, policies: dict[str, Policy], tenants: Tenants) ->
 async def chats_in_scope(
     replica: Replica, scope: RecallScope, tenants: Tenants
 ) -> AsyncGenerator[tuple[str, ContextMeta], None]:
-    """Yield `(id, state)` for a shard's chats that belong to `scope`, usually one user's chats, in
-    id order. Includes chats that are soft-deleted or have opted out of cross-chat memory."""
+    """Yield `(id, state)` for each of a user's chats in one shard, in id order. `scope` identifies
+    the user, or another group of chats, by a metadata value.
+
+    Soft-deleted chats are included, as are those that have opted out of sharing their messages.
+    """
     wanted = ListFilter(ListContexts(scope.tenant, "any", {scope.key: scope.value}, "id"))
     after = None
     while True:

@@ -1,11 +1,11 @@
-"""Ranks the messages on one branch of a chat by how well they match a query.
+"""Ranks a chat's messages by how well they match a query.
 
     found = await searcher.scores(replica, context, "Where did we meet?", branch)
-    found.scores    # {41: 7.2, 42: 5.8}
+    found.scores    # By seq: {41: 7.2, 42: 5.8}
 
-Messages in the database are found through the shard's search index, and newer ones are scanned in
-memory. So a search never waits for a disk write or for the archive. It may be cancelled at any
-time. Word frequencies come only from the searched chats, so other chats cannot affect the result.
+A search uses the shard's index, and scans in memory any messages that are not indexed yet. It never
+waits for a disk write or the archive, and is safe to cancel. Scores depend only on the chats being
+searched.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -41,8 +41,8 @@ considered. This bounds the cost of searching for common words."""
 ROWS_PER_READ: Final = 1_000
 
 INLINE_BYTES_MAX: Final = 32 << 10
-"""A search must split the newest messages into words itself, because they are not indexed yet. For
-a message of more than this many bytes, it does so in a thread."""
+"""The message size above which a search splits the text into words in a thread, rather than on the
+event loop. This applies only to messages that are not indexed yet."""
 
 
 RECALL_CANDIDATES: Final = 1_000
@@ -63,9 +63,13 @@ class Searched:
     def __init__(
         self, ordinal: int, meta: ContextMeta, branch: Branch, tail: Sequence[MessageRow]
     ) -> None:
-        """Prepare to search the messages whose seqs are in `branch`. `ordinal` is the context's
-        numeric id in the database. `tail` holds the context's newest messages, which are not in the
-        database yet."""
+        """Prepare a search of one chat.
+
+        Args:
+            ordinal: The chat's numeric id in the database.
+            branch: The seqs of the messages to search.
+            tail: The chat's newest messages, which are not in the database yet.
+        """
         self.ordinal = ordinal
         self.branch = branch
         self.messages = count_in(branch.ranges)
@@ -145,13 +149,14 @@ class Searcher:
         wait_s: float = inf,
         others: WordCounts | None = None,
     ) -> Matches:
-        """Score a chat's messages by their relevance to `text`, to choose which to quote in the
-        window. Matching messages and their neighbours get positive scores.
+        """Score a chat's messages by their relevance to `text`, for recall. The messages next to a
+        match also get a score.
 
         Args:
-            branch: The messages to search.
+            branch: The seqs of the messages to search.
             wait_s: How long to wait for the embedding model.
-            others: Word frequencies in other chats being searched, to make their scores comparable.
+            others: Word frequencies from the other chats in the same search, so that
+                scores are comparable across chats.
         """
         searched = Searched(context.ordinal, context.meta, branch, context.tail)
         terms = query_terms(text)
@@ -167,8 +172,8 @@ class Searcher:
     async def matches(
         self, replica: Replica, context: Context, text: str, branch: Branch
     ) -> Matches:
-        """Score the messages of a branch that match the query `text`, for a list of search
-        results."""
+        """Search one chat for `text`, and return relevance scores for the matching messages. Only
+        the messages in `branch` are searched."""
         searched = Searched(context.ordinal, context.meta, branch, context.tail)
         terms = query_terms(text, is_typed=True)
         own, weights, coverage = await self._own_scores(
@@ -189,13 +194,16 @@ class Searcher:
         wait_s: float = inf,
         others: WordCounts | None = None,
     ) -> Matches:
-        """Score a chat's messages against the query `text`, whose search terms are `terms`.
+        """Score one chat's messages against a search query, by keywords (BM25) and, if embeddings
+        are enabled, by meaning.
 
-        The best `count` keyword matches are scored with BM25. `others` adds the word frequencies of
-        other chats, to make scores comparable across chats.
-
-        If an embedding model responds within `wait_s`, similarity in meaning counts too. A message
-        with no keyword match needs a similarity of at least `closeness_min`.
+        Args:
+            text: The query.
+            terms: The query's keywords.
+            count: How many keyword matches to keep.
+            closeness_min: The similarity required of a message that matches no keyword.
+            wait_s: How long to wait for the embedding model.
+            others: Word frequencies from other chats, to make scores comparable across chats.
         """
         if not self.is_on:
             return Matches({}, {})
@@ -220,11 +228,10 @@ async def match_words(
     terms: Sequence[str],
     titles: Sequence[tuple[int, int, bytes]] = (),
 ) -> tuple[WordMatches, WordCounts]:
-    """Search several chats for the words `terms`. Returns the matches, and how often each word
-    occurs.
+    """Search the chats in `histories` for the words in `terms`. Pass the newest chat first. To
+    search the chats' titles too, pass `titles`.
 
-    `histories` are the chats, newest first. `titles` are their titles as rows of the search index,
-    to be searched too. Raises `Unavailable` if the replica stops.
+    Returns the matches, and how often each word occurs. Raises `Unavailable` if the replica stops.
     """
     found = WordMatches(terms, ROWS_PER_WORD_MAX)
     found.add(titles)
@@ -246,12 +253,11 @@ async def best_matches(
     per_context: int,
     count: int,
 ) -> list[tuple[int, int, bytes, float]]:
-    """Shortlist the `count` best search matches in `found`, with at most `per_context` from each
-    searched chat (`histories`).
+    """Return the `count` best-matching messages in `found`, with at most `per_context` from any one
+    chat.
 
-    A match scores the summed weights of the query words that it contains. The weights come from the
-    word frequencies in `counts`. Each result is `(row id in the search index, length in words,
-    matched words, score)`.
+    A message scores for each query word that it contains, and rare words score more. Each result is
+    `(row id in the search index, length in words, matched words, score)`.
     """
     known = word_weights(counts)
     weights = [known.get(term, 0) for term in counts.matching]

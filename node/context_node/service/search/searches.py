@@ -90,7 +90,8 @@ CANDIDATES_MAX: Final = 4_096
 limit, because each shard may always return a full page of results."""
 
 ARCHIVE_WAIT_S: Final = 2.0
-"""How long a search waits for the snippets of messages that are only in the archive."""
+"""How many seconds a search waits for the Postgres archive to supply the text of old matches. After
+that, those matches are returned without an excerpt."""
 
 _CONTEXTS_PER_SLICE: Final = 100
 _RANGES_PER_CONTEXT: Final = 10
@@ -116,22 +117,24 @@ class Candidate(NamedTuple):
 
 
 class ShardMatches(msgspec.Struct, frozen=True, array_like=True):
-    """The search results from one shard: its best matches, and its counts of the query's words. The
-    results from all shards are merged into one ranking."""
+    """One shard's best matches for a search, with the word statistics needed to rank them against
+    those of other shards."""
 
     counts: WordCounts
     candidates: list[Candidate]
     is_complete: bool
     embeddings: Coverage = "off"
     branches: dict[str, list[Range]] = {}
-    """The seq ranges that were searched in each matching chat, by context id. They are needed to
-    find a match's neighbouring messages, because seqs on a chat's branch need not be
-    consecutive."""
+    """The seq ranges that were searched in each matching chat, by context id.
+
+    They are used to find the messages around a match. After an edit or a regenerated answer,
+    neighbouring messages need not have consecutive seqs.
+    """
 
 
 class Chosen(NamedTuple):
-    """The few details of a context that a search needs. Keeping only these saves memory when
-    thousands of contexts are searched."""
+    """A context that has been selected for a search. Only the fields that the search needs are
+    kept, to save memory."""
 
     id: str
     incarnation: int
@@ -189,10 +192,10 @@ class Searches(Operations):
         return False
 
     async def check_in_scope(self, context_id: str, other_id: str) -> Peers:
-        """Check that one chat may read another (`other_id`), which usually means that they have the
-        same user. Raises `ContextNotFound` if not.
+        """Check that recall for the chat `context_id` may read the chat `other_id`. This usually
+        means that both have the same user. Raises `ContextNotFound` otherwise.
 
-        Returns a filter for all the chats that `context_id` may read.
+        Returns a filter that selects all the chats that it may read.
         """
         peers = await self.peers(context_id)
         if peers is None or not await self.is_peer(other_id, peers):
@@ -204,7 +207,8 @@ class Searches(Operations):
         """Search the messages and titles of many contexts, and return the best matches. The search
         sees every acknowledged write.
 
-        If a model is searching from within a chat, `peers` says which other chats it may see.
+        For a search on behalf of a chat, `peers` limits the results to the chats that it may read,
+        usually those of the same user.
         """
         indexes = await self.lists.read_indexes()
         parts = []
@@ -234,11 +238,12 @@ class Searches(Operations):
     async def search_shard(
         self, shard: int, index: int, request: SearchContexts, peers: Peers | None = None
     ) -> ShardMatches:
-        """Search the contexts of one shard. Returns the best matches, with word frequencies for
-        ranking them across shards.
+        """Search the contexts of one shard. Returns the best matches, and the word frequencies
+        needed to rank them against those of other shards.
 
-        Waits until the replica has applied the Raft log up to `index`. `peers` restricts the search
-        to related chats, usually one user's.
+        Args:
+            index: The Raft log index to wait for, so that the search sees recent writes.
+            peers: Limits the search to a group of chats, usually one user's.
         """
         replica = await self.lists.replica_at(shard, index)
         terms = query_terms(request.text, is_typed=True)
@@ -250,8 +255,8 @@ class Searches(Operations):
         """Search one shard's chats for the words in `terms`. Returns the best matches, and how
         often each word occurs.
 
-        `request` selects the chats. When searching on behalf of a chat, `peers` narrows them to
-        those that it may quote, usually the same user's.
+        `request` selects the chats. For recall, `peers` further limits the search to related chats,
+        usually those of the same user.
         """
         self._check_search_is_on()
         shown = None if peers is None else partial(peers.shown, tenants=self.tenants)
@@ -311,8 +316,11 @@ class Searches(Operations):
         """Read the messages that a search has matched in one shard, and return them as results with
         snippets.
 
-        If the results are for a model, `own_id` is the id of the chat that it is answering.
-        Passwords and API keys in results from other chats are then masked.
+        Args:
+            index: The Raft log index that the replica must have reached.
+            weights: The importance of each search term, for choosing snippets.
+            own_id: The current chat's id, if the results are for a model. Passwords and
+                API keys in results from other chats are then masked.
         """
         replica = await self.lists.replica_at(shard, index)
         wanted = []
@@ -335,13 +343,14 @@ class Searches(Operations):
         archive_wait_s: float,
         own_id: str | None = None,
     ) -> list[Hit]:
-        """Turn `(context, seq, score)` search matches into results with snippets, skipping erased
+        """Turn `(context, seq, score)` search matches into results with excerpts, skipping erased
         messages.
 
         Args:
-            weights: The weight of each search term, for choosing snippets.
+            weights: The importance of each search term, for choosing excerpts.
             archive_wait_s: How long to wait for messages that are only in Postgres.
-            own_id: The chat from which a model is searching. Secrets in other chats are masked.
+            own_id: The chat whose model will read the results, if any. Passwords and API keys
+                are then masked in excerpts from other chats.
         """
         until = asyncio.get_running_loop().time() + archive_wait_s
         hits = []
@@ -389,12 +398,14 @@ class Searches(Operations):
     def _with_snippet(
         self, hit: Hit, body: bytes, weights: Mapping[str, float], before: str | None
     ) -> Hit | None:
-        """Add an excerpt of the message `body` to the search result `hit`. Returns None if the
-        match is false or the message must not be shown.
+        """Return the search result `hit` with an excerpt of its message, `body`.
 
-        When a model searches a chat other than its own, `before` must be the text of the preceding
-        message. This turns on the masking of passwords and API keys, which that text helps to
-        recognize. `weights` gives the importance of each search term.
+        Returns None if the message turns out not to match, or must not be shared with other chats.
+
+        Args:
+            weights: The importance of each search term.
+            before: The text of the preceding message, which helps to spot passwords. Pass it
+                if the excerpt goes to another chat. With None, secrets are not masked.
         """
         # Messages that were derived from other messages are not shown to other chats.
         if before is not None and named_sources(body, hit.context_id):
@@ -410,8 +421,11 @@ class Searches(Operations):
 
 
 def _title_hit(hit: Hit, meta: ContextMeta, weights: Mapping[str, float]) -> list[Hit]:
-    """Return `[hit]` with the chat's title as its highlighted snippet, or `[]` if the title does
-    not match the query. The keys of `weights` are the query's words."""
+    """Match a chat's title against the search words, which are the keys of `weights`.
+
+    On a match, return a list with one result: a copy of `hit` that shows the highlighted title.
+    Otherwise return `[]`.
+    """
     if not has_term(title := title_of(meta.metadata), weights):
         return []
     text, highlights = snippet(title, weights)
@@ -432,12 +446,13 @@ async def choose_contexts(
     shown: Callable[[str, ContextMeta], Branch | None] | None = None,
     count_max: int = SHARD_CONTEXTS_MAX,
 ) -> tuple[list[Chosen], bool]:
-    """Choose the contexts to search in one shard, most recently active first. Returns them, and
-    False if some were left out because there are too many.
+    """Choose the contexts to search in one shard, most recently active first.
 
-    `shards` is the number of shards that share the search's limit on contexts. `shown`, if given,
-    restricts the search: it returns the seqs to search in a context, or None to skip it. Titles are
-    then not searched.
+    Returns `(contexts, is_complete)`. The list may be cut short, because a search covers a limited
+    number of contexts, divided evenly among `shards` shards.
+
+    To search only certain messages and no titles, pass `shown`. It returns the seqs to search in a
+    context, or None to skip that context.
     """
     wanted = ListFilter(
         ListContexts(request.prefix, "active", request.metadata, "-last_message_at")
@@ -471,10 +486,10 @@ async def choose_contexts(
 async def _matching_ids(
     replica: Replica, wanted: ListFilter, listed_at_once: int
 ) -> AsyncIterator[list[str]]:
-    """Yield the ids of the contexts that match a filter, in batches.
+    """Yield the ids of the contexts that match the filter `wanted`, in batches.
 
-    Each database query fetches `listed_at_once` ids. Choose it so that one query is enough, because
-    a context that is updated between two queries can be missed.
+    `listed_at_once` is the page size of the database query. It should cover all the ids that the
+    caller needs, because paging can miss a context that is updated meanwhile.
     """
     after: Position | None = None
     while True:
@@ -492,8 +507,10 @@ async def _matching_ids(
 def _find(
     replica: Replica, ids: Sequence[str]
 ) -> dict[str, tuple[int, ContextMeta, list[MessageRow]]]:
-    """Look up contexts for a search. Maps each existing id to `(numeric id in the database,
-    settings and counters, newest messages not yet in the database)`."""
+    """Load what a search needs to know about each of these contexts, skipping unknown ids.
+
+    Returns `{id: (database key, the context's state, messages not yet written to the database)}`.
+    """
     loaded, purged = replica.machine.contexts, replica.machine.changes.purged_ids
     rows = replica.store.records([name for name in ids if not (name in loaded or name in purged)])
     found = {
@@ -598,8 +615,8 @@ async def _best_candidates(
 
 
 def _holder(replica: Replica, context: Context, seq: int) -> Context | None:
-    """Check that a search match still exists. Returns the context's current state, or None if the
-    context was purged or message `seq` was erased."""
+    """Look up a context again after a search has matched its message `seq`. Returns None if the
+    context or that message has been permanently deleted in the meantime."""
     if (present := same_context(replica, context)) is None:
         return None
     is_erased = seq in erased_seqs(present.meta.history.erasures)

@@ -60,9 +60,8 @@ class RemoteSubscription:
         return sum([len(frame.data) for frame in self._ready])
 
     def next_live(self) -> Frame | None:
-        """Always return None, which tells the caller to use `next()` instead. In a local
-        `Subscription` this method is a shortcut to newly streamed text, but a remote subscription
-        has no such shortcut."""
+        """Always return None, because this subscription's events must be fetched from another node
+        with `next()`. The method exists only to match the interface of `Subscription`."""
         return None
 
     def release(self, memory: StreamMemory) -> None:
@@ -92,8 +91,8 @@ first, then the context's current state, and then new events as they happen."""
 
 @dataclass(slots=True)
 class _Followed:
-    """A subscription to a chat's events that this node keeps for another node, which polls it.
-    `used_s` is the time of the last poll."""
+    """A subscription to a chat's events, held on behalf of a node that does not store the chat.
+    That node polls for the events, and `used_s` is when it last did."""
 
     subscription: Subscription
     memory: StreamMemory
@@ -143,8 +142,11 @@ class StreamReads(Operations):
 
     @read(On.SHARD_LEADER)
     async def open_stream(self, context_id: str, cursor: int, format: str) -> tuple[int, int]:
-        """Subscribe to a chat's events on behalf of a node that has no replica of the chat. Returns
-        `(this node's number, subscription handle)`, with which that node then polls for events."""
+        """Subscribe another node to a chat's events after the seq `cursor`. Nodes call this when
+        they have no replica of the chat.
+
+        Returns (this node's number, a subscription id), which the caller needs to poll for events.
+        """
         assert self.router is not None
         self._close_abandoned()
         if len(self._followed) >= FOLLOWED_MAX:
@@ -161,11 +163,10 @@ class StreamReads(Operations):
 
     @read(On.NODE)
     async def wait_stream(self, node: int, handle: int, timeout_s: float) -> bool:
-        """Wait for new chat events on behalf of another node, whose subscription is identified by
-        `handle`.
+        """Wait for new events on the chat subscription `handle`. Another node calls this while it
+        relays those events to a client.
 
-        Returns True when an event may be ready to fetch, or False on timeout. `timeout_s` is capped
-        at `ASK_S`.
+        Returns True if an event may be ready, or False on timeout. Waits at most `ASK_S` seconds.
         """
         with self._using(handle) as subscription:
             return await subscription.wait(min(timeout_s, ASK_S))
@@ -196,8 +197,11 @@ class StreamReads(Operations):
 
     @contextmanager
     def _using(self, handle: int) -> Iterator[Subscription]:
-        """Provide the subscription `handle` for the duration of one poll by another node, and free
-        its unneeded memory afterwards. Raises `Unavailable` if the subscription has been closed."""
+        """A context manager that yields the subscription with the id `handle`, and frees its spare
+        memory on exit. Used when another node polls this one for a chat's live events.
+
+        Raises `Unavailable` if the subscription has been closed.
+        """
         if (followed := self._followed.get(handle)) is None:
             raise Unavailable(
                 "The node has closed that stream; connect again with your cursor.",

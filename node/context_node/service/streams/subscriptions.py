@@ -94,8 +94,8 @@ class Subscription:
         """While old messages are being fetched from the archive for the subscriber, this is the
         highest seq requested. Otherwise 0."""
         self._revised: dict[int, None] = {}
-        """The seqs of messages that the subscriber must get again because they have changed, as a
-        streaming answer does. The dict is used as a set."""
+        """The seqs of messages to resend to the subscriber because their content has changed, such
+        as a streaming answer that has grown. The dict is used as a set."""
         self._window_state = window_state
         self._frames = _MessageFrames(format, piece_of)
         self._has_only_piece = False
@@ -108,8 +108,8 @@ class Subscription:
         """The edits to messages' metadata that the subscriber has not been told about yet. Maps a
         message's seq to its new metadata, as JSON."""
         self._erased = deque(sorted(seq for seq in erased if seq <= cursor))
-        """The seqs for which the subscriber is still owed an `erased` event. At first these are all
-        erased messages up to its starting seq, in case it missed events while disconnected."""
+        """The seqs of erased messages that the subscriber has yet to be told about. A new
+        subscription repeats past erasures, in case the client missed them while disconnected."""
         self._wake = asyncio.Event()
         """Wakes the task that waits for this subscription's next event. Set whenever there may be
         something to send."""
@@ -117,8 +117,8 @@ class Subscription:
         self._has_open = bool(meta.opened)
         self._tree, self._head = meta.tree, meta.head_seq
         self._is_switched = self._position > 0 and self._position not in meta.branch
-        """True if the chat has switched branches and the subscriber has not been told yet. Editing
-        an earlier question causes such a switch, for example."""
+        """Whether the subscriber still has to be told that the chat has switched to another version
+        of its history, for example because the user edited an earlier question."""
         self._is_purged = False
         self._is_over = False
         self._error: Exception | None = None
@@ -173,8 +173,11 @@ class Subscription:
             self._wake.set()
 
     def next_live(self) -> Frame | None:
-        """A fast path for `next`: return the next event at once if all that is waiting is new text
-        of a streaming answer. If this returns None, call `next`."""
+        """Return the subscriber's next event without waiting, or None if the caller must use the
+        slower `next`.
+
+        This shortcut works when the only pending change is new text in a streaming answer.
+        """
         is_sound = self._error is None and self._replica.failure is None
         frame = self._frames.live_delta() if self._has_only_piece and is_sound else None
         self._has_only_piece = False
@@ -202,10 +205,11 @@ class Subscription:
         return sum([len(frame.data) for frame in self._ready]) + self._frames.size_bytes
 
     def release(self, memory: StreamMemory) -> None:
-        """Drop an idle subscription's copy of the last message sent, to save memory.
+        """Free the memory that an idle subscription does not need.
 
-        If that message may still grow, the copy is needed to send only the new text. In that case
-        it is kept, provided that `memory` has room.
+        A subscription caches the last message that it sent, so that it can send only the new text
+        when that message grows. The cache is dropped unless more text may come and the budget
+        `memory` has room for it.
         """
         is_needed = self._has_open or self._position < self._head
         if not is_needed or not memory.keep(2 * self._frames.size_bytes):  # It may be decoded.
@@ -362,8 +366,11 @@ class Subscription:
         return b"{}" if context is None else self._window_state(self._replica, context)
 
     def _take(self, rows: Iterable[BodyRow], upto: int) -> None:
-        """Queue messages to send to the subscriber, and advance its position to seq `upto`. Stops
-        early after `BYTES_PER_PULL` bytes, leaving the rest for the next read."""
+        """Queue the messages in `rows` for a client that is watching the chat. `upto` is the last
+        seq of the range that they were read from.
+
+        Stops after `BYTES_PER_PULL` bytes, and remembers where to continue.
+        """
         size = 0
         for seq, body in rows:
             self._ready.append(self._frames.frame(seq, body))
@@ -410,9 +417,11 @@ def notify_subscriptions(replica: Replica, event: Event) -> None:
 
 
 class _MessageFrames:
-    """Encodes messages as events for one subscriber. It remembers the last message as the
-    subscriber has it, so that a streaming message can be updated with a small `delta` event instead
-    of being resent in full."""
+    """Encodes a chat's messages as events for one subscriber.
+
+    It remembers the last message sent. If that message grows, only the new text is sent, as a
+    `delta` event.
+    """
 
     def __init__(self, format: str, piece_of: Callable[[int], Piece | None]) -> None:
         self._format, self._piece_of = format, piece_of
@@ -432,8 +441,8 @@ class _MessageFrames:
 
     @property
     def is_large(self) -> bool:
-        """Whether the streaming message last sent to this subscriber is large or may have
-        attachments. If so, it is too costly to resend in full each time it grows."""
+        """Whether a streaming message is too costly to resend in full each time it grows. That is
+        so if the version last sent was large or may have had attachments."""
         return len(self._body) > REPEATED_BYTES_MAX or may_have_files(self._body)
 
     def forget(self) -> None:
@@ -442,10 +451,10 @@ class _MessageFrames:
         self.seq, self._body, self._decoded = 0, b"", None
 
     def frame(self, seq: int, body: bytes) -> Frame:
-        """Build the stream event for message `seq`, from its stored JSON (`body`) and any text not
-        saved yet.
+        """Build the event that sends message `seq` to a subscriber. `body` is its stored JSON.
 
-        If the previous event was about the same message, the new one may carry only the changes.
+        A streaming message also gets the text that has arrived since it was stored. If the
+        subscriber has just received the same message, the event may carry only the changes.
         """
         old = self._last() if seq == self.seq else None
         if old is None or body != self._body:

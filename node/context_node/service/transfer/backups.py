@@ -69,8 +69,8 @@ PAUSE_S_MAX = 0.25
 SHARDS_AT_ONCE = 32
 
 PURGED_AT_ONCE = 25
-"""How many contexts to erase per batch when a restore repeats the erasures made since its backup.
-Small batches keep other requests from waiting long."""
+"""Restoring a backup brings back contexts that have since been erased. They are erased again in
+batches of this size, so that other requests do not wait long."""
 
 REMOVED_AT_ONCE = 100
 """Cancelling a restore deletes the contexts restored so far. This is how many are deleted from a
@@ -333,9 +333,11 @@ class Backups(Operations):
     async def restore_events(
         self, shard: int, backup: str, total: int, skipped: int, events: list[AuditEvent]
     ) -> None:
-        """Restore a batch of audit events from a backup into a shard. Of the `total` events to
-        restore, `skipped` come before this batch. Raises `Unprocessable` if the restore has not
-        begun."""
+        """Restore a batch of audit events from a backup into a shard.
+
+        `total` is the number of events in all batches, and `skipped` is the number in earlier
+        batches. Raises `Unprocessable` if the restore has not begun.
+        """
         replica = await self.shards.current(shard)
         is_restoring(replica.machine.restore, backup)
         accepted(await replica.propose(RestoreEvents(self.now_ms(), total, skipped, events)))
@@ -365,8 +367,11 @@ class Backups(Operations):
 
     @write(On.SYSTEM_LEADER)
     async def restore_policies(self, backup: str, records: list[PolicyRecord]) -> list[str]:
-        """Add a backup's policies. Returns the names of those that already exist with different
-        settings, which are left unchanged."""
+        """Restore the policies of the backup whose id is `backup`.
+
+        Existing policies are never overwritten. Returns the names of those whose settings differ
+        from the backup's.
+        """
         system = await self.shards.current(SYSTEM_SHARD)
         policies = system.machine.policies
         async with self._restoring_policies:
@@ -412,10 +417,10 @@ def _in_entries(records: list[PolicyRecord]) -> Iterator[tuple[list[PolicyRecord
 
 
 def _time_if_ahead(backup: str, now_ms: int) -> int:
-    """Return a backup's start time in Unix milliseconds if it lies in the future, and otherwise 0.
+    """Return a backup's start time (Unix ms) if it is in the future, which means that a clock was
+    wrong. Otherwise return 0.
 
-    This detects a backup that was made while the clock was ahead. `backup` is the backup's id,
-    which contains the time.
+    The time is parsed from the backup's id, `backup`.
     """
     with suppress(ValueError):
         if (started_ms := catalog.started_by_ms(backup)) > now_ms + SKEW_MS:

@@ -1,12 +1,10 @@
-"""Creates forks: new contexts that start as a copy of another chat (the *source*), up to a chosen
-message.
+"""Creates forks: new contexts that start as a copy of another chat, up to a chosen message.
 
-Messages are copied to the fork's shard in batches. The fork becomes visible only when it is
-complete.
+Messages are copied in batches, and the fork becomes visible only when it is complete.
 
-If a message of the source is erased during the copy, the copy starts over. A fork that was already
-complete keeps the message, and the client that erases it is told so. See promise H8 in
-docs/promises.md.
+Erasing a message from the original chat restarts any copy in progress. Completed forks keep the
+message, and the response to the erasure says so. See the guarantees on erasure in
+`docs/promises.md`.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -91,11 +89,12 @@ class ForkPoint(msgspec.Struct, frozen=True, array_like=True):
     meanwhile, copying starts over, so that the fork does not keep its text."""
     seq: int
     version: int
-    """The newest version of the original chat's window to include in the copy (fork)."""
+    """Forking a chat also copies its past windows. This is the version number of the last window to
+    copy."""
     withheld_seq: int = 0
-    """Messages up to this seq must not be shared with the user's other chats, because the user
-    asked to forget a fact in them. A fork inherits this from the original chat. 0 means no
-    restriction."""
+    """Messages up to this seq are hidden from searches by the user's other chats; 0 if none are.
+    This happens when a user asks to have a fact forgotten, and it must also hold in a copy of the
+    chat."""
 
 
 class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
@@ -108,8 +107,8 @@ class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
     rewrites: tuple[Rewrite, ...]
     base_version: int
     too_old: tuple[Range, ...]
-    """The seq ranges of the messages that were too far back in the history to be considered for the
-    copied chat's window."""
+    """The seq ranges of the old messages that were passed over when the forked chat's window was
+    built from its recent history."""
     preamble: Preamble
     patched: tuple[PatchedRow, ...]
     opened: dict[int, CopiedMessage]
@@ -176,11 +175,11 @@ class Forks(Operations):
         name: str,
         on_progress: Callable[[], None],
     ) -> tuple[int, Completion]:
-        """Copy a chat's messages, past windows and files into the new context `fork_id`. They are
-        sent in batches, with `name` as the transfer's id.
+        """Copy a chat's messages, past windows and files into the new context `fork_id`, in
+        batches. `name` identifies this copy operation.
 
-        Returns the number of batches, and the new context's settings and window. The copy stays
-        hidden until these are passed to `finish_load`.
+        Returns (number of batches, the new context's settings and window). Pass both to
+        `finish_load` to make the context visible to clients.
         """
         meta, copy, parts = plan.meta, ContextCopy(), 0
         start = Upload(fork_id, source_id=source_id)
@@ -372,11 +371,11 @@ def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
 def _open_messages(
     replica: Replica, source: Context, old: ContextMeta, branch: Branch
 ) -> dict[int, CopiedMessage]:
-    """Return copies of the messages that are still streaming on a `branch` of the chat `source`,
-    keyed by seq.
+    """Copy the unfinished (still streaming) messages of a chat that is being forked. Returns those
+    on `branch`, keyed by seq.
 
-    This is part of copying a chat. Raises `Stale` if one of them has changed since `old`, the
-    chat's state when copying began.
+    `old` is the chat's state when the fork began. Raises `Stale` if one of the messages has changed
+    since.
     """
     found = {}
     for then in (each for each in old.opened if each.seq in branch):
@@ -390,8 +389,11 @@ def _open_messages(
 
 
 def _fork_meta(old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMeta:
-    """Build the settings and counters for a copy (fork) of a chat from those of the original,
-    `old`. The timestamps and the window are set later, when the copy is complete."""
+    """Build the settings and counters for a copy (fork) of a chat, from the original's (`old`).
+
+    The copy ends at `point`, and its system prompt ends at `prompt_seq`. Its timestamps and window
+    are set later.
+    """
     # If a message was saved again after later ones had arrived, its version may be beyond the fork
     # point's.
     version = 1 + (old.version if old.history.overlapped_seq else point.version)
@@ -430,11 +432,11 @@ def _fork_metadata(given: Mapping[str, Any], source_id: str, seq: int, bytes_max
 def _own_rewrites(
     rewrites: Sequence[Rewrite], changed_seq: int | None, meta: ContextMeta
 ) -> tuple[Rewrite, ...]:
-    """Adapt a chat's record of window changes (`rewrites`) for a copy of that chat. Each entry is a
-    range of seqs that changed, for example by being summarized.
+    """Return the list of past window changes, such as compactions, that a copy of a chat inherits.
 
-    `meta` describes the copy. `changed_seq` is the first seq at which its window differs from the
-    original's, or None.
+    `rewrites` is the original's list, and `meta` describes the copy. If the copy starts with a
+    different window, that counts as one more change, and `changed_seq` is the first seq that
+    differs.
     """
     if changed_seq is not None:
         rewrites = with_rewrite(rewrites, Rewrite(changed_seq, meta.last_seq, meta.version))
@@ -446,11 +448,11 @@ def _own_rewrites(
 
 
 def _with_own_summaries(extents: list[Extent], lacks_from: int, version: int) -> list[Extent]:
-    """Update a forked chat's window (`extents`) so that its summaries do not refer to data that was
-    not copied.
+    """Fix the references to summaries in the window (`extents`) of a copied chat.
 
-    Each summary points to the window version that stores its text. Versions from `lacks_from` on
-    were not copied, so those pointers are changed to `version`, the fork's first version.
+    A summary's text is stored in a numbered snapshot of the window. The copy lacks the snapshots
+    numbered `lacks_from` and up. References to those are redirected to the copy's own snapshot,
+    `version`.
     """
     return [
         replace(extent, origin=(version, position))

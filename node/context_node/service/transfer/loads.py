@@ -1,12 +1,12 @@
 """Writes whole contexts into a shard, to copy a chat or to restore data.
 
-Send the rows in numbered parts, and then create the context from them:
+Upload the context's database rows in numbered parts, and then create the context from them:
 
     await loads.load_rows(shard, LoadPart(name, 1, [batch]), Upload(context_id))
     view = await loads.finish_load(context_id, name, 1, completion)
 
-The leader validates each context first. A backup or archive may have been tampered with, and bad
-data in the Raft log could stop the shard (promise S1 in docs/promises.md).
+The shard's leader validates each context first. A backup or archive may have been tampered with,
+and bad data in the Raft log could stop the shard.
 """
 
 from dataclasses import dataclass
@@ -74,18 +74,19 @@ class _LoadChecker:
 
     def __init__(self, replica: Replica, shards: int, load: Upload) -> None:
         self.clock_ms = 0
-        """The highest `updated_at_ms` of the contexts checked so far. The Raft command that stores
-        them is never dated earlier than this."""
+        """The latest modification time (Unix ms) among the contexts being copied into the shard.
+        The shard's clock is advanced to it if necessary, so that none of them is dated in the
+        future."""
         self.configs: set[Config] = set()
         self.preambles: set[tuple[Preamble, str]] = set()
-        """The (system prompt and tools, tokenizer name) pairs of the contexts being restored or
-        copied. The node later checks that it can count the tokens of each."""
+        """The system prompts and tools of the contexts being restored or copied, collected to check
+        that they can be tokenized. Each is paired with the name of its context's tokenizer."""
         self._replica = replica
         self._store = replica.store
         self._shards = shards
         self._load = replace(load, chunks=dict(load.chunks))
-        """Tracks how many messages and file chunks of a restored or copied context have arrived, to
-        check that the next batch follows without a gap."""
+        """How many messages and file chunks have arrived so far for the context that is being
+        restored or copied. The next batch must continue exactly there."""
         self._batches: list[RowBatch] = []
         """The batches of rows received so far for the context that is being restored or copied."""
         self._chunks: dict[tuple[bytes, int], bytes] = {}
@@ -148,11 +149,11 @@ class _LoadChecker:
             self._chunks.setdefault((digest, number), data)
 
     async def _ended(self, end: ContextEnd) -> ContextEnd:
-        """Validate the last record of a context that is being restored or copied, and return it
-        ready to be stored.
+        """Finish validating a context that is being restored or copied, and return `end` ready to
+        be stored.
 
-        The record holds the context's settings and window, which must agree with the messages and
-        files already received.
+        `end` holds the context's settings and window. They arrive last, and must agree with the
+        messages and files already received.
         """
         _require(shard_for(end.id, self._shards) == self._replica.shard, "wrong shard")
         if not self._load.context_id:  # Otherwise the state machine looks for the id.
@@ -172,7 +173,8 @@ class _LoadChecker:
         return as_loaded(end, self._replica.machine.restore.incarnation_base)
 
     async def _check_files(self, end: ContextEnd) -> None:
-        """Check that an uploaded context's files are complete, and match their SHA-256 digests."""
+        """Check the attached files of a context that is being restored or copied. Each must be
+        complete and match its SHA-256 digest."""
         for digest, file in end.files:
             count, hashed = chunk_count(file.size_bytes), sha256()
             _require(bool(file.seqs), "a file has no message")
@@ -203,8 +205,9 @@ class _LoadChecker:
             )
 
     async def _check_window(self, window: WindowRecord) -> None:
-        """Validate the window of a context that is being restored or copied. Messages that appear
-        in it unchanged are skipped, because they were validated with the history."""
+        """Validate the window of a context that is being restored or copied. Only entries such as
+        summaries and shortened messages are checked, because the original messages have been
+        validated already."""
         others = [extent for extent in window.extents if type(extent) is not Unchanged]
         for start in range(0, len(others), STEP_MESSAGES):
             some = others[start : start + STEP_MESSAGES]
@@ -224,11 +227,11 @@ class _LoadChecker:
 
 @dataclass(kw_only=True, eq=False)
 class Loads(Operations):
-    """The operations that write whole contexts into a shard in bulk, to restore them or to copy a
-    chat.
+    """Writes whole contexts into a shard, to restore or copy them. The data arrives in a series of
+    batches.
 
-    They raise `Unprocessable` for invalid data, `ContextExists` if the id is taken, and `Stale` if
-    the upload has been aborted.
+    Methods raise `Unprocessable` for invalid data, `ContextExists` if the context id is taken, and
+    `Stale` if the transfer has been aborted.
     """
 
     @write(On.SHARD_LEADER)
@@ -291,11 +294,14 @@ class Loads(Operations):
         key: KeyUse | None = None,
         too_old: tuple[Range, ...] = (),
     ) -> ContextView:
-        """Finish restoring or copying a context, and make it visible to clients.
+        """Finish restoring or forking a context whose messages have all been uploaded, and make it
+        visible to clients.
 
-        Call this once all its data has been uploaded. `name` identifies the upload, and `parts` is
-        the number of pieces sent. `completion` holds the context's settings and window, which are
-        validated first.
+        Args:
+            name: The id of the upload.
+            parts: How many batches were uploaded.
+            completion: The context's settings and window, which are validated first.
+            base_version: For a fork, the version of the original chat's window.
         """
         replica = await stored_replica(self.shards, shard_for(context_id, self.shards.count))
         if (load := replica.machine.uploads.get(name.encode())) is None:
@@ -329,10 +335,11 @@ class Loads(Operations):
     async def _count(
         self, replica: Replica, checker: _LoadChecker, *, is_fork: bool = False
     ) -> None:
-        """Prepare a shard to count tokens for contexts that are being restored or forked.
+        """Make sure that a shard can count tokens for the contexts that are being restored or
+        copied into it.
 
-        `checker` holds the settings of those contexts. Raises `Unprocessable` if they name an
-        unknown tokenizer or policy.
+        `checker` has collected the tokenizers and policies that those contexts use. Raises
+        `Unprocessable` if one is unknown.
         """
         for preamble, tokenizer in checker.preambles:
             await check_countable(preamble, tokenizer)
@@ -360,8 +367,8 @@ async def check_countable(preamble: Preamble, tokenizer: str) -> None:
 
 
 def _unpacked_size(part: LoadPart) -> int:
-    """Return the decompressed size of the messages in one part of an upload, to reserve memory for
-    them. Returns 0 for damaged data, which the validation rejects later."""
+    """Return how much memory the messages in `part` need once decompressed, in bytes. Returns 0 if
+    they are corrupt, since a later check rejects them."""
     try:
         return sum(unpacked_bytes(packed) for batch in part.batches for packed in batch.messages)
     except zstandard.ZstdError:

@@ -52,8 +52,8 @@ from context_windows.window.units import opens_call
 from context_windows.window.window import Window
 
 UNIT_SIDE_BYTES_MAX = WINDOW_BYTES_MAX // 4
-"""How many bytes of history to search on each side of a message for its matching tool calls and
-results. They are needed when an old message is put back into the window, as by pinning."""
+"""The maximum bytes of history to scan, in each direction, for the tool calls and results that
+belong with a message. A window that includes the message must include those too."""
 
 
 REPLAYED_HERE_MAX = 50
@@ -81,8 +81,8 @@ class WindowLoader:
     async def newest(
         self, replica: Replica, context: Context, branch: Branch
     ) -> list[StoredMessage]:
-        """Load enough of the newest messages in `branch` to fill the context's window. Returns them
-        oldest first."""
+        """Load enough of a chat's newest messages to fill its window, and return them oldest first.
+        Only the seqs in `branch` are considered."""
         messages: list[StoredMessage] = []
         tokens = size = 0
         end = branch.head + 1
@@ -103,9 +103,11 @@ class WindowLoader:
     async def unit(
         self, replica: Replica, context: Context, branch: Branch, seq: int, call_id: str = ""
     ) -> tuple[StoredMessage, ...]:
-        """Load message `seq` and its matching tool calls or results from one branch of the chat. A
-        window needs them together, because providers reject a tool call without its result, and
-        vice versa."""
+        """Load message `seq` together with its matching tool calls or results, because providers
+        reject one without the other.
+
+        If the message has several tool calls, `call_id` can select just one.
+        """
         near = Branch(branch.around(seq, UNIT_REACH))
         around: list[StoredMessage] = []
         for is_before in (True, False):
@@ -123,8 +125,9 @@ class WindowLoader:
         return tuple(await self._counted(replica, context, find_unit(around, seq, call_id)))
 
     async def with_results(self, replica: Replica, context: Context, seq: int) -> list[int]:
-        """Return the seqs of a message and of the results of its tool calls, so that they can be
-        hidden together. A result is skipped if its message also has other content."""
+        """Return the seqs to hide from the model when message `seq` is hidden: the message itself,
+        and the results of its tool calls. Messages that mix such a result with other content are
+        not included."""
         meta = context.meta
         (row,) = await self.histories.stored_messages(replica, context, [(seq, seq)])
         if not (ids := {each.call_id for each in recent_info(row.info).parts if opens_call(each)}):
@@ -157,11 +160,11 @@ class WindowLoader:
     async def calls(
         self, replica: Replica, context: Context, branch: Branch, call_ids: Sequence[str]
     ) -> tuple[FoundCall, ...]:
-        """Load tool calls from the history, for when a tool result arrives after its call has left
-        the window. Only the newest `CALL_REACH` messages are searched.
+        """Find the messages that made the tool calls in `call_ids`. This is needed when a tool's
+        result arrives after its call has left the window.
 
-        Returns one entry for each of the `call_ids`. An entry has no messages if its call was not
-        found or the archive is down.
+        Only the newest `CALL_REACH` messages are searched. Returns a `FoundCall` for each id, which
+        has no messages if the search failed or the archive is down.
         """
         await reserve_memory(context.meta.history.size_bytes)
         units: dict[str, tuple[StoredMessage, ...]] = dict.fromkeys(call_ids, ())
@@ -199,11 +202,13 @@ class WindowLoader:
         seq: int,
         changed: Preamble | None = None,
     ) -> NewHead:
-        """Build the window that a chat would have if it ended at message `seq`, under the settings
-        in `meta`. The caller must have awaited `Replica.load_window`.
+        """Build the window that a chat would have if it ended at message `seq`. Await
+        `Replica.load_window` first.
 
-        If the window is being rebuilt because the settings are changing, pass the new instructions
-        and tools as `changed`.
+        Args:
+            meta: Holds the settings to use, such as the model and the token budget.
+            changed: The new system prompt and tools. Pass them only when the context's
+                settings are changing.
         """
         past, config = PastWindows(self.histories, replica, context), meta.config
         rules = replica.rules_in_force(self._rules)
@@ -259,9 +264,11 @@ class WindowLoader:
         extents: list[Extent],
         rows: Iterable[StoredMessage],
     ) -> list[Extent]:
-        """Recount the tokens of an earlier window, in case the context has changed models since.
-        `extents` is that window in its stored form, and `rows` holds its messages. Returns the
-        updated `extents`."""
+        """Return a saved earlier window with its tokens recounted for the context's current model.
+
+        `extents` describes that window as message ranges and summaries. `rows` holds the messages
+        themselves.
+        """
         if not meta.history.recounted_seq:
             return extents
         items = await _items_at(extents, {row.seq: row for row in rows})
@@ -305,8 +312,8 @@ def _as_stored(items: Iterable[Item], branch: Branch) -> dict[int, StoredMessage
 
 
 async def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]) -> list[Item]:
-    """Rebuild a window's messages and summaries from storage. `extents` lists the window's
-    contents, with messages given only by seq. `rows` maps those seqs to the messages."""
+    """Rebuild a window's messages and summaries from its stored form, `extents`. That form refers
+    to messages only by seq, so `rows` must supply their content."""
 
     def restore() -> list[Item]:
         messages = {seq: (row.body, recent_info(row.info)) for seq, row in rows.items()}
@@ -318,11 +325,14 @@ async def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]
 def _replayed(
     items: list[Item], rows: Mapping[int, StoredMessage], plan: Plan
 ) -> tuple[list[Extent], list[Range], list[Range]] | None:
-    """Fit `items` into a window by simulating their original appends under the policy `plan`.
+    """Shrink a window's entries (`items`) to fit the budget in `plan`, with the same result as if
+    they had been appended over time.
 
-    Returns None if nothing changes, or else `(window contents, removed, skipped)`. `removed` holds
-    the seq ranges of all messages left out. `skipped` holds those that a rule of the policy
-    filtered out.
+    Returns None if nothing changes. Otherwise returns three lists:
+
+    - the entries that remain;
+    - the seq ranges of all messages that were removed;
+    - the seq ranges of those that were removed by a filter rule of the policy.
     """
     # Messages with the same version were appended as one batch, with no compaction between them.
     versions = [(seq, recent_info(rows[seq].info).first_version) for seq in sorted(rows)]
@@ -335,8 +345,8 @@ def _replayed(
 
 
 def _with_pins(items: Sequence[Item], pins: set[int]) -> list[Item]:
-    """Return a copy of a window's contents in which the messages whose seqs are in `pins` are
-    pinned, and all others are not."""
+    """Return a copy of a window's contents with only the seqs in `pins` marked as pinned.
+    Compaction keeps pinned messages in the window."""
     return [
         edited(item, pinned=not item.pinned)
         if type(item) is MessageItem and item.pinned != (item.seq in pins)

@@ -1,15 +1,13 @@
-"""Reconstructs a context's earlier windows: at a given version, or when a given message was the
-newest.
+"""Reconstructs the window that a context had at some point in the past.
 
-Whenever a window changes other than by an append, as in a compaction, a snapshot of it is stored (a
-`RewriteRecord`). An earlier window is the last snapshot before it, plus the messages appended since
-that snapshot.
+After a change such as a compaction, a snapshot of the window is stored (a `RewriteRecord`). A past
+window is rebuilt from the preceding snapshot and the messages appended after it.
 
-Some versions cannot be reconstructed. They raise `VersionGone`, which suggests other versions:
+`VersionGone` is raised if the data is no longer there:
 
-- Versions with a partly streamed message, because only the message's latest text is stored.
-- Versions from before the context was restored from the archive.
-- In a copy (fork) of a chat, versions that belong to branches that were not copied.
+- The window had a half-streamed message. Only its latest text is stored.
+- The context has since been restored from the archive.
+- The context is a copy of another chat, and the window's messages were not copied.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -86,8 +84,8 @@ class WindowAtMessage(NamedTuple):
     there, for example after the user has edited a question."""
 
     base_version: int
-    """The version of the stored snapshot from which this window was reconstructed; 0 if it was
-    built from the messages alone."""
+    """The version number of the saved earlier window from which this one was rebuilt, or 0 if it
+    was built from the messages alone."""
     prompt_seq: int
     extents: list[Extent]
     messages: tuple[StoredMessage, ...]
@@ -107,20 +105,20 @@ class WindowAtMessage(NamedTuple):
 
 
 class _Changes(NamedTuple):
-    """The changes that bring a saved window up to date so that it can be reused. For example, some
-    of its messages may have been hidden or summarized since it was saved."""
+    """What has happened to a chat's messages since a snapshot of its window was taken, such as
+    being hidden or summarized. Used to build a new window from that snapshot."""
 
     revised: Sequence[int]
-    """The seqs of the messages to reload when reusing a saved window. They were still streaming
-    when it was saved, and have changed since."""
+    """The seqs of the messages that are outdated in a window's snapshot, because they were still
+    streaming when the snapshot was taken."""
     returning: Sequence[Range]
     """The seq ranges of messages to put back into the window, for example because their summary has
     been removed."""
     hidden: Branch
     summaries: Sequence[Summary]
     covered: Branch
-    """The seqs of the messages that have been summarized since an earlier window was saved. They
-    must be left out when the chat goes back to that window."""
+    """The seqs to leave out when a window is rebuilt from an older saved copy, because summaries
+    have since replaced those messages."""
 
 
 class PastWindows:
@@ -135,12 +133,12 @@ class PastWindows:
         self._rewrites = partial(replica.store.rewrites, context.ordinal)
 
     async def at_version(self, version: int) -> PastWindow:
-        """Return the window as it was at the context's `version`, along with the newest seq at that
-        time.
+        """Reconstruct the window as it was when the context had this version number.
 
-        Raises `VersionConflict` if that version does not exist yet. Raises `VersionGone` if it
-        cannot be reconstructed, because it predates a restore or contained a partly streamed
-        message.
+        Raises:
+            VersionConflict: The context has not reached that version.
+            VersionGone: The data is no longer stored, for example because a message was
+                only partly streamed at the time.
         """
         meta = self._context.meta
         if version > meta.version:
@@ -311,8 +309,8 @@ class PastWindows:
         )
 
     async def version_at_message(self, seq: int) -> int:
-        """Return the version that the context had just before message `seq + 1` was appended. That
-        message must exist."""
+        """Return the context's version number from the time when `seq` was its last message, for
+        copying the chat up to that point. Message `seq + 1` must exist."""
         if not seq:
             return 0
         await self._store_rewrites()
@@ -330,8 +328,10 @@ class PastWindows:
         return max(0 if found is None else found.version, own - is_within)
 
     async def prompt_seq(self, head: int) -> int:
-        """Return the seq of the system prompt's last message, or 0 if there is no system prompt.
-        `head` selects a branch of the chat by its newest message."""
+        """Return the seq at which a chat's opening system messages end, or 0 if it has none.
+
+        An edited chat has several branches. This reads the one that ends at seq `head`.
+        """
         meta, branch = self._context.meta, self._context.meta.tree.branch(head)
         prompt_seq = branch.shared_seq(meta.branch)
         if prompt_seq > meta.history.prompt_seq:
@@ -345,9 +345,12 @@ class PastWindows:
         return prompt_seq
 
     def next_known_version(self, version: int) -> int:
-        """Return the first version, from `version` on, whose window can be reconstructed. A context
-        that was copied from another or restored from the archive lacks some of its earlier
-        windows."""
+        """Return the first version of the context, at or after `version`, whose window can still be
+        rebuilt.
+
+        A context lacks some past windows if it was copied from another, or restored from the
+        archive.
+        """
         store, context, found = self._replica.store, self._context, self._last_rewrite(version)
         while found is not None and read_rewrite(found.record).last_seq < 0:
             (found,) = store.rewrites(context.ordinal, found.version + 1, context.meta.version, 1)
@@ -359,11 +362,10 @@ class PastWindows:
         return info_decoder.decode(row.info).version
 
     def _extents(self, rewrite: RewriteRecord) -> list[Extent]:
-        """Return the contents of a saved past window (`rewrite`), including the text of its
-        summaries.
+        """Return the full contents of `rewrite`, a snapshot of a past window.
 
-        A summary's text is saved only with the first window that contains it, so this also reads
-        earlier windows.
+        A summary's text is stored only in the first snapshot that contains it, so missing texts are
+        read from earlier snapshots.
         """
         others = [
             read_rewrite(record)
@@ -375,14 +377,17 @@ class PastWindows:
     async def _base(
         self, meta: ContextMeta, branch: Branch, newest: NewestMessages, wanted: Wanted | None
     ) -> tuple[Rewritten, list[Rewritten], list[int]]:
-        """Choose a saved window as the starting point for rebuilding the window of a chat's
-        `branch`. Prefer one that was saved under the `wanted` settings.
+        """Choose the saved window from which to rebuild a chat's window as it was at an earlier
+        message.
+
+        `branch` is the conversation up to that message. A window saved with the `wanted` settings
+        is preferred.
 
         Returns:
             - The chosen window.
-            - The newer windows that were passed over for their settings, newest first.
-            - The seqs from which the rebuilt window may differ from the original, because a saved
-              window was lost or outdated.
+            - The newer saved windows whose settings did not match, newest first.
+            - The seqs at which the rebuild may become inexact, because a saved window is
+              missing or outdated.
         """
         undone = Branch(list(meta.history.hiding.undone if meta.history.hiding else ()))
         passed, skipped = list[Rewritten](), list[int]()
@@ -415,10 +420,11 @@ class PastWindows:
         return passed[position], passed[:position], skipped
 
     async def _rewrites_on(self, meta: ContextMeta, branch: Branch) -> AsyncIterator[Rewritten]:
-        """Yield the saved earlier versions of a chat's window on `branch`, newest first.
+        """Yield the saved copies of a chat's past windows, newest first. Edits can split a chat
+        into several branches, and only the windows of `branch` are included.
 
-        A restore can lose the oldest versions. The last item then marks the gap by having a
-        negative `last_seq`.
+        If the oldest copies were lost in a restore, the last item is a placeholder with a negative
+        `last_seq`.
         """
         seq = branch.head
         # It stopped being the head when a message followed it, or with a switch.
@@ -444,25 +450,25 @@ class PastWindows:
 
 
 def _serves(record: RewriteRecord, wanted: Wanted) -> bool:
-    """Return whether a saved window (`record`) is a suitable starting point for building one with
-    the `wanted` settings. It is unsuitable if it was shortened to fit different limits."""
+    """Return whether a snapshot of an earlier window (`record`) can be reused with the `wanted`
+    token limits. The snapshot must be either untrimmed, or trimmed to the same limits."""
     return not record.is_trimmed or wanted.limits.match(record.limits)
 
 
 def _uncut(extent: Extent) -> Extent:
-    """If a window entry is a shortened message, return an entry for the full message, without any
-    pin. Return other entries unchanged."""
+    """Reset a window entry to the original message, undoing changes such as truncation or pinning.
+    Other entries, such as summaries, are returned as they are."""
     return Unchanged(extent.seq, extent.seq) if type(extent) is Edited else extent
 
 
 async def _staying(
     meta: ContextMeta, plan: Plan, newest: NewestMessages
 ) -> Callable[[Summary], bool]:
-    """Return a predicate that picks the summaries to keep when a window is rebuilt for new
-    settings.
+    """Return a function that says whether to keep a summary when a window is rebuilt, for example
+    for a larger budget.
 
-    Summaries that a client wrote are always kept. Automatic ones are dropped if the original
-    messages now fit.
+    A summary supplied by the app is always kept. One that the store generated is dropped if the
+    messages that it replaced now fit.
     """
     start = 0
     if plan.strategy.compactor is not None:
@@ -473,13 +479,16 @@ async def _staying(
 def _newer_summaries(
     present: Sequence[Extent], earlier: Sequence[Extent], base_version: int, shared_seq: int
 ) -> list[Summary]:
-    """Return the summaries that can be kept when a chat is rewound, for example to edit a question.
+    """Return the summaries that stay valid when a chat is rewound, for example to edit a question.
+
+    A rewind goes back to a past window. A summary written since then can be reused if it covers
+    only messages that remain in the chat.
 
     Args:
-        present: The contents of the current window, from which the summaries are taken.
-        earlier: The contents of the past window that the chat returns to.
-        base_version: That past window's version. Only newer summaries are returned.
-        shared_seq: The last message that the rewind leaves in place.
+        present: The contents of the current window.
+        earlier: The contents of the past window.
+        base_version: The version of the past window.
+        shared_seq: The last message that remains in the chat.
     """
     own = [each for each in earlier if type(each) is Summary]
     # A summary must be newer than the earlier window, cover only shared messages, and neither
@@ -505,11 +514,13 @@ def _with_later(
     rows: Mapping[int, StoredMessage],
     changes: _Changes,
 ) -> list[Extent]:
-    """Return an earlier window, updated with what has happened in the chat since.
+    """Build an up-to-date window from an earlier snapshot of it.
 
-    `extents` describes the earlier window's contents. `later` has the seq ranges of the messages to
-    append, and `changes` has the other updates, such as hidden messages. `rows` supplies the
-    messages by seq.
+    Args:
+        extents: The snapshot's contents.
+        later: The seq ranges of the newer messages to append.
+        rows: The old and new messages, by seq.
+        changes: What else has changed, such as which messages are now hidden.
     """
     revised, returning, hidden, summaries, covered = changes
     infos = {seq: recent_info(row.info) for seq, row in rows.items()}

@@ -39,8 +39,8 @@ class Wanted(NamedTuple):
     is_change: bool = False
     """Whether the window is being rebuilt because the context's settings have changed.
 
-    If the context has used the new settings before, the rebuild tries to reuse the window from that
-    time. The provider may still have it in its prompt cache.
+    If the change goes back to earlier settings, the rebuild tries to restore the earlier window
+    too, because the provider may still have it cached.
     """
 
     @property
@@ -49,8 +49,8 @@ class Wanted(NamedTuple):
 
 
 class Rewritten(NamedTuple):
-    """A snapshot of a window that was stored after a change such as a compaction, together with the
-    context's version at that point."""
+    """A past window of a context, saved after a change such as a compaction. `record` describes the
+    window, and `version` is the context's version number at that time."""
 
     version: int
     record: RewriteRecord
@@ -64,10 +64,9 @@ class Replacement(NamedTuple):
 
 
 class NewestMessages:
-    """Works out how many of a chat's newest messages fit into a given number of tokens, reading the
-    history backwards only as far as needed. Hidden messages count as zero tokens.
+    """Finds how many of a chat's newest messages fit a token budget, for rebuilding its window.
 
-    It reads at most about `count_max` messages or `RETURNING_BYTES_MAX` bytes.
+    It reads the history backwards, up to about `count_max` messages or `RETURNING_BYTES_MAX` bytes.
     """
 
     def __init__(
@@ -91,10 +90,11 @@ class NewestMessages:
         self._size_bytes = 0
 
     async def start(self, tokens: int, down_to: int = 0) -> int:
-        """Read the chat backwards until the messages exceed `tokens`, and return the seq reached.
+        """Find how far back in the chat a budget of `tokens` reaches. Return the seq of the newest
+        message that no longer fits.
 
-        Reading also stops near the seq `down_to`, at the start of the chat, or at the limit on how
-        much may be read.
+        If all the messages read fit, return the seq of the oldest. Reading goes back to about the
+        seq `down_to`, and is limited in count and bytes.
         """
         first = self.rows[-1].seq if self.rows else self._head + 1
         total = self._sums[-1] if self._sums else 0
@@ -116,10 +116,10 @@ class NewestMessages:
 
 
 def replacements_in(summaries: Iterable[Summary], window: Iterable[Extent]) -> list[Replacement]:
-    """Return a window's summaries, each with the seqs of the messages that it has replaced.
+    """Work out which messages each of a window's summaries stands in for.
 
-    For example, if a summary covers messages 1 to 10 but 10 is still in the window, it has replaced
-    1 to 9. Summaries of the same range are grouped together.
+    For example, if a summary covers messages 1 to 10, but message 10 is still in the window, the
+    summary stands in for 1 to 9. Summaries of the same range share one `Replacement`.
     """
     held = held_ranges(window)
     return [
@@ -134,12 +134,12 @@ def replacements_since(
     stays: Callable[[Summary], bool],
     present: Iterable[Replacement],
 ) -> list[Replacement]:
-    """Return the summaries written since an earlier version of a window, so that rebuilding from
-    that version does not lose them.
+    """Return the summaries written since a snapshot of a window was taken, so that a window rebuilt
+    from the snapshot can keep them.
 
     Args:
-        base: The contents of the earlier version.
-        later: The versions saved after it, oldest first.
+        base: The snapshot's contents.
+        later: The newer snapshots, oldest first.
         stays: Returns whether to keep a summary.
         present: The current window's summaries.
     """
@@ -158,15 +158,15 @@ def replacements_since(
 def without_replaced_entries(
     extents: Iterable[Extent], replacements: Iterable[Replacement], by_hand: Sequence[Range]
 ) -> list[Extent]:
-    """Keep a rebuilt window from bringing back notes that a client has discarded.
+    """Remove outdated notes from a rebuilt window, and return its remaining contents.
 
-    A policy can keep notes about messages that have left the window. A client discards them when it
-    replaces the whole window with its own summary.
+    A policy can keep notes, such as ids, from messages that no longer fit. The notes are outdated
+    once a client has replaced that whole part of the chat with its own summary.
 
     Args:
-        extents: The rebuilt window's contents, of which a filtered copy is returned.
+        extents: The window's contents.
         replacements: The window's summaries.
-        by_hand: The seq ranges that clients have replaced.
+        by_hand: The seq ranges that clients have summarized themselves.
     """
     ranges = [(at.first, at.last) for each in replacements for at in each.summaries]
     whole = [last for first, last in ranges if first == 1 and not without([(1, last)], by_hand)]
@@ -180,10 +180,9 @@ def without_replaced_entries(
 
 
 def _made_in(rewrites: Iterable[Rewritten]) -> Iterator[tuple[Replacement, bool]]:
-    """Yield `(summary, is_copy)` for the summaries introduced by these past versions of a window.
-
-    `is_copy` is True if the summary was taken from another window rather than newly written.
-    """
+    """Go through past versions of a window, and yield `(summary, is_copy)` for each summary that a
+    version added. `is_copy` is False if compaction wrote the summary at that point, and True if an
+    existing summary was reused."""
     for version, record in rewrites:
         made = [at for at in record.extents if type(at) is Summary and at.origin[0] == version]
         for replacement in replacements_in(made, record.extents):

@@ -1,16 +1,14 @@
 """Renders a window as JSON, without repeating the work of earlier reads.
 
-On the node, `RenderedWindow` caches the JSON that can no longer change (the *finalized* output).
-Each read then converts only the newest messages.
+`RenderedWindow` caches the JSON of older messages, so each read converts only the newest.
 
-The response can also be a *patch*, which omits what the client already has. This one tells it to
-keep its first 412 messages and its tools:
+A response can also omit what the client already has. This one tells the client to reuse the first
+412 messages and the tools from its previous read:
 
     {"messages": [newer ones], "keep": {"messages": 412, "tools": true}, "base": "…"}
 
-`base` holds hashes of the window's content, and the client sends it back with its next read. Only
-content with a matching hash is omitted. So any node can make a correct patch without keeping state
-about clients.
+`base` holds hashes of the window's content. The client sends it back with its next read, so any
+node can tell what the client has.
 """
 
 from array import array as packed_array
@@ -86,14 +84,14 @@ class Variant(NamedTuple):
     model_family: str | None = None
     is_fitted: bool = False
     references_to: str | None = None
-    """Set this to the context's id to render attached files as references. If None, the files'
-    contents are embedded in the window."""
+    """If set, the window has download paths in place of its attached files, and this is the context
+    id to use in those paths. If None, the files' contents are embedded."""
     has_segments: bool = True
     has_cache_marks: bool = True
 
     def other_model(self, metadata: WindowMetadata) -> str | None:
-        """Return the real name of the model that the client wants the window for, if it differs
-        from the context's own model. Otherwise return None."""
+        """Return the model that the client asked for when reading the window. Returns None if it
+        named no model, or the one that the context already uses."""
         name = self.model_family or self.model
         return name if name and name != metadata.model else None
 
@@ -125,17 +123,16 @@ class Variant(NamedTuple):
         return _encode(body)[:-1] + b"," + self.encode(metadata, step)[1:]
 
     def encode(self, metadata: WindowMetadata, step: formats.Step) -> bytes:
-        """Encode a window's metadata as JSON, adding `waits_for`, `waiting_calls` and `ends_with`
-        from `step`. These tell the client where the conversation stands, for example that a tool
-        call still needs its result."""
+        """Encode a window's `metadata` and `step` as one JSON object. `step` says what the
+        conversation is waiting for, such as the result of a tool call."""
         waiting = {"waits_for": step.waits_for, "waiting_calls": step.waiting_calls}
         ending = _encode({**waiting, "ends_with": step.ends_with})
         return ending[:-1] + b"," + _encode(metadata)[1:]
 
 
 class JsonField(NamedTuple):
-    """A top-level field of a window response, such as `tools`, with its hash. The field is not sent
-    again if the client already has that hash."""
+    """The JSON of one field of a window response, such as `tools`, and its hash. A client can send
+    the hash from an earlier response to avoid downloading an unchanged field again."""
 
     json: bytes
     digest: bytes
@@ -148,38 +145,41 @@ def json_field(name: str, json: bytes) -> JsonField:
 
 
 class Elements:
-    """An append-only JSON array, cached in encoded form, such as a window's `messages`.
+    """An append-only JSON array, such as a window's `messages`, cached as encoded bytes.
 
         elements = Elements("messages")
         elements.extend([b'{"role":"user"}', b'{"role":"assistant"}'])
         b"".join(elements.read(1))    # b'{"role":"assistant"}'
 
-    It also keeps a hash of the first n elements for every n, to check how much of the array a
-    client already has.
+    Clients cache the windows that they read. The array keeps a hash of each of its prefixes, to
+    recognize what a client already has and send only the rest.
     """
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.count = 0
         self._digests = bytearray(_empty_digest(name))
-        """Running hashes of this array, concatenated: hash number n covers the first n elements.
-        Comparing one with a client's hash shows whether those elements need to be sent again."""
+        """The hashes of the first 0, 1, 2, … items of a list in a window response, such as
+        `messages`, concatenated. A client sends such a hash to avoid downloading items that it
+        already has."""
         self._starts = packed_array("I")
-        """The byte offset of each element, such as a message, in this JSON array. Used to skip the
-        elements that a client already has."""
+        """The byte offset at which each element starts in the encoded JSON, such as each of a
+        window's messages. It lets a response skip those that the client kept from its previous
+        read."""
         self._chunks: list[bytes] = []
         self._chunk_starts = [0]
-        """The byte offset at which each chunk of the cached JSON begins. The last entry is for the
-        chunk that is still being filled."""
+        """The byte offsets of the chunks in which a window's JSON is cached. The last offset
+        belongs to the chunk that is still being filled."""
         self._packed_count = 0
-        """How many chunks of the window's cached JSON have been compressed, counting from the
-        first."""
+        """The number of compressed chunks. A window's JSON is cached as a list of chunks, in which
+        the compressed ones come first."""
         self._chunks_bytes = 0
         self._newest = bytearray()
 
     @property
     def size_bytes(self) -> int:
-        """The bytes of memory used by this cached JSON array, including its hashes and offsets."""
+        """The bytes of memory used by this part of a window's cached JSON, including
+        bookkeeping."""
         return self._chunks_bytes + len(self._newest) + (DIGEST_BYTES + 4) * len(self._starts)
 
     @property
@@ -189,13 +189,18 @@ class Elements:
         return self._packed_count < len(self._chunks) or len(self._newest) >= PACKED_BYTES_MIN
 
     def digest(self, count: int) -> bytes:
-        """Return the hash of the first `count` elements of this cached JSON array, to check whether
-        a client already has them. `count` must not exceed the array's length."""
+        """Return the hash of this array's first `count` elements, such as a window's first
+        messages. `count` must not exceed the array's length.
+
+        If a client presents the same hash from an earlier read, those elements need not be sent
+        again.
+        """
         start = count * DIGEST_BYTES
         return bytes(self._digests[start : start + DIGEST_BYTES])
 
     def extend(self, elements: Iterable[bytes]) -> None:
-        """Append elements to the array. Each must already be encoded as JSON."""
+        """Append elements, such as a window's messages, to this encoded JSON array. Each element
+        must already be JSON."""
         digest = self.digest(self.count)
         for element in elements:
             if self._starts:
@@ -209,8 +214,8 @@ class Elements:
                 self._end_chunk()
 
     def read(self, position: int) -> list[bytes]:
-        """Return the cached JSON array's items from index `position` on. Joined together, the
-        returned chunks give the items separated by commas."""
+        """Return this array's elements from index `position` on, as comma-separated JSON without
+        brackets. The bytes come in chunks for the caller to concatenate."""
         if position >= self.count:
             return []
         start = self._starts[position]
@@ -245,8 +250,8 @@ class Elements:
 class Array:
     """A JSON array in a window response, such as `messages`.
 
-    It joins the older, cached items (`finalized`) with the newest ones (`rest`). The cache is not
-    copied, so do not use this object after `finalized` has grown.
+    It is a view of the cached older elements (`finalized`), followed by the newest ones (`rest`).
+    The view becomes invalid when elements are added to `finalized`.
     """
 
     def __init__(self, finalized: Elements, rest: Sequence[bytes]) -> None:
@@ -257,26 +262,28 @@ class Array:
         self._digests = list(accumulate(rest, _chained, initial=finalized.digest(finalized.count)))
 
     def digest(self, count: int) -> bytes:
-        """Return a hash of the first `count` elements of this JSON array, such as a window's first
-        `count` messages."""
+        """Return a hash of this array's first `count` elements. It is used to check whether a
+        client already has a window's first messages, so that they need not be sent again."""
         later = count - self._finalized.count
         return self._finalized.digest(count) if later < 0 else self._digests[later]
 
     def prefixes(self) -> list[Prefix]:
-        """Return fingerprints of this JSON array, as `(n, hash of the first n elements)` for a few
-        values of n.
+        """Return hashes that spare a client from downloading a window's messages twice.
 
-        A client sends them back when it next reads the window, and then receives only the elements
-        that it lacks.
+        Each is `(n, hash of the first n elements)` of a list such as `messages`. The client sends
+        them with its next read, and receives only the elements that it lacks.
         """
         # A new message often changes the last element, but rarely a finalized one.
         counts = {self._finalized.count, max(self._finalized.count, self.count - 1), self.count}
         return [(count, self.digest(count)) for count in sorted(counts) if count]
 
     def kept_count(self, prefixes: Sequence[Prefix]) -> int:
-        """Return how many leading elements of this JSON array the client has cached, and so need
-        not be sent again. Each of `prefixes` is a pair of n and the hash of the client's first n
-        elements."""
+        """Return how many items at the start of a window's list, such as `messages`, need not be
+        sent to the client again.
+
+        Clients keep the last window that they fetched. They describe their copy in `prefixes`, as
+        `(n, hash of the first n items)` pairs.
+        """
         counts = [at for at, digest in prefixes if at <= self.count and self.digest(at) == digest]
         return max(counts, default=0)
 
@@ -290,8 +297,8 @@ class Array:
 
 
 class Document:
-    """A window as JSON, ready to be sent in full, or as a patch with only what the client lacks.
-    The fields in `metadata` are always sent."""
+    """The JSON body of a response that returns a window. It can be sent in full, or as only the
+    changes since the client's previous read."""
 
     def __init__(
         self, arrays: Sequence[Array], fields: Mapping[str, JsonField], metadata: bytes
@@ -331,8 +338,9 @@ class Document:
         return pieces, bool(keep)
 
     def continues(self, base: str | None) -> bool:
-        """Return whether the client already has the first messages of this window, so that they
-        need not be sent again. `base` is the token by which the client describes its copy."""
+        """Return whether the client still has the start of this window from an earlier read, so
+        that only the rest needs sending. `base` is the client's fingerprint of the messages that it
+        has."""
         return bool(base and self._arrays[0].kept_count(_read_base(base)))
 
     def _base(self) -> bytes:
@@ -370,9 +378,11 @@ class RenderedWindow:
         sent."""
         self._origin: object = None
         self._given_count = 0
-        """The most messages of this window that any attempt to convert it to the provider's format
-        has reached. If the conversion must start over, it takes this many in one batch, so that it
-        cannot keep restarting at the same message."""
+        """The furthest that rendering has got in this window, as a number of messages.
+
+        Messages are rendered in batches, and rendering starts over if a batch changes earlier
+        output. The retry takes this many messages at once, to avoid an endless loop.
+        """
         self._begin_again()
 
     def _begin_again(self) -> None:
@@ -385,11 +395,9 @@ class RenderedWindow:
         self._omitted = Elements("omitted")
         self._rest_bytes = 0
         self.file_keys: frozenset[str] = frozenset()
-        """The secret markers that identify attachment placeholders in this window's cached JSON.
-
-        The placeholders are replaced with the files' contents when a response is sent. The markers
-        keep ordinary text from being mistaken for a placeholder.
-        """
+        """A window's cached JSON has placeholders instead of attached files. These are the secret
+        strings that mark the real placeholders, so that look-alike text in a message is never
+        replaced with a file."""
         self._finalized_keys: frozenset[str] = frozenset()
         self._finalized_file_bytes = 0
 
@@ -403,8 +411,8 @@ class RenderedWindow:
 
     @property
     def can_pack(self) -> bool:
-        """Whether enough of the window's cached JSON is uncompressed for compressing it to be
-        worthwhile."""
+        """Whether this cached window has accumulated enough uncompressed JSON to be worth
+        compressing."""
         return self._elements.can_pack or self._omitted.can_pack
 
     @property
@@ -414,16 +422,16 @@ class RenderedWindow:
         return self._writer is not None
 
     def pack(self) -> None:
-        """Compress the cached JSON to save memory."""
+        """Compress this cached window's JSON to save memory."""
         self._elements.pack()
         self._omitted.pack()
 
     def resume(self, epoch: object, metadata: WindowMetadata) -> int:
-        """Return the index of the window's first message whose JSON is not cached yet. Call this
-        before `render`.
+        """Prepare to render a window as JSON, and return how many of its leading messages are
+        already cached. Call this before `render`.
 
-        The cached JSON is discarded if `epoch` differs from the previous call's. Pass the same
-        object for as long as the window has only been appended to.
+        `epoch` is a marker that the caller must change whenever the window is compacted or edited.
+        A change clears the cache.
         """
         self.document = None
         # Cached output is valid only for the same writer arguments. `prefix_hash` covers the
@@ -442,12 +450,16 @@ class RenderedWindow:
         bodies: Sequence[bytes],
         sealed_count: int,
     ) -> bool:
-        """Update the window's JSON in `self.document` with new messages.
+        """Render the window as JSON into `self.document`, reusing the cached output of earlier
+        reads.
 
-        Call `resume` first to learn how many messages are cached, and pass the rest as `bodies`.
-        Messages beyond the window's first `sealed_count` may still change, and are not cached.
+        Call `resume` first to learn how many messages are cached. If this method returns False, the
+        cache was outdated: call both again.
 
-        Returns False if the cache proved outdated. The caller must then start again from `resume`.
+        Args:
+            bodies: The messages that are not cached.
+            sealed_count: How many of the window's first messages can no longer change,
+                and so may be cached.
         """
         self.file_keys = self._finalized_keys
         if self.variant.format == formats.PARTS:
@@ -495,10 +507,10 @@ class RenderedWindow:
         bodies: Sequence[bytes],
         sealed_count: int,
     ) -> None:
-        """Render a window in the store's native message format, which is called `parts`.
+        """Encode a window as JSON in Context Store's own message format.
 
-        Only the window's first `sealed_count` messages are cached, because later ones may still be
-        streaming.
+        The JSON of the first `sealed_count` messages is cached for the next read. Later messages
+        may still be streaming, so they are encoded each time.
         """
         if not self._position:
             self._writer = formats.begin(formats.PARTS)
@@ -571,9 +583,12 @@ def may_block(messages: bytes) -> bool:
 
 
 def _slice_end(bodies: Sequence[bytes], start: int, end: int) -> int:
-    """Return the end index of the next batch of messages to convert to a provider's format. The
-    batch repeats `bodies[start:end]`, whose output could not be cached yet, and adds some new
-    messages."""
+    """Choose the next batch of messages to convert to a provider's format, and return the index at
+    which it ends.
+
+    The batch begins with `bodies[start:end]`, the leftovers of the previous batch, and continues
+    with new messages.
+    """
     # The leftovers could not be cached, and are rendered again. Adding at least as many new bytes
     # keeps the total work linear.
     wanted = max(SLICE_BYTES, sum(map(len, bodies[start:end])))
@@ -596,8 +611,7 @@ def _encoded(written: formats.Written) -> _Encoded:
 
 
 def _chained(digest: bytes, element: bytes) -> bytes:
-    """Given the hash of a JSON array's elements so far (`digest`), return the hash after appending
-    `element`."""
+    """Extend the running hash `digest` with one more JSON value, and return the new hash."""
     state = blake2b(digest, digest_size=DIGEST_BYTES)
     state.update(element)
     return state.digest()
@@ -610,10 +624,11 @@ def _empty_digest(name: str) -> bytes:
 
 
 def _read_base(base: str) -> list[Prefix]:
-    """Decode the token that says which parts of a window the client has cached.
+    """Decode the `base` parameter, with which a client says how much of a window it still has from
+    an earlier read.
 
-    Returns `(n, hash)` pairs, each for the first n items of an array such as `messages`. A
-    malformed token gives [], so the client gets the whole window.
+    Returns pairs of `(n, hash of the first n elements)` for lists such as `messages`. A malformed
+    value gives [], so the client gets the whole window.
     """
     # Nodes of 0.2 append a dot and their rendering state, which this release does not use.
     prefixes = base.partition(".")[0]

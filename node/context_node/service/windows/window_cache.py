@@ -33,8 +33,8 @@ def items_bytes(window: Window) -> int:
 
 
 class Fitted(NamedTuple):
-    """A cached copy of a context's window, shortened for a read. It is used when the stored window
-    may be too large, for example because the client asks for a smaller token budget."""
+    """A cached copy of a window that was compacted further for a reader, for example one who asked
+    for a smaller token budget than the context's own."""
 
     fitting: Fitting | None = None
     size_bytes: int = 0
@@ -50,22 +50,25 @@ class Recounted(NamedTuple):
     changes, they must be counted again."""
     sizes: Sizes = Sizes()
     items: Mapping[Item, Item] = {}
-    """The window's entries with their tokens recounted for the model that a client asked for, as
-    {original entry: recounted copy}."""
+    """Cached token counts for reading the window with a different model. Maps each message or
+    summary to a copy that has that model's counts."""
     fitting: Fitting | None = None
     size_bytes: int = 0
 
 
 @dataclass(slots=True)
 class OtherCount:
-    """The token count of a window for a model other than the context's own, used to check that the
-    window fits that model. It is kept between reads, so that only new messages need counting."""
+    """A cached count of a window's tokens for a different model.
+
+    A client may request a window for a model that the context is not configured with, and the node
+    must check that it fits. With this cache, only new messages need counting.
+    """
 
     epoch: object = None
     position: int = 0
     tokens: int = 0
-    """The tokens counted so far in the window's finished messages, using the tokenizer of the model
-    that the client asked for."""
+    """A running total of the window's tokens, for a client that reads it with a model other than
+    the context's own. Messages that are still streaming are left out, because they may change."""
     has_exceeded: bool = False
     digest: bytes = b""
     """A hash of the context's instructions and tools when their tokens were last counted. If it
@@ -73,10 +76,11 @@ class OtherCount:
     sizes: Sizes = field(default_factory=Sizes)
 
     def exceeds(self, epoch: object) -> bool:
-        """Return whether the window is already known to be too large for the requested model.
+        """Return whether an earlier token count already showed this window to be too large for the
+        requested model.
 
-        An earlier finding still holds if messages have only been appended since. Any other change
-        gives the window a new `epoch`.
+        `epoch` is the window's current cache key, which changes on anything but an append. A count
+        made under another key is ignored, because the window may have shrunk.
         """
         return self.has_exceeded and epoch == self.epoch
 
@@ -90,11 +94,11 @@ class Entry:
     context_id: str
     rendered: RenderedWindow
     stamp: object = None
-    """A value that tells whether the cached JSON is still current. Each read computes it from the
-    context's state, policy and budget, and reuses the JSON if it matches."""
+    """A fingerprint of the context state, policy and budget for which this window was cached. A
+    read with the same fingerprint can reuse the cached JSON."""
     epoch: object = None
-    """The value of `context.epoch` when this window was cached. If the two are still equal, the
-    window has only been appended to, so only the new messages need rendering."""
+    """A marker that changes whenever the window is compacted or edited, but not when it is appended
+    to. While it equals `context.epoch`, the cached JSON can be extended instead of rebuilt."""
     other_count: OtherCount = field(default_factory=OtherCount)
     fitted: Fitted = field(default_factory=Fitted)
     recounted: Recounted = field(default_factory=Recounted)
@@ -111,8 +115,8 @@ class WindowCounts:
     """The window cache's counters since the node started, for metrics."""
 
     hits: int = 0
-    """The number of window reads that reused cached output, and rendered at most the new
-    messages."""
+    """The number of window reads served from the cache, including those that only had to add new
+    messages to a cached window."""
     writes_from_nothing: int = 0
     patches: int = 0
     evictions: int = 0
@@ -177,8 +181,9 @@ class WindowCache:
                 self._evict(self._victim())
 
     def release(self, size: int) -> None:
-        """Evict cached windows to free about `size` bytes when the node is short of memory. The
-        cache does not shrink much below `KEPT_SHARE` of its limit, so that reads stay fast."""
+        """Evict cached windows to free about `size` bytes when the node is short of memory. To keep
+        reads fast, eviction stops once the cache is down to the fraction `KEPT_SHARE` of its
+        capacity."""
         kept = max(self.size_bytes - size, int(self._bytes_max * KEPT_SHARE))
         while self.size_bytes > kept:
             self._evict(self._victim())

@@ -84,8 +84,8 @@ are fitted in a thread, because that can take up to 0.3 s."""
 
 # Text can take up to 3 times as many tokens, and a PDF page up to 12 times.
 GROWTH_MAX = 16
-"""The largest factor by which two models' token counts for the same window are assumed to differ.
-It saves recounting a window that is far below another model's limit."""
+"""We assume that another model counts at most this many times as many tokens for the same window.
+If the window would fit that model even then, there is no need to recount it."""
 
 
 WINDOW_FILE_BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
@@ -93,9 +93,8 @@ WINDOW_FILE_BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
 normally keeps a window below this; otherwise the read is refused."""
 
 REWRITES_MAX = 20_000
-"""A client can ask why each message has left the window. To answer, the node looks back through at
-most this many compactions and other changes. For messages that left earlier, it reports
-`unknown`."""
+"""The maximum number of a window's past changes, such as compactions, to examine when a client asks
+why messages were dropped. For messages dropped before those changes, the reason is `unknown`."""
 
 
 class WindowView(msgspec.Struct):
@@ -116,12 +115,12 @@ class WindowView(msgspec.Struct):
     last_seq: int
     head_seq: int
     epoch: object
-    """A cache key for the window's existing content. It stays the same when messages are appended,
-    and changes when finished messages are modified or removed, as by compaction."""
+    """A key for caching work done on this window. Appending or streaming a message leaves it the
+    same. Other changes, such as compaction, give it a new value."""
     sealed_count: int
     format: str = "parts"
-    """The format in which the client wants the window, such as "openai". Tool definitions can take
-    more tokens in one format than in another."""
+    """The message format in which the client wants the window, such as "openai". The default,
+    "parts", is the store's native format."""
     has_segments: bool = True
     model: str | None = None
     """The model that the client wants the window for, with any alias resolved; None if it named no
@@ -196,8 +195,8 @@ class WindowReads(Operations):
             self.cache.account(entry)
 
     def _cache_entry(self, replica: Replica, context_id: str, request: ReadWindow) -> Entry:
-        """Return the cache entry in which to render the requested window. A request for an earlier
-        version gets a throwaway entry, so that the current window stays cached."""
+        """Return the cache entry for a window's JSON in the requested format. Past versions of a
+        window are not cached, so they get a temporary entry."""
         variant = Variant(
             request.format,
             request.model,
@@ -212,7 +211,8 @@ class WindowReads(Operations):
         return self.cache.entry(replica.shard, context_id, variant)
 
     def _response(self, rendered: RenderedWindow, request: ReadWindow, version: int) -> WindowJson:
-        """Build the response from a rendered window, leaving out what the client already has."""
+        """Build the response to a window read. If the request identifies a window that the client
+        received earlier, send only the changes where possible."""
         document = rendered.document
         assert document is not None
         if request.etag is not None and _has_tag(request.etag, document.etag):
@@ -289,10 +289,10 @@ class WindowReads(Operations):
     async def _view(
         self, replica: Replica, context: Context, request: ReadWindow, entry: Entry
     ) -> WindowView:
-        """Return the current or past window that `request` asks for, ready for rendering.
+        """Return the window that `request` asks for, before conversion to a provider's format.
 
-        If the request sets its own budget, or the policy has changed, the result is a copy
-        shortened to fit. That work is cached in `entry`.
+        If the request has its own budget, or the policy has changed, a copy of the window is fitted
+        to the new limits. For the current window, `entry` caches that copy between reads.
         """
         rules, budget_tokens = self.rules, request.budget_tokens
         has_new_default = replica.machine.has_new_default(context)
@@ -381,11 +381,11 @@ def present_view(replica: Replica, context: Context, rules: Rules) -> WindowView
 async def _with_new_default(
     view: WindowView, replica: Replica, own: Preamble, rules: Rules
 ) -> WindowView:
-    """Return `view` updated for the cluster's new default policy.
+    """Apply the cluster's new default policy to a window that is being read, and return the result.
 
-    A context only adopts a new default on its next write, so until then each read must apply it.
-    `own` holds the context's own instructions and tools, which override the policy's. `view` is
-    modified, so pass a copy.
+    This is needed because a stored context adopts a new default only on its next write. The
+    context's `own` instructions and tools override the policy's. `view` is modified, so pass a
+    copy.
     """
     machine, meta = replica.machine, view.meta
     meta.config = config = followed_config(meta.config, machine.policies)
@@ -400,8 +400,11 @@ async def _with_new_default(
 async def _nearest_view(
     read_at: Callable[[int], Awaitable[WindowView]], version: int, side: str | None
 ) -> WindowView:
-    """Read the window at `version`. If it is no longer stored and `side` is `earlier` or `later`,
-    read the nearest available version in that direction."""
+    """Read a past version of a window by calling `read_at(version)`.
+
+    If that version is no longer stored, fall back to the nearest one in the direction `side`
+    ("earlier" or "later"). If `side` is None, raise `VersionGone` instead.
+    """
     while True:
         try:
             return await read_at(version)
@@ -436,11 +439,10 @@ async def _past_view(
 async def fitted(
     view: WindowView, budget_tokens: int | None, fitting: Fitting | None
 ) -> tuple[WindowView, Fitting]:
-    """Compact a copy of a window to fit `budget_tokens`, or the context's own budget if that is
-    None. The stored window does not change.
+    """Compact a copy of a window to fit `budget_tokens` (None means the context's own budget).
 
-    Returns `(compacted window, state)`. Pass the state as `fitting` on the next read, so that only
-    new messages are processed.
+    Returns the copy, and a `Fitting` that caches the work done. Pass that as `fitting` next time,
+    so that only new messages are processed.
     """
     plan = view.plan
     if budget_tokens is not None:
@@ -457,11 +459,11 @@ async def fitted(
 
 
 def _after_adoption(meta: ContextMeta, window: Window) -> Window:
-    """Return the window, accounting for a change of its policy's instructions or tools since the
-    context's last write.
+    """Return `window`, or a copy marked as entirely changed if the policy has new instructions or
+    tools since the context's last write.
 
-    Such a change invalidates the provider's whole prompt cache. The result is then a copy that is
-    marked as rewritten from the start.
+    Instructions and tools come first in a prompt, so changing them invalidates the provider's whole
+    prompt cache.
     """
     if meta.window.preamble.version is not None:
         return window
@@ -485,8 +487,8 @@ def may_exceed(view: WindowView, model: str | None) -> bool:
 
 
 async def _fits(count: OtherCount, view: WindowView, model: str, preparer: MessagePreparer) -> bool:
-    """Return whether the window fits the token budget of `model`. `count` holds the token total
-    from earlier reads, and is updated with the messages appended since."""
+    """Return whether the window fits the token budget of `model`. `count` caches the window's token
+    total between calls, so that only new messages need counting. It is updated in place."""
     if view.epoch != count.epoch:
         count.epoch, count.position, count.tokens = view.epoch, 0, 0
     meta, wanted = view.meta.copy(), defaults_for(model, Defaults())
@@ -509,11 +511,11 @@ async def _fits(count: OtherCount, view: WindowView, model: str, preparer: Messa
 async def fitted_to_model(
     view: WindowView, model: str, preparer: MessagePreparer, last: Recounted
 ) -> tuple[WindowView, Recounted]:
-    """Adapt a window to a `model` other than the context's own: recount its tokens, and compact a
-    copy if it exceeds that model's budget.
+    """Fit a window to a different model than the one it was built for. Its tokens are recounted for
+    `model`, and a copy is compacted if it is too large.
 
-    Returns `(window, token counts)`. Pass the counts as `last` on the next read, so that only new
-    messages are processed.
+    Returns the window and a cache of token counts. Pass that cache as `last` next time, so that
+    only new messages are counted.
     """
     view, wanted = view.copy(), defaults_for(model, Defaults())
     if (last.model, last.digest) != (model, view.meta.window.preamble.digest):
@@ -568,8 +570,8 @@ def _with_model(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMet
 
 
 def _with_sizes(meta: ContextMeta, sizes: Sizes) -> ContextMeta:
-    """Return a copy of a context's settings and counters, with `sizes` as the token counts of its
-    instructions and tools."""
+    """Return a copy of a context's state in which the token counts of the system prompt and tool
+    definitions are replaced by `sizes`."""
     # Keep upward corrections from a provider's usage reports, because they may stand for tools that
     # every request has. Downward corrections may not hold for another window.
     extras = tuple(max(0, extra) for extra in meta.window.extras)
@@ -593,8 +595,12 @@ def _whole_window_bytes(entry: Entry, context: Context, request: ReadWindow) -> 
 
 
 def _needs_items(entry: Entry, context: Context, request: ReadWindow) -> bool:
-    """Predict whether a read must load all messages of the current window. It must if the cached
-    JSON (`entry`) is outdated, or if the client asks why each message was kept or dropped."""
+    """Predict whether a read will have to load all messages of the current window, rather than use
+    the cached response in `entry`.
+
+    Loading is needed if the cache is outdated, or if the client asks why each message was kept or
+    dropped.
+    """
     return request.at_version is None and (entry.epoch != context.epoch or request.explain)
 
 
@@ -699,8 +705,8 @@ async def _explained(replica: Replica, context: Context, view: WindowView) -> Wi
 
 
 class _Authorship(msgspec.Struct):
-    """The fields of a stored message that show whether the model wrote it, and which version of the
-    window the model had seen."""
+    """The few fields of a stored message that are needed to tell whether it is a model's answer,
+    and from which version of the window it was generated."""
 
     role: str
     seq: int | None = None
@@ -709,10 +715,10 @@ class _Authorship(msgspec.Struct):
 
 
 def _stale_seqs(items: Sequence[Item], rewrites: Sequence[Rewrite]) -> list[int]:
-    """Return the seqs of the assistant messages whose reasoning is out of date.
+    """Return the seqs of the assistant messages whose thinking blocks may no longer be valid.
 
-    Some Claude models accept a thinking block only if the messages before it have not changed since
-    it was written. `rewrites` lists the changes to the window.
+    Some Claude models reject a thinking block if the messages before it have changed. `rewrites`
+    lists such changes to the window, for example compactions.
     """
     messages = (msgspec.json.decode(item.body, type=_Authorship) for item in items)
     return [

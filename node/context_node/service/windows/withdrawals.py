@@ -1,10 +1,10 @@
-"""When a message is deleted or hidden, removes the quotes of it from the user's other chats.
+"""Removes copies of a deleted or hidden message from the user's other chats.
 
-Those chats can be in any shard. So the leader of the message's shard asks every shard to remove its
-quotes, and retries until all have done so. If the message was erased, the shards also erase
-messages that were derived from it.
+Recall can copy text from one chat into the window of another, in any shard. So every shard is asked
+to remove such copies, with retries until all have done so. Erasing a message also erases those
+derived from it, such as extracted facts.
 
-The code calls this cleanup a *withdrawal*. To wait for it, wrap the deletion like this:
+This cleanup is called a *withdrawal*. To wait for it, wrap the deletion:
 
     async with withdrawals.awaited(replica, [context_id]):
         await replica.propose(purge)
@@ -39,13 +39,14 @@ from context_node.storage.errors import StorageError
 from context_windows.window.extents import Extent
 
 FINISH_S = 2.0
-"""When a message is deleted, quotes of it must be removed from other chats' windows. If that fails,
-for example because a shard is down, it is retried at this interval."""
+"""The seconds between attempts to remove a deleted message's text from other chats, where recall
+may have copied it. An attempt can fail while a shard is down."""
 
 # These calls do not queue with clients' requests.
 SHARDS_AT_ONCE = 2
-"""How many shards are cleaned in parallel when deleted text is removed from other chats' windows in
-the background. The limit is low to leave capacity for client requests."""
+"""Recall can copy a message into a user's other chats. When the message is erased or hidden, a
+background job removes the copies from this many shards at a time. The limit is low to leave
+capacity for client requests."""
 
 WITHDRAWALS_AT_ONCE, CONTEXTS_AT_ONCE = 200, 16
 
@@ -68,15 +69,16 @@ class Withdrawals(Operations):
 
     tenants: Tenants
     erase_derived: Callable[[str, Erased], Awaitable[object]]
-    """A callback that erases whatever was derived from erased messages, such as facts extracted
-    from them. Its arguments are the id of the context to clean, and the erased messages."""
+    """A callback `(context_id, erased)` that carries an erasure over to another context. It erases
+    the messages there that were derived from the `erased` ones, such as extracted facts."""
 
     @asynccontextmanager
     async def awaited(self, replica: Replica, context_ids: Collection[str]) -> AsyncIterator[None]:
-        """A context manager for deleting or hiding messages that other chats may have quoted.
+        """Wait, at the end of an `async with` block, until text that the block deleted or hid is
+        gone from other chats too.
 
-        On exit, it waits until those quotes have been removed. Raises `OutcomeUnknown` if that
-        cannot be confirmed.
+        Recall may have copied messages of the chats `context_ids` into the windows of a user's
+        other chats. Raises `OutcomeUnknown` if the removal of those copies cannot be confirmed.
         """
         try:
             yield
@@ -96,11 +98,12 @@ class Withdrawals(Operations):
             raise OutcomeUnknown(LEFT, retry_after_s=1) from error
 
     async def confine(self, replica: Replica, context_id: str) -> Context:
-        """Remove any quotes of other tenants' chats from a context's window, and return the
+        """Make sure that a context's window has no text from another tenant's chats, and return the
         context. Call this before showing a window. Raises `ContextNotFound`.
 
-        Adding an API key can split one tenant into two. A quote that was allowed when it was made
-        may then cross tenants, which promise S6 in docs/promises.md forbids.
+        Recall copies excerpts only between chats of one tenant. But tenants are defined by the id
+        prefixes of API keys, so a new key can put two such chats in different tenants. The excerpts
+        are then removed here (promise S6 in docs/promises.md).
         """
         while (context := require_context(replica, context_id)).meta.sharing.received_in:
             own, quoted = self.tenants.of(context_id), _quoted(context.window_extents())
@@ -112,15 +115,19 @@ class Withdrawals(Operations):
 
     @write(On.SHARD_LEADER)
     async def withdraw_in_context(self, context_id: str, sources: list[str]) -> None:
-        """Remove from a context's window all text that it quotes from the chats whose ids are in
-        `sources`."""
+        """Remove the excerpts of other chats that recall has added to a context's window. Only
+        excerpts of the chats with ids in `sources` are removed."""
         await self._withdraw(
             self.shards.replica_for(context_id), context_id, dict.fromkeys(sources, ())
         )
 
     async def keep_finishing(self) -> None:
-        """Periodically retry unfinished cleanups in the shards that this node leads, until
-        cancelled. A cleanup removes quotes of an erased message from other chats."""
+        """Periodically finish any interrupted removal of erased text from windows. Runs until
+        cancelled.
+
+        Recall can copy a message's text into the windows of the user's other chats, so erasing the
+        message must remove those copies too. Each node does this for the shards that it leads.
+        """
         while True:
             await asyncio.sleep(FINISH_S)
             for replica in [one for one in self.shards.all() if one.machine.withdrawals]:
@@ -143,10 +150,10 @@ class Withdrawals(Operations):
 
     @write(On.SHARD_LEADER)
     async def withdraw_in_shard(self, shard: int, withdrawals: list[Withdrawal]) -> None:
-        """Remove quotes of deleted or hidden messages from one shard's windows.
+        """Remove recalled copies of erased or hidden messages from all windows in one shard.
 
-        A window can quote messages from the same user's other chats. `withdrawals` names the chats
-        that have lost messages.
+        Recall can copy a message into the windows of the same user's other chats. `withdrawals`
+        names the chats in which the originals were erased or hidden.
         """
         replica = self.shards.replica(shard)
         sources: defaultdict[RecallScope, dict[str, list[int]]] = defaultdict(dict)

@@ -26,8 +26,8 @@ Interruption = Literal["stopped", "failed", "abandoned"]
 """The reasons why a streamed answer can end before the model has finished it."""
 
 LEASE_LEVEL: Final = 3
-"""The protocol version that all nodes must support before an app may send heartbeats for a live
-answer, or stream text without saving it."""
+"""The version of the cluster's protocol that introduced leases, the locks that apps hold while they
+generate an answer. Leases are refused until the whole cluster has been upgraded to it."""
 
 LEASE_S: Final = 12
 """How many seconds an app that is streaming an answer may go without a save or a heartbeat. After
@@ -38,8 +38,8 @@ RENEW_S: Final = LEASE_S // 2
 longest that the server may hold such a request open before replying."""
 
 PIECE_CHARS_MAX: Final = 8192
-"""The maximum number of unsaved characters of a streaming answer that are relayed to its readers.
-Further text reaches them when the app next saves the answer."""
+"""An app saves a streaming answer periodically, and text written between saves is relayed live to
+readers. At most this many characters are relayed; the rest appears with the next save."""
 
 
 class Piece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -61,19 +61,21 @@ class Piece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
 
 
 class Renewal(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """A heartbeat that an app sends while it is streaming an answer, to keep its right to write
-    that answer (its lease).
+    """A heartbeat that an app sends while it streams an answer, to keep its exclusive right to
+    write that answer (its lease).
 
-    It is also a long poll. Copy `followed` and `draft_seq` from the previous response. The server
-    responds when one of them changes, when the lease ends, or after `wait_s` seconds.
+    It is also a long poll. Copy two fields from the previous response: `followed` (whether anyone
+    is watching) and `draft_seq` (the seq of the unfinished answer). The server responds when either
+    changes, when the lease ends, or after `wait_s` seconds.
     """
 
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=RENEW_S)] = 0
     followed: bool = False
     draft_seq: Count = 0
     seq: Count = 0
-    """The seq of the question being answered, or of the answer's latest message. The app repeats it
-    in each heartbeat, because a newly elected leader would not know it."""
+    """The seq of the latest message written as part of the answer, or else of the user's question.
+    The app sends it each time it reports that it is still answering, because a newly elected leader
+    would not know it."""
 
 
 LeaseStatus = Literal["held", "stopped", "lost"]
@@ -84,20 +86,27 @@ class LeaseView(msgspec.Struct, frozen=True, gc=False):
     watching."""
 
     status: LeaseStatus
-    """Whether the app may continue to write its streaming answer. `held` means that it may.
-    `stopped` means that a user has asked to stop the answer. `lost` means that its right to write
-    has expired, was released, or has passed to another worker."""
+    """Whether the app may continue to write its streaming answer.
+
+    - `held`: Yes.
+    - `stopped`: No, a user has asked to stop the answer.
+    - `lost`: No, the right to write has expired, was released, or has passed to
+      another of the app's processes.
+    """
     followed: bool = False
-    """Whether any client is watching the answer live. If none is, the writer need not send new text
-    between saves."""
+    """Whether any client is watching the answer live. If not, your app only needs to save the
+    answer, and can skip the live updates."""
     draft_seq: Count = 0
     """The seq of the message in which the streaming answer is being saved. It is 0 if there is no
     such unfinished message."""
 
 
 def with_piece(message: dict[str, Any], piece: Piece) -> dict[str, Any] | None:
-    """Return a copy of a partly saved answer with the newly streamed text in `piece` added. Return
-    None if that text is already there, or does not continue the saved text."""
+    """Return a copy of an unfinished answer (`message`), extended with newly streamed text
+    (`piece`).
+
+    Returns None if the piece adds nothing new, or does not follow on from the answer's text.
+    """
     parts = message["parts"]
     text = parts[piece.part].get("text") if piece.part < len(parts) else None
     # Pieces and saves can arrive in any order, so the message may already have the piece's text, or

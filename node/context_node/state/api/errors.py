@@ -156,13 +156,12 @@ BY_CODE: Mapping[str, type[ApiError]] = {
 
 
 class Stale(Unavailable):
-    """A write had no effect, because its context changed after the write was prepared.
+    """A write was not applied, because the context changed while the write was being processed.
 
-    The leader normally prepares the write again and retries. Otherwise the client sees
-    `Unavailable`.
+    The leader normally retries. If it gives up, the client sees `Unavailable`.
 
-    If the write holds results of tool calls that have left the window, `details["calls"]` lists
-    those calls.
+    This is also raised for a tool result whose call is no longer in the window. `details["calls"]`
+    then lists the tool calls to load before retrying.
     """
 
 

@@ -28,13 +28,13 @@ class PatchedRow(NamedTuple):
     """The value of the context's change counter (`revision`) when this message's metadata was last
     edited."""
     members: bytes
-    """The metadata fields that have been edited, as a JSON object. Each top-level field has its
-    complete new value, or null if it was removed."""
+    """The edits to a message's metadata, as a JSON object. It maps each edited top-level key to its
+    whole new value, or to null if the key was removed."""
 
 
 def row_bytes(members: bytes) -> int:
-    """Return the size of one message's metadata edits, as counted against the per-context limit.
-    That is the JSON of the edited fields (`members`) plus a fixed overhead."""
+    """Return how many bytes the edits to a message's metadata count towards the context's quota for
+    such edits. `members` is the JSON of the edited fields."""
     return ROW_BYTES + len(members)
 
 
@@ -47,11 +47,10 @@ def overlaid(appended: Mapping[str, Any], members: bytes) -> dict[str, Any]:
 
 
 def with_patch(appended: Mapping[str, Any], members: bytes, patch: Mapping[str, Any]) -> bytes:
-    """Apply a JSON merge patch to a message's metadata, and return all fields edited so far as a
-    JSON object.
+    """Apply a JSON merge patch to a message's metadata.
 
-    `appended` is the original metadata. `members` is the JSON object of the fields edited before
-    this patch.
+    Edits are stored apart from the original metadata (`appended`), as a JSON object of the changed
+    fields. `members` is that object before the patch, and the result is that object after it.
     """
     present, patched = overlaid(appended, members), msgspec.json.decode(members)
     for name, value in patch.items():

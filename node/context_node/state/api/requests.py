@@ -1,7 +1,6 @@
-"""Requests for contexts and policies, as validated values.
+"""The types that represent validated API requests for contexts and policies.
 
-The HTTP layer parses bytes into these types, and `service/` turns them into commands. Code that
-receives one relies on the ranges documented here and does not check them again.
+The HTTP layer builds them and passes them to `service/`, which does not check their values again.
 """
 
 from collections.abc import Mapping, Sequence
@@ -29,8 +28,8 @@ creates a branch in a chat, so there are several choices:
 """
 
 FOLLOW_POLICY = 0
-"""A special value of `token_budget` that means "use the policy's budget". It also resets the
-thresholds for shrinking the window to those of the policy."""
+"""A special value of `token_budget` that makes a context use its policy's budget and compaction
+thresholds."""
 
 
 class Append(msgspec.Struct, frozen=True, gc=False):
@@ -51,11 +50,11 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     """The model for the context, if this append creates it."""
     model_family: str | None = None
     parent: MessageName | None = None
-    """The seq or id of the message after which to append, or 0 to start the chat over. Naming an
-    earlier message creates a branch. None continues the current branch."""
+    """The seq or id of the message to continue from. Any messages after it are set aside, as when a
+    user edits an earlier question. None appends at the end, and 0 starts the chat over."""
     replaces: MessageName | None = None
-    """The seq or id of a message that the user edits or regenerates. The new messages take its
-    place on a new branch of the chat. Use either this or `parent`."""
+    """The seq or id of the message to edit or regenerate. The appended messages take its place, and
+    the original is kept as an alternative version. Cannot be combined with `parent`."""
     recall: bool | None = None
     """Whether to search for older messages that are relevant to the new user message, and quote
     them in the window. None lets the policy decide."""
@@ -70,14 +69,14 @@ class Append(msgspec.Struct, frozen=True, gc=False):
 
 
 class ChooseBranch(msgspec.Struct, frozen=True):
-    """A request to switch to another branch of a chat. Branches arise when a message is edited or
-    an answer is regenerated.
+    """A request to switch to another branch of a chat. Editing a message or regenerating an answer
+    starts a new branch, and keeps the old one.
 
-    `relation` says which message becomes the last one of the chat:
+    `relation` says where the chat ends after the switch:
 
-    - `head`: `message` itself.
-    - `before`: the parent of `message`.
-    - `through`: the newest descendant of `message`.
+    - `head`: at `message`.
+    - `before`: just before `message`.
+    - `through`: at the newest message of any branch that contains `message`.
     """
 
     relation: Literal["head", "before", "through"]
@@ -106,14 +105,15 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     """The client's If-None-Match header."""
     if_version: int | None = None
     at_version: int | None = None
-    """The version of the window to read, or None for the current one."""
+    """Set this to read the window as it was at an earlier version number of the context. None reads
+    the current window."""
     local: int | None = None
     """Allows a possibly stale read from this node's replica instead of the leader. The value is the
     oldest version of the context that the client accepts, so 0 accepts any. None reads from the
     leader."""
     nearest: Literal["earlier", "later"] | None = None
-    """Which way to look for a substitute if the requested version of the window is no longer
-    available. None allows no substitute."""
+    """If the client asks for a past window that is no longer available, return the nearest earlier
+    or later one instead. None turns this fallback off."""
     has_references: bool = False
     """Whether files are returned as URL paths instead of inline content."""
     has_segments: bool = True
@@ -133,12 +133,13 @@ class Delta(msgspec.Struct, frozen=True, gc=False):
 
     message_id: str
     base_version: int
-    """The context's version as returned by the previous save of this streaming message. It tells
-    the server which saved text the new text is to be added to."""
+    """The `version` that the server returned when this message was last saved. The new text
+    continues the text saved then."""
     changes: Sequence[NewText]
     open: bool = True
     window_version: int | None = None
-    """The version of the window that the model read to write this message."""
+    """The `version` of the window that the app sent to the model to generate this message. It
+    records what the model saw."""
     message_bytes_max: int = 1 << 20
     metadata_bytes_max: int = 16 << 10
 
@@ -187,17 +188,17 @@ class PutContext(msgspec.Struct, frozen=True):
 class CallSettings(msgspec.Struct, frozen=True):
     """Settings, such as the model and budget, that a client sends along with an append or a read.
 
-    A new context takes them as its permanent settings. For an existing context, they apply only
-    until another request sends different ones. The exceptions are `retention` and
-    `default_metadata`, which are always permanent.
+    If the request creates the context, they become its own settings. Otherwise they are a temporary
+    override, which lasts until another request sends different ones. `retention` and
+    `default_metadata` are always saved permanently.
     """
 
     given: PutContext | None = None
     """The settings (model, budget and so on) that the request contains. None if the client sent
     only a hash of settings that it had sent before."""
     hash: str = ""
-    """A hash that the client computed of its settings, which later requests can send in place of
-    the full settings. Empty if the client sent no hash."""
+    """The client's hash of the settings in its request, such as the model and budget. Later
+    requests can send just the hash instead of repeating the settings. Empty if none was sent."""
 
 
 class PatchMetadata(msgspec.Struct, frozen=True):
@@ -213,8 +214,8 @@ class Usage(msgspec.Struct, frozen=True):
 
     input_tokens: int
     used_tokens: int | None = None
-    """The store's own token count for the window that was sent to the model, to compare with the
-    provider's count. None means the count of the current window."""
+    """Context Store's token count for the window that the model received, to compare with the
+    provider's count. If None, the context's current window is assumed."""
     key: str | None = None
     is_sum: bool = False
     """True if the provider ran the model several times for one request and reported the total as
@@ -238,8 +239,8 @@ class Compact(msgspec.Struct, frozen=True):
     if_version: int | None = None
     rebuild: bool = False
     replace_system: bool = False
-    """Whether a compaction that replaces the start of the window may also replace the system
-    prompt. If false, system messages in `replacement` become user messages."""
+    """Whether this compaction replaces the system prompt too. If false, the prompt stays, and any
+    new system messages in `replacement` become user messages."""
     key: str | None = None
     if_incarnation: int | None = None
     """Fail unless the context's `incarnation` has this value. None skips the check.
@@ -300,8 +301,11 @@ class ListContexts(msgspec.Struct, frozen=True):
 
 
 class PutPolicy(msgspec.Struct, frozen=True):
-    """A request to create or replace a named policy. A budget, ratio or tokenizer of None means the
-    cluster's default. `instructions` and `tools` are JSON, or empty for none."""
+    """A request to create or replace a named policy.
+
+    `token_budget`, `trigger_ratio`, `target_ratio` and `tokenizer` take the cluster's defaults if
+    None. `instructions` and `tools` hold JSON, or are empty if unset.
+    """
 
     strategy: str
     config: Mapping[str, Any] = {}

@@ -13,11 +13,11 @@ from context_node.state.api.searches import RecallResult
 class Appended(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=1):
     """The result of an append: the seqs of the new messages, and the context's new version.
 
-    `forced` is true if the policy expects the client to shorten the window, but the store had to
-    drop messages itself to meet the token budget.
-
-    `budget` is the context's (token budget, tokenizer). It is set only for requests with
-    `create=true`.
+    Attributes:
+        forced: Whether messages had to be dropped from a full window, although the
+            policy leaves compaction to the client.
+        budget: The context's (token budget, tokenizer), if the request had
+            `create=true`.
     """
 
     first_seq: int
@@ -70,8 +70,8 @@ class NodeNumber(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class Begun(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """Confirms that an attempt to summarize a window has been registered. `number` identifies the
-    attempt, and `version` is the window's version at its start."""
+    """The result of `BeginRun`, the Raft command that records the start of an attempt to summarize
+    a window. It has the attempt's `number`, and the window's `version` at that moment."""
 
     number: int
     version: int

@@ -19,11 +19,9 @@ Coverage = Literal["off", "complete", "partial", "unavailable"]
 
 
 def least_coverage(parts: Iterable[Coverage]) -> Coverage:
-    """Return the worst coverage among several searches whose results are being merged.
-
-    Coverage says how fully a search could use embeddings. For example, `complete` and `partial`
-    give `partial`.
-    """
+    """Return how fully a merged search could use embeddings: the worst status among its parts. For
+    example, if all messages had embeddings in one part (`complete`) but only some in another
+    (`partial`), the result is `partial`."""
     return max(parts, key=get_args(Coverage).index, default="off")
 
 
@@ -82,8 +80,11 @@ PROFILE_CHARS_MAX, ENTRY_CHARS_MAX = 4_000, 500
 
 
 class Source(msgspec.Struct, frozen=True):
-    """Identifies the message that a quote or a remembered fact about a user came from. A fact may
-    be based on anything in that chat up to this message."""
+    """A reference to the message from which recalled text was taken.
+
+    It also records where a fact about a user was learned. In that case it stands for the whole chat
+    up to this message.
+    """
 
     context_id: str
     seq: Seq
@@ -92,9 +93,9 @@ class Source(msgspec.Struct, frozen=True):
 class ProfileEntry(msgspec.Struct, frozen=True):
     """A fact that is remembered about a user across chats.
 
-    `sources` says where the fact was learned or corrected. Each source is a context id and that
-    context's last seq at the time. Erasing or purging any of its messages up to that seq also
-    erases the fact.
+    `sources` lists the chats in which the fact was learned or corrected, each as a context id and
+    its last seq at the time. If a message up to that seq is erased or purged from such a chat, the
+    fact is erased too.
     """
 
     id: Seq
@@ -135,8 +136,8 @@ These are the reasons why it may quote nothing:
 """
 
 TOKENS_MAX = 32_000
-"""The maximum tokens of older messages that may be quoted in a window for one user question. It is
-limited because the quotes are stored with the context."""
+"""The most tokens that recall may add to a window for one question. There is a limit because the
+added text is stored with the context."""
 
 
 class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -173,14 +174,14 @@ class RecallResult(msgspec.Struct, frozen=True, omit_defaults=True):
     other_contexts: tuple[str, ...] = ()
     """The ids of the user's other chats from which messages were quoted in this chat's window."""
     partial: bool = False
-    """True if the store looked for relevant messages in the user's other chats, but had to skip
-    some chats. That happens if a chat keeps changing, or if its shard is slow or unavailable."""
+    """True if recall could not search all of the user's other chats. A chat is skipped if it keeps
+    changing, or if its shard is slow or unavailable."""
     profile: Literal["added", "no_room"] | msgspec.UnsetType = msgspec.UNSET
     """Whether the facts remembered about the user were added to the window. `no_room` means that
     they did not all fit, so none were added."""
 
 
 def skipped(reason: Skipped) -> RecallResult:
-    """Build the result for a question for which no old messages were brought back into the window.
-    `reason` says why, such as "no_match"."""
+    """Build the result of a recall that added no earlier messages to the window. `reason` says why,
+    such as "no_match"."""
     return RecallResult((), 0, reason)

@@ -1,4 +1,4 @@
-"""The tokens that providers charged for messages, and their sums by model."""
+"""Tracks the token usage that model providers report, per message and in totals per model."""
 
 from typing import Final
 
@@ -23,7 +23,8 @@ class Payer(msgspec.Struct, frozen=True, gc=False, array_like=True):
     prefix: str = ""
     """Identifies the tenant, by the prefix with which all of its context ids begin."""
     key_id: str = ""
-    """The id of the API key, or empty if the store called the model itself."""
+    """The id of the API key to which a model call's token usage is attributed. Empty if Context
+    Store made the call itself."""
 
 
 def add_usage(sums: Sums, usage: TokenUsage, sign: int = 1) -> Sums:

@@ -112,8 +112,8 @@ class ContextView(msgspec.Struct, frozen=True):
     last_message_at: Timestamp | None
     preview: str | None
     own_settings: JsonObject
-    """The context's permanent settings, without the overrides that an append or a read can send.
-    The budget and tokenizer are omitted if they are only the model's defaults."""
+    """The context's permanent settings, which apply unless a request sends settings of its own. The
+    budget and tokenizer are omitted if they come from the model's defaults."""
     model: str | UnsetType = UNSET
     model_family: str | UnsetType = UNSET
     model_known: bool | UnsetType = UNSET
@@ -129,8 +129,8 @@ class ContextView(msgspec.Struct, frozen=True):
     """Clearing a context hides its earlier messages from the model. This is the seq up to which the
     context has been cleared."""
     withheld_seq: Count | UnsetType = UNSET
-    """Messages up to this seq are never quoted in the user's other chats, because they may mention
-    a remembered fact that has since been deleted or corrected."""
+    """Recall never adds messages up to this seq to the windows of the user's other chats. They may
+    mention a fact about the user that has since been deleted or corrected in the store's memory."""
 
 
 class StoredContext(NamedTuple):
@@ -168,8 +168,8 @@ class NamedPolicyView(msgspec.Struct, frozen=True):
     retention: Retention | UnsetType = UNSET
     recall: Recall | UnsetType = UNSET
     retention_begins_at: Timestamp | UnsetType = UNSET
-    """Setting a retention period on a policy does not delete existing contexts at once, so that a
-    mistake can be undone. This is the time from which they can be deleted."""
+    """The earliest time at which this policy's retention period can delete existing contexts. A
+    newly set period takes effect after a delay, so that a mistake can be undone."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,9 +207,11 @@ class Explained(msgspec.Struct, frozen=True):
     - `state`: what happened to the messages.
     - `version`: the window version in which it happened.
     - `reason`: the limit or request that caused it.
-    - `question_seq`: for quoted messages, the later question that they help to answer.
-    - `identifiers`, `notes`: for dropped or shortened messages, the details that the window keeps.
-    - `saved_tokens`: for compressed messages, the number of tokens saved.
+    - `question_seq`: the user message for which recall brought them back.
+    - `identifiers`: values, such as ids and URLs, that the window kept when the messages
+      were dropped or shortened.
+    - `notes`: sentences that the window kept from them.
+    - `saved_tokens`: the tokens saved by compressing them.
     """
 
     from_seq: Seq
@@ -243,9 +245,10 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     """The most recent version in which existing content of the window changed, for example because
     old messages were dropped. It is 0 if messages have only ever been appended."""
     rewrites: tuple[Rewrite, ...] | UnsetType = UNSET
-    """The ranges of messages whose preceding text may have changed since they were written, for
-    example through a summary. Some providers reject the model's reasoning in such messages. Each
-    entry is [first seq, last seq, window version of the change]."""
+    """The messages before which the window may have changed since they were written, as `[first
+    seq, last seq, window version of the change]` ranges. For example, a summary may have replaced
+    the start of the chat. This matters because some providers reject a model's reasoning blocks
+    once the text before them has changed."""
     over_budget_reason: str | UnsetType | None = UNSET
     forced: bool | UnsetType = UNSET
     model: str | UnsetType = UNSET
@@ -254,9 +257,9 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     warnings: list[str] | UnsetType = UNSET
     explanation: list[Explained] | UnsetType = UNSET
     stale_thinking: list[Seq] | UnsetType = UNSET
-    """The seqs of messages whose reasoning is no longer valid, because earlier messages have
-    changed. The model would reject that reasoning, so every format except `parts` omits it. This
-    field is present only if you read with `explain`."""
+    """The seqs of messages whose reasoning (thinking) blocks the model would reject, because
+    earlier messages have changed. These blocks are omitted, except in Context Store's own message
+    format, `parts`. Present only if you read the window with `explain`."""
     cache_breakpoints: str | UnsetType = UNSET
     """Which provider's style of prompt cache breakpoints the model accepts, such as `anthropic`.
     Present only if you read with `explain`."""
@@ -264,7 +267,9 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     tools_tokens: Count | UnsetType = UNSET
     base: str | UnsetType = UNSET
     """Identifies this window. Send it as `base` with your next read to get only what has changed.
-    Present only if this request had a `base` too."""
+
+    Present only if the request has the `base` parameter, so start with `base=none`.
+    """
     keep: dict[str, int | bool] | UnsetType = UNSET
     """If you asked only for the changes since your last read, this says how to rebuild each field
     of the window. For example, `{"messages": 8, "tools": true}` means: keep your first 8 messages,
@@ -281,9 +286,11 @@ class WindowJson(msgspec.Struct, frozen=True, array_like=True):
     etag: str
     version: int
     file_keys: frozenset[str] = frozenset()
-    """The marker strings that identify placeholders for attached files in the window's JSON. They
-    keep user text that looks like a placeholder from being replaced with a file. See
-    `file_stubs`."""
+    """Random secrets that prove that a file placeholder in the window's JSON is genuine.
+
+    Placeholders are replaced with the attached files when the response is sent. Only those with one
+    of these secrets count, so a user cannot forge one.
+    """
 
     @property
     def body(self) -> bytes | None:
@@ -293,19 +300,24 @@ class WindowJson(msgspec.Struct, frozen=True, array_like=True):
 
 
 class TrialResult(msgspec.Struct, frozen=True):
-    """The result of simulating a policy on a conversation. `used_tokens` is the size of the
-    resulting window, and `leaves` lists the ranges of messages that it leaves out."""
+    """The result of trying out a policy on a conversation.
+
+    `used_tokens` is the size of the window that the policy would produce. `leaves` lists the ranges
+    of messages that the policy would drop.
+    """
 
     used_tokens: Count
     over_budget: bool
     leaves: Ranges
     summarized: list[tuple[int, int]]
-    """The seq ranges of the messages that were replaced in the window, for example by a summary."""
+    """The messages that the policy being tested would replace, for example with a summary. Each
+    entry is a range: the first and the last seq."""
     rewrites: Annotated[int, Meta(ge=0)]
-    """The number of times that the simulated window changed other than by an append, for example by
-    dropping old messages."""
+    """How many times the previewed policy changed the window's existing content, for example by
+    dropping old messages. Appends do not count."""
     stable_share: Annotated[float, Meta(ge=0, le=1)]
-    """The share of all input tokens that a prompt cache could serve from the previous call."""
+    """The estimated prompt cache hit rate under the previewed policy: the share of all input tokens
+    that could be reused from the preceding model call."""
     window: Annotated[bytes, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
 
 

@@ -1,1 +1,1 @@
-"""Applies commands to the state of a shard."""
+"""Applies committed Raft commands, such as appending a message, to the state of a shard."""

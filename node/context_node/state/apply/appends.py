@@ -94,37 +94,44 @@ _BLANKS = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
 
 
 class Growth(NamedTuple):
-    """Describes an append in which a client resends a stored message that is still streaming,
-    either to update it or to add messages after it."""
+    """Describes how an append request overlaps with messages that are already stored.
+
+    While an answer is streaming, a client may send it repeatedly, with more content or with new
+    messages after it.
+    """
 
     rows: list[IdRow]
-    """The seq, version and content hash of each message in this append that is already stored."""
+    """The stored seq, content hash and other details of each message that the client has sent again
+    in this append."""
     position: int | None
-    """An append can update an answer that is still streaming. This is that answer's index in the
-    append's list of messages, or None if nothing is updated."""
+    """The index of the message in this append request that updates an answer that is still
+    streaming, or None if no message does."""
 
 
 class Thinking(NamedTuple):
-    """Tracks how much of the reasoning in an unfinished answer is out of date ("overtaken").
+    """Tracks which reasoning blocks of a streaming answer can no longer be sent back to the model.
 
-    An agent's answer can span several model calls. If the window is shortened between two of them,
-    Claude rejects the reasoning from the earlier calls.
+    An agent's answer can span several model calls. If the window is compacted between two calls,
+    Claude rejects the reasoning from before the compaction.
     """
 
     window_version: int
-    """The version of the most recent window that the model was given while it wrote this answer."""
+    """The version number of the window that was sent in the latest model call. An agent may make
+    several calls for one answer."""
     overtaken_call: str | None = ""
-    """The id of the tool call that an agent's answer had reached when the window was compacted. The
-    model's reasoning up to that call is no longer valid.
+    """The id of the last tool call that the model made in this answer before the window was
+    compacted. Claude rejects reasoning from before a compaction, so the reasoning up to this call
+    is unusable.
 
-    "" means that all of the answer's reasoning is valid, and None that none of it is.
+    Special values: "" if all the reasoning is usable, and None if none is.
     """
 
     def overtaken_in(self, message: PreparedMessage) -> int:
-        """Return how many of an answer's leading content blocks predate the window's last
-        compaction or edit.
+        """Return how many content blocks at the start of `message` were written before the window
+        was last compacted or edited.
 
-        This matters because Claude rejects reasoning that it wrote before the prompt was changed.
+        An agent's answer can span several model calls. If the window is shortened between two
+        calls, Claude rejects the reasoning blocks from the earlier ones.
         """
         if self.overtaken_call == "":
             return 0
@@ -185,8 +192,10 @@ def append(state: ShardState, index: int, command: AppendMessages, found: Found)
 
 
 def _create_context(state: ShardState, index: int, command: AppendMessages) -> Context:
-    """Create the context that an append is addressed to, when it does not exist yet. Raises
-    `ApiError` and creates nothing if the append did not ask for this or is invalid."""
+    """Create a missing context for an append with `create=true`.
+
+    Raises `ApiError`, and creates nothing, if the append lacks that option or is invalid.
+    """
     if command.create is None or (command.parent is not None and command.parent.seq):
         raise not_found(command.context_id)
     check_guards(command, 0, 0)
@@ -273,10 +282,10 @@ def _revise(
 
 
 def _prepare_revision(context: Context, row: IdRow) -> tuple["FormerRevision", Window]:
-    """Prepare to update the streaming message that `row` identifies.
+    """Prepare to save a newer version of the streaming message that `row` identifies.
 
-    Returns `(the message's state before the update, the window to update)`. If the message was last
-    in the window, it is left out, so that its new version can be appended.
+    Returns the message's current state and the window. If the window ended with this message, the
+    returned window omits it, so that the caller can append the new version.
     """
     meta, window, seq = context.meta, context.window, row.seq
     opened, (_, body, encoded) = meta.open_message(seq), context.recent_row(seq)
@@ -314,17 +323,18 @@ def _prepare_revision(context: Context, row: IdRow) -> tuple["FormerRevision", W
 
 
 def _check_found(command: AppendMessages, missing: list[str]) -> None:
-    """Raise `Stale` if an append has results for old tool calls that have not been looked up yet.
+    """Check that an append of tool results comes with the earlier tool calls that they answer.
 
-    `missing` has the ids of the calls that are not in the window. The error makes the leader search
-    the chat's history for them and retry.
+    `missing` has the ids of the calls that are not in the window. If `command.found` lacks any of
+    them, this raises `Stale`, which makes the leader look them up in the history and retry.
     """
     if not {found.call_id for found in command.found}.issuperset(missing):
         raise Stale("A tool call has left the window.", calls=missing)
 
 
 def _return_calls(context: Context, command: AppendMessages, missing: list[str]) -> list[int]:
-    """Put dropped tool calls back into the window when their results arrive.
+    """Put tool calls back into the window if they left it before their results arrived. A model
+    needs to see each result with its call.
 
     `missing` lists the ids of those calls. Returns the seqs of the messages that contain the
     restored calls.
@@ -346,8 +356,8 @@ def _return_calls(context: Context, command: AppendMessages, missing: list[str])
 
 
 class FormerRevision(NamedTuple):
-    """What an unfinished message, such as a streaming answer, looked like just before an append
-    replaces its content."""
+    """The previous state of a message that is being updated, such as a streaming answer that is
+    saved again with more text."""
 
     row: IdRow
     opened: OpenMessage
@@ -362,19 +372,19 @@ class FormerRevision(NamedTuple):
     """Whether a streaming message belongs in the window after an update to its content. False if,
     for example, it was already dropped to make room."""
     is_rewritten: bool
-    """Whether this update of a streaming message counts as an edit of the window rather than an
-    append. It does, for example, if newer messages already follow it in the window."""
+    """Whether updating this streaming message changes earlier content of the window, instead of
+    only extending its end. That happens, for example, if newer messages already follow it."""
     items: int
-    """How many entries were removed from the window's end to make way for a streaming message's new
-    content."""
+    """The number of window entries that were removed when a streaming message's old content was
+    taken out, to be replaced by its new content."""
     shortened: MessageItem | None
-    """The window's shortened copy of the message that is being updated, or None if it was not
-    shortened. The message's new version gets the same cuts."""
+    """The previous version of a streaming message as compaction shortened it, or None if it was not
+    shortened. Used to shorten the new version in the same way."""
 
 
 class Resent(NamedTuple):
-    """The range of already stored messages that an append has sent again, for example to update a
-    streaming answer. `tokens` counts only the unchanged ones."""
+    """The range of stored messages that a client has sent again, for example to update a streaming
+    answer. `tokens` is the token count of the messages that were resent without changes."""
 
     first_seq: int
     last_seq: int
@@ -392,9 +402,10 @@ def _carry_out_append(
     """Store the messages of a validated append, and compact the window if necessary.
 
     Args:
-        late: The seqs of old tool calls that were put back into the window for this append.
+        late: The seqs of tool calls that had left the window, and were put back because
+            their results have now arrived.
         former: If the append updates a streaming message, that message's previous state.
-        resent: Any messages that the client has sent again although they are already stored.
+        resent: Any messages in the request that were already stored.
     """
     meta, window = context.meta, context.window
     has_left_scope = meta.sharing.received_in is not None and state.leave_scope(context)
@@ -450,12 +461,11 @@ def _compact_after_append(
     former: FormerRevision | None,
     earlier_ms: int,
 ) -> tuple[Outcome, RecallResult | None]:
-    """Fit the window to its budget after `items` were appended. If requested, also quote older
-    messages that are relevant to the new question.
+    """Fit the window to its budget after `items` were appended, and apply recall if the command
+    asks for it. Returns `(compaction outcome, recall result or None)`.
 
-    `earlier_ms` is the time of the previous message, or 0.
-
-    Returns `(how the window was shortened, what was quoted or None)`.
+    `earlier_ms` is the time of the previous message, or 0. It is used to detect a pause in the
+    chat.
     """
     position = None if command.recall is None else question_position(command.messages)
     # The last revision of an open message has its place in the window already.
@@ -478,12 +488,13 @@ def _add_messages(
     former: FormerRevision | None,
     late: list[int],
 ) -> list[MessageItem]:
-    """Add the command's messages to the chat's history and window, and return their window entries.
+    """Add the command's messages to the chat's history and window, and return them as window items.
 
-    If the command updates a streaming message, `former` is that message's previous state.
-
-    Some messages, such as delayed tool results, go into the middle of the window. The seqs that
-    this affects are appended to `late`.
+    Args:
+        former: If the command updates a streaming message, that message's previous state.
+        late: An output list of the seqs at which the window changed before its end. For
+            example, a delayed tool result is placed next to its call, and the call's seq
+            is added here.
     """
     meta, window, items = context.meta, context.window, []
     first_seq, replaced = meta.last_seq + 1, former
@@ -533,10 +544,10 @@ def _charge(
     message: PreparedMessage,
     former: FormerRevision | None,
 ) -> None:
-    """Add the tokens that the provider billed for an answer to the usage statistics. `former` is
-    the previous save of a streaming answer, whose tokens are not counted twice.
+    """Add an answer's billed tokens to the usage statistics.
 
-    Call this before adding the answer to the window, because it also measures the window that the
+    A streaming answer is saved repeatedly, so only the increase since its previous save (`former`)
+    counts. Call this before the answer joins the window, while the window is still the one that the
     model saw.
     """
     usage = message.usage
@@ -551,11 +562,12 @@ def _charge(
 
 
 def _saved_tokens(context: Context, billed: int, own: int) -> int:
-    """Estimate how many input tokens were saved by sending the model the window instead of the
-    whole chat.
+    """Estimate the input tokens saved by sending the model the window instead of the whole chat.
 
-    `billed` is the provider's count of input tokens. `own` is how many tokens of the model's answer
-    are already stored, and must not be counted as input.
+    Args:
+        billed: The input tokens that the provider reported for the call.
+        own: The tokens of the call's answer that are already stored in the chat.
+            They are subtracted, because they were not part of the input.
     """
     meta, preamble = context.meta, extra_tokens(context.meta)
     window = whole = context.window.tokens - own
@@ -577,11 +589,11 @@ def _note_provider_summary(context: Context, item: Item) -> None:
 def _mark_changes(
     state: ShardState, context: Context, former: FormerRevision | None, late: list[int]
 ) -> None:
-    """Record which earlier messages an append has changed, so that an outdated summary cannot
-    replace them later.
+    """Record which existing messages an append has changed. A summary that was started before the
+    change must not replace them.
 
-    `former` is the streaming message that the append updated, if any. `late` has the seqs of other
-    changed messages, such as a tool call that has only now got its result.
+    `former` is the previous state of an updated streaming message, if any. `late` has the seqs of
+    other changed messages, such as an old tool call whose result has just arrived.
 
     Also marks abandoned streaming messages as final.
     """
@@ -607,12 +619,14 @@ def _note_extension(
     former: FormerRevision | None,
     needs_record: bool,
 ) -> None:
-    """Update a window's bookkeeping after the messages `added` were appended to its end.
+    """Record that messages were appended to a window, and save a snapshot of the window if it could
+    not be rebuilt from the chat's history.
 
     Args:
-        items_before: The window's length without them.
-        former: The previous state of a streaming message, if the append updated one.
-        needs_record: Whether to force a snapshot, from which this window can be rebuilt later.
+        added: The appended messages.
+        items_before: The window's length before the append.
+        former: If the append updated a streaming message, that message's old state.
+        needs_record: Save a snapshot in any case.
     """
     meta, window, first_seq = context.meta, context.window, added[0].seq
     context.note_joined(items_before, 0 if former is None else former.items)
@@ -638,10 +652,12 @@ def _record_message(
     former: FormerRevision | None,
     precedes: int,
 ) -> MessageItem:
-    """Store a message in the chat's history, and return it as a window entry.
+    """Store a message in the chat's history, and return its entry for the window.
 
-    When updating an existing message, pass its previous state as `former`. `precedes` is normally
-    0. For an answer that was overtaken by a newer user message, it is that message's seq.
+    Args:
+        former: The message's previous state, if this is an update.
+        precedes: Usually 0. If `message` is an answer and the user wrote again while
+            it was being generated, the seq of that user message.
     """
     meta, history = context.meta, context.meta.history
     fields, digest, pinned = message.fields, message.digest, message.pinned
@@ -699,10 +715,10 @@ def _record_message(
 def _place_in_history(
     meta: ContextMeta, message: PreparedMessage, former: FormerRevision | None
 ) -> tuple[int, int, bool]:
-    """Assign a message its place in the chat's history. Return (its seq, its parent's seq, whether
-    it is part of the system prompt).
+    """Give a message its position in the chat's history. Return (its seq, the seq of the message
+    that it follows, whether it is part of the system prompt).
 
-    If `former` is given, the message is an update of an existing one, and keeps that one's place.
+    When updating an existing message, pass its old state as `former`. It then keeps its position.
     """
     history = meta.history
     if former is None:
@@ -731,9 +747,8 @@ def _place_in_history(
 def _undo_former_revision(
     state: ShardState, context: Context, former: FormerRevision, new: PreparedMessage
 ) -> None:
-    """Undo the bookkeeping for a streaming message's old content, just before `new` replaces it.
-    This subtracts its size and tokens from the context's totals, and detaches the files that it no
-    longer has."""
+    """Subtract a streaming message's old content from the context's size and token totals, before
+    `new` replaces it. Also detach any files that `new` does not have."""
     meta, history = context.meta, context.meta.history
     meta.opened.remove(former.opened)
     history.size_bytes -= former.size_bytes
@@ -760,16 +775,16 @@ def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
 def _window_version_fields(
     version: int, message: PreparedMessage, former: FormerRevision | None
 ) -> bytes:
-    """Return JSON fields that record which window a model's answer was based on.
+    """Return extra JSON fields for an answer, which later tell whether its reasoning can be sent
+    back to the model.
 
-    A model's reasoning blocks become invalid when the window before them changes. Two optional
-    fields are stored with the answer to detect that:
+    Claude rejects reasoning if the messages before it have changed. Either field may be absent:
 
-    - `window_version`: the version of the window that the model was given.
-    - `overtaken`: how many of the answer's content blocks were written before such a change.
+    - `window_version`: the context's version when the model's prompt was read.
+    - `overtaken`: how many of the answer's leading content blocks are already outdated.
 
     `version` is the context's version after this append. `former` is the previous save of a
-    streamed answer, if any.
+    streaming answer, if any.
     """
     thinking = None if former is None else former.thinking
     answered, fields = message.window_version, b""
@@ -791,11 +806,11 @@ def _window_version_fields(
 def find_growth(
     meta: ContextMeta, messages: Sequence[PreparedMessage], rows: Mapping[str, IdRow], now_ms: int
 ) -> Growth | None:
-    """Check whether an append continues a streaming message. If so, return the stored messages that
-    it repeats and which of them changed. Otherwise return None.
+    """Detect an append that continues a streaming message. A client does this by resending the
+    message's id, with new content or with further messages after it.
 
-    A client continues a message by sending its id again, with new content or followed by new
-    messages. `rows` maps the repeated ids to their stored records.
+    `rows` holds the stored record of each resent id. The result lists those records, and says which
+    message has changed, if any. Returns None for any other append, including a retry.
     """
     known = [rows[each.id] for each in messages[: len(rows)] if each.id in rows and each.id]
     # The known messages must come first in the append, and be consecutive on their branch.
@@ -811,8 +826,8 @@ def find_growth(
 
 
 class _Revision(msgspec.Struct):
-    """The fields of a stored answer that tell whether the window has changed since the model wrote
-    that answer."""
+    """A partial schema for decoding a stored assistant message. It reads only the fields needed to
+    tell whether the window has changed since the model saw it."""
 
     window_version: int = 0
     overtaken: int = 0
@@ -822,10 +837,10 @@ _revisions = msgspec.json.Decoder(_Revision)
 
 
 def read_thinking(window: Window, own: Sequence[MessageItem], row: IdRow) -> Thinking:
-    """Work out how much of a streaming answer's reasoning was written before the window was last
-    compacted or edited. Claude rejects such reasoning if it is sent back.
+    """Find the reasoning in a streaming answer that can no longer be sent back to the model.
 
-    `row` identifies the answer, and `own` holds its entries in the window.
+    Claude rejects reasoning if the messages before it have changed, as in a compaction. `row`
+    identifies the answer, and `own` is the answer as it appears in `window`.
     """
     if (item := next(iter(own), None)) is None:  # It is blank, or has left the window.
         return Thinking(row.version - 1, None if row.version <= window.rewritten_version else "")
@@ -839,10 +854,10 @@ def read_thinking(window: Window, own: Sequence[MessageItem], row: IdRow) -> Thi
 def without_message(window: Window, seq: int) -> tuple[Window, bool]:
     """Copy a window without its newest message, `seq`, so that an updated version can be appended.
 
-    Returns `(copy, whether earlier entries changed too)`. They change, for example, when a tool
-    call loses its result.
+    Returns `(copy, changed)`. `changed` is true if the removal affected the rest of the window, for
+    example by leaving a tool call without its result.
 
-    Call `window.unload_closed(seq)` first, or the message may not be found.
+    The caller must call `window.unload_closed(seq)` immediately before.
     """
     items, unloaded = window.recent, window.unloaded.totals.count
     before = window.count_before(seq) - unloaded

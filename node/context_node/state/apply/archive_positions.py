@@ -66,8 +66,8 @@ def note_archived(state: ShardState, command: NoteArchived) -> None:
 
 
 def bring_back(state: ShardState, context: Context, restored: Iterable[StoredMessage]) -> None:
-    """Store archived messages locally again if they have returned to the window, because windows
-    are read from the node's own database."""
+    """Store messages fetched from the archive (`restored`) in the node's database again, if the
+    context's window includes them. Windows are read only from that database."""
     trimmed = context.meta.archive.trimmed_seq
     if not trimmed:
         return

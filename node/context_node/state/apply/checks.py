@@ -152,18 +152,20 @@ def check_unevictable(window: Window, command: AppendMessages, *, is_beginning: 
 
 
 def model_basis(config: Config) -> Basis:
-    """Return the model and tokenizer in `config`, to record in a command how its tokens were
-    counted. The command is rejected if the context has switched to others by the time it is
-    applied."""
+    """Return a record of the model and tokenizer that a context's settings (`config`) specify.
+
+    A write carries this record along with its token counts. If the context changes its model or
+    tokenizer before the write is applied, the write is rejected as stale.
+    """
     return Basis(config.tokenizer, config.model)
 
 
 def window_basis(context: Context) -> Basis:
-    """Return a fingerprint of a context's state, with which a prepared window change can be refused
-    if it has become stale.
+    """Return a fingerprint that changes when a context's window is compacted or edited, or its
+    model is switched. Merely appending messages does not change it.
 
-    The fingerprint changes if the window is compacted or edited, or the model is switched. Plain
-    appends do not affect it.
+    An update to the window carries the fingerprint that it was computed from, and is refused if
+    that no longer matches.
     """
     meta = context.meta
     return Basis(
@@ -172,18 +174,18 @@ def window_basis(context: Context) -> Basis:
 
 
 def version_basis(context: Context) -> Basis:
-    """Return a precondition that rejects a command if the window has changed in any way since this
-    call.
+    """Return a precondition for a Raft command: the context's window must still be exactly as it is
+    now.
 
-    Commands with new token counts for the whole window need this, because even an append makes
-    those counts incomplete.
+    Use it when even an append would invalidate the command, as when the command carries a token
+    count for every message.
     """
     return replace(window_basis(context), version=context.meta.version)
 
 
 def check_basis(context: Context, basis: Basis) -> None:
-    """Raise `Stale` if the context no longer matches `basis`, the state that the leader saw when it
-    built a Raft command."""
+    """Raise `Stale` if a context has changed between the preparation of a write and its execution.
+    `basis` holds the values that the write assumed, such as the model and tokenizer."""
     meta = context.meta
     if (
         basis.tokenizer != meta.config.tokenizer

@@ -1,9 +1,7 @@
-"""Applies the Raft commands that add text to a streaming message without resending all of it.
+"""Applies the Raft command that adds text to a streaming message without resending all of it.
 
-Only release 0.2 writes these commands, so this module can go when support for 0.2 ends.
-
-The commands may overestimate how many tokens the message would have if it were truncated.
-`count_cuts` corrects that later.
+Only release 0.2 writes that command, so this module can go when support for 0.2 ends. Some of the
+command's token counts are estimates, which `count_cuts` corrects later.
 """
 
 from msgspec.structs import replace
@@ -26,13 +24,13 @@ from context_windows.window.items import message_items
 def check_base(
     context: Context, row: IdRow | None, base_version: int, delta_digest: bytes, now_ms: int
 ) -> Appended | None:
-    """Check a request to add text to a streaming message.
+    """Validate a request to add text to a streaming message.
 
-    Returns None if the request may proceed. If its hash (`delta_digest`) shows that it is a retry,
-    returns the original result.
+    Returns None for a valid new request. For a retry, recognized by the request hash
+    `delta_digest`, returns the first attempt's result.
 
-    Raises `ApiError` if the message is missing or finished, or if the client's version of it
-    (`base_version`) is not the latest.
+    Raises `ApiError` if the message is missing, is finished, or was not last saved at
+    `base_version`.
     """
     if row is None:
         raise MessageNotFound("No message of this context has this id; append it first.")
@@ -88,10 +86,10 @@ def grow(state: ShardState, index: int, command: GrowMessage, found: Found) -> C
 
 
 def count_cuts(state: ShardState, command: CountCuts) -> None:
-    """Store the exact number of tokens that a streaming message would have if it were truncated.
+    """Replace a streaming message's estimated token counts with exact ones.
 
-    Compaction uses these counts to shorten long messages. While text is added piece by piece, they
-    are only estimated.
+    These are the counts for truncated versions of the message, which compaction needs in order to
+    shorten it.
     """
     context = state.existing(command)
     meta, window = context.meta, context.window

@@ -1,11 +1,11 @@
-"""Erases one message of a context, and every summary or quote that was made from it.
+"""Erases one message of a context, along with its summaries and any excerpts that recall has made
+of it. Saved earlier windows are cleaned too.
 
-This covers both the current window and the snapshots of earlier ones. Removing a summary leaves a
-gap, which is refilled as far as the budget allows. Older summaries that do not cover the erased
-message go in first, then the original messages, newest first.
+When a summary is removed, the window is refilled as far as the budget allows: first with older,
+unaffected summaries, then with original messages, newest first.
 
-An erasure works on database rows, so the caller must write out all pending changes both before and
-directly after it. See docs/design/erasure.md.
+The caller must flush pending changes to the database both before and directly after an erasure,
+which works on the stored rows. See docs/design/erasure.md.
 """
 
 from collections.abc import Iterator, Sequence
@@ -69,22 +69,21 @@ class Derived(Protocol):
 
     @property
     def made_from(self) -> Sequence[Range]:
-        """The seq ranges of the messages that this derived text, such as a summary or a quote, may
-        be based on."""
+        """The seq ranges of the messages whose content this text may repeat. For a summary, these
+        are the summarized messages."""
         ...
 
 
 class ErasureScope(NamedTuple):
-    """The messages affected by erasing message `seq`.
-
-    Some model providers embed a summary of the chat in their answers. Such a summary may repeat the
-    erased text, so those answers are affected too.
-    """
+    """Says which messages must change when one is erased: the message itself (`seq`), and any
+    answers that may repeat its text because the model provider embedded a summary of the chat in
+    them."""
 
     seq: int
     provider_summaries: tuple[int, ...]
-    """The sorted seqs of answers in which the model provider embedded a summary that covers the
-    erased message. Those summaries must be erased too."""
+    """The sorted seqs of the answers whose embedded summaries must be erased along with a message.
+    Some model providers put a summary of the chat into an answer, and it could repeat the erased
+    text."""
 
     @classmethod
     def of(cls, context: Context, seq: int) -> "ErasureScope":
@@ -98,13 +97,16 @@ class ErasureScope(NamedTuple):
 
     @property
     def seqs(self) -> tuple[int, ...]:
-        """The seq of the message being erased, followed by the seqs of any answers that contain a
-        summary of it."""
+        """The seqs of all messages that this erasure changes, starting with the erased one.
+
+        Some providers embed a summary of the chat in an answer. Such answers are included, because
+        the summary could repeat the erased text.
+        """
         return self.seq, *[at for at in self.provider_summaries if at != self.seq]
 
     def on(self, branch: Branch) -> "ErasureScope | None":
-        """Return the part of this erasure that affects one branch of the chat, or None if the
-        erased message is not on that branch."""
+        """Return a copy of this erasure that lists only the affected messages on `branch`, one
+        version of an edited chat. Returns None if the erased message itself is not on it."""
         if self.seq not in branch:
             return None
         return ErasureScope(
@@ -117,18 +119,18 @@ class ErasureScope(NamedTuple):
         return any(first <= seq <= last for first, last in derived.made_from for seq in self.seqs)
 
     def redacted(self, message: StoredMessage) -> StoredMessage:
-        """Return a message without the content that this erasure removes. A message that is not
-        affected is returned as it is."""
+        """Return `message` with any erased content removed."""
         if message.seq not in self.seqs:
             return message
         return redacted(message, [Erasure(message.seq, 0, message.seq == self.seq)])
 
 
 def redacted_extents(extents: Sequence[Extent], scope: ErasureScope) -> list[Extent]:
-    """Return a stored window's entries (`extents`) without anything derived from the message being
-    erased, such as summaries and quotes.
+    """Return a saved window's entries (`extents`) without the summaries and quotes that could
+    reveal an erased message.
 
-    The message's own entry stays, because reads skip erased messages anyway.
+    The entry for the erased message itself is kept, because it is skipped whenever the window is
+    read.
     """
     return _without_derived(extents, scope, _holds_any(extents, scope.provider_summaries))
 
@@ -136,11 +138,11 @@ def redacted_extents(extents: Sequence[Extent], scope: ErasureScope) -> list[Ext
 def _without_derived(
     extents: Sequence[Extent], scope: ErasureScope, is_discounted: bool
 ) -> list[Extent]:
-    """Return a window's entries (`extents`) without the summaries, quotes and notes made from an
-    erased message.
+    """Return a window's entries (`extents`) without those that may repeat an erased message's text,
+    such as summaries.
 
-    Set `is_discounted` if a summary written by the model provider is being erased. The messages
-    that it covered were counted as zero tokens, and must now count in full.
+    Set `is_discounted` when erasing a summary that the model provider wrote. Messages behind such a
+    summary count as zero tokens, so their real counts must be restored.
     """
     kept: list[Extent] = []
     for extent in extents:
@@ -165,10 +167,10 @@ def _without_derived(
 
 
 def uncovered(extents: Sequence[Extent], scope: ErasureScope) -> list[Range]:
-    """Return the sorted seq ranges that a window loses when an erasure removes its summaries.
+    """Return the sorted seq ranges that a window no longer summarizes after messages are erased.
 
-    For example, erasing message 5 removes a summary of messages 1 to 20, which leaves that range
-    uncovered. `extents` is the window's content before the erasure.
+    For example, erasing message 5 also removes a summary of messages 1 to 20, so the result is
+    `[(1, 20)]`. `extents` is the window's content before the erasure.
     """
     new = redacted_extents(extents, scope)
     kept = {each.origin: (each.first, each.last) for each in new if type(each) is Summary}
@@ -178,10 +180,11 @@ def uncovered(extents: Sequence[Extent], scope: ErasureScope) -> list[Range]:
 
 
 def returning_ranges(context: Context, scope: ErasureScope) -> list[Range]:
-    """Return the sorted seq ranges of the messages that could refill a window after an erasure.
+    """Return the seq ranges of the messages that may return to a window when a message is erased,
+    in order.
 
-    For example, erasing message 5 also removes a summary of messages 1 to 10, so the others may be
-    shown again.
+    For example, suppose that a summary has replaced messages 1 to 10. Erasing message 5 deletes
+    that summary, so the other nine may return.
     """
     extents, branch = context.window_extents(), context.meta.visible()
     ranges = uncovered(extents, scope)
@@ -203,10 +206,11 @@ def redacted_window(
     rows: StoredRows,
     archived: Sequence[StoredMessage],
 ) -> list[Item]:
-    """Return a context's window without an erased message and without any summary that covers it.
+    """Return a context's window as it should be after the message `scope.seq` is erased.
 
-    Older messages from the database (`rows`) or the archive (`archived`) fill the freed space. The
-    caller must recount their tokens if the context's model has changed.
+    The message is removed, along with any summary of it. The freed space is filled with older
+    messages from the database (`rows`) or the archive (`archived`). If these were stored for a
+    different model, the caller must recount their tokens.
     """
     history = _History(context, scope, rows, archived)
     old = context.window.items
@@ -236,10 +240,10 @@ def redacted_window(
 
 
 def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
-    """Return the messages and summaries in `items` whose tokens must be counted again.
+    """Return the messages and summaries in `items` whose token counts may be out of date.
 
-    `items` is the window as rebuilt after a message was erased. It may include older content that
-    was last counted for a different model.
+    Erasing a message can bring older content back into the window. If the context has changed
+    models since, that content must be counted again.
     """
     recounted_seq = context.meta.history.recounted_seq
     if not recounted_seq:
@@ -254,19 +258,18 @@ def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
 
 
 def _count_key(item: Item) -> tuple[object, ...]:
-    """Return a key for checking whether a message or summary is already in the window with the same
-    token count."""
+    """Identify a message or summary together with its token count. Comparing these keys with the
+    current window's shows which items may need their tokens counted again."""
     return type(item), item.seq, item.tokens, item.origin if type(item) is SummaryItem else None
 
 
 def past_records(
     context: Context, rows: StoredRows, first: int = 0, last: int | None = None
 ) -> Iterator[tuple[int, int, RewriteRecord]]:
-    """Yield up to `REWRITES_MAX` saved snapshots of a context's window, newest first. `first` and
-    `last` are inclusive bounds on their versions.
+    """Yield up to `REWRITES_MAX` saved snapshots of a context's window, newest first.
 
-    Each result is `(version, seq, snapshot)`, where `seq` is the message with which the
-    conversation ended at that version.
+    Each result is (the context's version at the time, seq of the chat's last message at the time,
+    snapshot). Only versions from `first` through `last` are included.
     """
     head, last = 0, context.meta.version if last is None else last
     for version, encoded in reversed(rows.rewrites(context.ordinal, first, last)):
@@ -277,8 +280,8 @@ def past_records(
 
 
 def own_summaries(record: RewriteRecord) -> list[Summary]:
-    """Return the summaries whose text is stored in this window snapshot. Summaries carried over
-    from earlier snapshots are only references, and are skipped."""
+    """Return the summaries whose text is stored in `record`, a snapshot of a past window. Summaries
+    that only point to text in an earlier snapshot are skipped."""
     return [each for each in record.extents if type(each) is Summary and each.body is not None]
 
 
@@ -297,8 +300,8 @@ class _History:
     archived: Sequence[StoredMessage]
 
     def read(self, ranges: list[Range]) -> list[StoredMessage]:
-        """Return the messages in these seq ranges, oldest first. Messages that are neither in the
-        local database nor in `self.archived` are skipped."""
+        """Return the messages in these seq ranges, oldest first. A message that exists only in the
+        Postgres archive is skipped unless it was fetched beforehand."""
         stored = self.rows.messages(self.context.ordinal, ranges)
         found = {row[0]: self.scope.redacted(StoredMessage(*row)) for row in stored}
         for each in self.archived:
@@ -307,8 +310,8 @@ class _History:
         return [found[seq] for seq in sorted(found)]
 
     def newest_first(self, ranges: list[Range]) -> Iterator[Item]:
-        """Yield the messages in these seq ranges as window entries, newest first. Stop on reaching
-        messages that are unavailable because they were moved to the archive."""
+        """Yield the messages in these seq ranges, newest first, ready to add to a window. Stops
+        early if older ones would have to be fetched from the Postgres archive."""
         for first, last in reversed(ranges):
             for high in range(last, first - 1, -ROWS_PER_READ):
                 low = max(first, high - ROWS_PER_READ + 1)
@@ -319,8 +322,11 @@ class _History:
 
 
 def _earlier_summaries(context: Context, scope: ErasureScope, rows: StoredRows) -> list[Item]:
-    """Find replacements for the window's summaries that cover an erased message. They are taken
-    from earlier versions of the window, preferring the newest, and never cover that message."""
+    """Find older summaries to fall back on when a message is erased.
+
+    Any summary that includes the message must leave the window. Earlier versions of the window may
+    have summaries that fill part of the gap without including it. The newest are preferred.
+    """
     lost = [
         each for each in context.window_extents() if type(each) is Summary and scope.reaches(each)
     ]
@@ -352,11 +358,11 @@ def _has_system_summary(items: Sequence[Item]) -> bool:
 
 
 def _fitting(items: Iterator[Item], room: int, plan: Plan, needs_one: bool) -> list[Item]:
-    """Take messages from `items` until `room` tokens, or another limit on the window's size, would
-    be exceeded.
+    """Return as many leading `items` as fit in `room` tokens and the window's other size limits.
+    They refill a window after an erasure.
 
-    With `needs_one`, the limits are ignored until one usable message has been taken. Blank messages
-    and bare tool results do not count as usable.
+    Set `needs_one` if the window would otherwise be empty. At least one message that a model can
+    respond to is then taken, even if it does not fit.
     """
     taken: list[Item] = []
     size = 0
@@ -378,8 +384,8 @@ def _holds_any(extents: Sequence[Extent], seqs: Sequence[int]) -> bool:
 
 
 def erase(state: ShardState, command: EraseMessage, found: Found) -> CommandOutcome:
-    """Apply a command that erases one message, along with the summaries and quotes made from it. If
-    it is refused, this raises `ApiError` and changes nothing."""
+    """Permanently erase one message from a context, along with any summaries of it and any copies
+    made by recall. If the command is refused, this raises `ApiError` and changes nothing."""
     context = state.existing(command, command.incarnation)
     meta, rows = context.meta, found.rows
     check_seq(meta, command.seq)
@@ -445,10 +451,11 @@ def _erase_past(
     scope: ErasureScope,
     rows: StoredRows,
 ) -> None:
-    """Remove summaries and quotes of an erased message from the snapshots of earlier windows.
+    """Remove the traces of an erased message from the context's saved earlier windows, which may
+    have summarized or quoted it.
 
-    Also wipe the stored hashes of requests that contained its text, because a hash would let
-    someone confirm a guess at the text.
+    Also wipe the hashes of the requests that contained the message. They are stored to recognize
+    retries, but would let someone confirm a guess at its text.
     """
     versions: set[int] = set()  # of the rewrites that gave an erased summary
     records = past_records(context, rows, command.first_version, command.last_version)
@@ -470,14 +477,15 @@ def _erase_past(
 def _had_text(
     result: CommandResult, scope: ErasureScope, versions: set[int], *, was_patched: bool
 ) -> bool:
-    """Return whether an earlier request may have contained text that is now being erased. If so,
-    the hash kept to recognise its retries must be wiped too.
+    """Return whether an earlier request may have contained text that is now being erased.
+
+    Requests are hashed to detect retries. A hash of erased text must be wiped too.
 
     Args:
-        result: What that request returned.
+        result: What the earlier request returned.
         scope: The messages being erased.
-        versions: The context versions at which they were summarized.
-        was_patched: Whether their metadata was ever edited.
+        versions: The context's version after each summary of those messages.
+        was_patched: Whether those messages' metadata was ever edited.
     """
     match result:
         case Appended(first_seq, last_seq):
@@ -496,8 +504,8 @@ def _rewrite_window(
     scope: ErasureScope,
     rows: StoredRows,
 ) -> None:
-    """Remove an erased message and its summaries from the current window, and fill the freed space
-    with older messages."""
+    """Update a context's window after a message was erased. This removes the message and any
+    summary based on it, then fills the freed space with older messages."""
     meta, window = context.meta, context.window
     plan, archived = (
         state.plan(context, command.rules),
@@ -523,8 +531,8 @@ def _rewrite_window(
 def _counted(context: Context, items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
     """Return a window's entries with token counts for the context's current model.
 
-    Entries that were counted for an earlier model get their new count from `recounts`, or an upper
-    bound if it has none.
+    Counts made for an earlier model are replaced with those in `recounts`. Where a new count is
+    missing, an upper bound is used.
     """
     known = by_item(recounts)
     # If the leader sent no count, use an upper bound, so that the erasure need not be retried.

@@ -38,8 +38,8 @@ def apply_file_command(state: ShardState, command: FileCommand) -> CommandOutcom
 
 
 def end_upload(state: ShardState, name: bytes) -> Event | None:
-    """End an upload, and delete any of its data that no context uses. Returns a `discarded` event
-    if there was data to delete, otherwise None."""
+    """Stop tracking the upload `name` of a file or context, and delete any uploaded data that ended
+    up unused. Returns a `discarded` event if anything was deleted, otherwise None."""
     upload = state.uploads.pop(name, None)
     if upload is None:
         return None
@@ -102,8 +102,11 @@ def _store_chunk(state: ShardState, command: StoreChunk) -> None:
 def _hold(
     state: ShardState, context: Context, digest: bytes, held: HeldFile, seqs: tuple[int, ...]
 ) -> None:
-    """Set which messages (`seqs`) a file is attached to. If there are none, remove the file from
-    the context. `digest` is the file's hash, and `held` gives its size and media type."""
+    """Record that a file is attached to exactly the messages in `seqs`. An empty `seqs` removes the
+    file from the context.
+
+    `digest` is the file's hash, and `held` gives its size and media type.
+    """
     changes, key = state.changes.files, (context.ordinal, digest)
     context.meta.rows.file_changes += bool(seqs) != (digest in context.files)
     if seqs:

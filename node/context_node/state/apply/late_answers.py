@@ -13,10 +13,10 @@ from context_windows.window.synthetic_items import MarkerItem
 
 
 def unread_question(meta: ContextMeta, window_version: int) -> int:
-    """Return the seq of the first user message that arrived after the model's window was read, or 0
-    if there is none.
+    """Return the seq of the first message that the user sent while the model was already answering,
+    or 0 if there is none.
 
-    `window_version` is the context's version at that read. Only the chat's active branch counts.
+    `window_version` is the version that the context had when the model's prompt was built.
     """
     for seq, version in meta.history.questions:
         if version > window_version and seq in meta.branch:
@@ -25,11 +25,12 @@ def unread_question(meta: ContextMeta, window_version: int) -> int:
 
 
 def later_question(context: Context, window_version: int, first_seq: int) -> int:
-    """Return the seq of a user message that arrived while the model was still answering, or 0 if
-    there is none. The answer belongs before that message in the window.
+    """Return the seq of a user message that arrived while the model was still answering the
+    previous one, or 0. The window must show the answer before that message.
 
-    `window_version` is the version of the window that the model was given. `first_seq` is the seq
-    of the first message now being appended.
+    Args:
+        window_version: The version of the window that the model was given.
+        first_seq: The seq of the first message now being appended.
     """
     meta, window = context.meta, context.window
     seq = unread_question(meta, window_version)

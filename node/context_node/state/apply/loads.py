@@ -94,10 +94,10 @@ def load_rows(state: ShardState, command: LoadRows) -> None:
 
 
 def waiting_load(state: ShardState, part: LoadPart, start: Upload | None) -> Upload | None:
-    """Return the upload that `part` belongs to, or None if that part was already received.
+    """Find or begin the multi-part upload by which a context is being restored or copied.
 
-    A restored or copied context arrives in numbered parts. Part 1 begins a new upload, with `start`
-    as its initial state. Raises `Stale` if the upload was interrupted, and `Unprocessable` if a
+    Returns the upload that `part` continues, or a copy of `start` for the first part. Returns None
+    for a duplicate part. Raises `Stale` if the upload was interrupted, and `Unprocessable` if a
     part was skipped.
     """
     load = state.uploads.get(part.name.encode())
@@ -158,8 +158,8 @@ def exists(context_id: str) -> ContextExists:
 
 
 def _check_policy(state: ShardState, config: Config) -> None:
-    """Raise `Unavailable` if the named policy of a forked or restored context is not ready for use
-    in this shard yet."""
+    """Check that this shard has received the policy that `config` refers to, including the token
+    count of its instructions. Raises `Unavailable` if not."""
     if (ref := config.policy.ref) is not None and ref not in state.policies:
         raise Unavailable(
             f"The policy {ref!r} has not reached this shard yet; try again shortly.",
@@ -170,10 +170,10 @@ def _check_policy(state: ShardState, config: Config) -> None:
 
 
 def _hand_over(state: ShardState, load: Upload, end: ContextEnd, config: Config) -> None:
-    """Make a context's rows and files permanent once a restore or fork has copied them all.
+    """Make a restored or forked context the owner of the rows and files that were copied for it.
 
-    Until now they belonged to the running transfer (`load`), and would have been deleted when it
-    ended. `load` is then ready for the next context.
+    Until now they were temporary data of the copy operation, `load`, which is reset here for its
+    next context.
     """
     files = state.changes.files
     for digest, file in end.files:
@@ -204,10 +204,10 @@ def _finish_fork(state: ShardState, context: Context, command: FinishLoad) -> No
 def _finish_restored(
     state: ShardState, context: Context, command: FinishLoad, rows: StoredRows
 ) -> Event | None:
-    """Finish restoring a context from the archive, and save a first snapshot of its window.
+    """Finish restoring a context from the archive.
 
-    Messages that were erased after being archived are erased again. Returns the last erasure's
-    event, to send to subscribers, or None if nothing was erased.
+    The archive may still hold messages that a user had erased, so this erases them again. Returns
+    an event that tells subscribers of the last such erasure, or None if there was none.
     """
     meta, event = context.meta, None
     for opened in meta.opened:

@@ -51,15 +51,15 @@ WindowCommand = (
 apply."""
 
 LONG_PARTS = 4
-"""A copied or restored context counts as large if it arrived in more than this many Raft log
-entries. Its window is then processed off the event loop."""
+"""If copying or restoring a context takes more than this many Raft log entries, its window is
+processed in a worker thread, so as not to block the event loop."""
 
 LARGE_PREAMBLE_BYTES = 128 << 10
 
 
 def has_large_preamble(command: Command) -> bool:
-    """Return whether a command carries system instructions and tool definitions that are large
-    enough to hold up the event loop."""
+    """Return whether a Raft command holds a system prompt and tool definitions so large that
+    processing them would block the event loop."""
     if type(command) is CopyPolicy or type(command) is PutPolicyCommand:
         return command.record.size_bytes > LARGE_PREAMBLE_BYTES
     if type(command) is not PutConfig or (change := command.preamble) is None:

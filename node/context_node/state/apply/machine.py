@@ -137,11 +137,11 @@ class Machine(ShardState):
     """Applies commands to a shard's state."""
 
     def apply(self, index: int, command: Command, found: Found = NOTHING_FOUND) -> CommandOutcome:
-        """Apply the command at Raft log `index`. Return its result for the client, and an event for
-        subscribers or None.
+        """Apply the Raft log entry at `index` to the shard's state. `found` holds the database rows
+        that the command needs, read in advance.
 
-        `found` holds the database rows that were looked up for the command. If the request is
-        invalid, the error is returned as the result, not raised.
+        Returns (result for the client, event for subscribers or None). The result of an invalid
+        request is its error, which is not raised.
         """
         # Leaders' clocks differ, and the shard's time must not go back when the leader changes.
         if command.at_ms > self.clock_ms:
@@ -305,7 +305,8 @@ class Machine(ShardState):
         return result, event
 
     def _configure(self, context: Context, command: PutConfig) -> Event | None:
-        """Apply new settings to an existing context. Return an event if its window has changed."""
+        """Apply new settings to an existing context. If that changes the window, return an event
+        that announces the change to subscribers."""
         if command.is_override or not command.may_create:
             check_active(context)
         meta = context.meta

@@ -60,8 +60,8 @@ def patch_message(state: ShardState, command: PatchMessageMetadata, found: Found
 
 
 def put_rows(state: ShardState, context: Context, rows: Iterable[PatchedRow]) -> None:
-    """Carry the edits that clients made to message metadata over into a forked or restored context.
-    Edits to messages that were not copied are skipped."""
+    """Store edits to message metadata (`rows`) in a context that is being forked or restored. Edits
+    to messages that the context lacks are skipped."""
     meta = context.meta
     meta.rows.patched_bytes = meta.rows.patched_revision = 0
     for seq, _, members in rows:
@@ -71,8 +71,11 @@ def put_rows(state: ShardState, context: Context, rows: Iterable[PatchedRow]) ->
 
 
 def clear_row(state: ShardState, context: Context, row: PatchedRow) -> None:
-    """Wipe the stored edits to a message's metadata when the message is erased. `row` is emptied
-    rather than deleted, so that the archive's copy is overwritten too."""
+    """Wipe the metadata that clients added to a message, because the message is being erased.
+
+    The database row is emptied rather than deleted, so that its copy in the Postgres archive gets
+    overwritten too.
+    """
     context.meta.rows.patched_bytes -= row_bytes(row.members) - row_bytes(NO_MEMBERS)
     _store(state, context, row.seq, NO_MEMBERS)
 

@@ -1,7 +1,7 @@
 """Pins messages so that they stay in the window, and brings dropped messages back into it.
 
-A dropped message comes back if it is pinned, or if it made a tool call whose result arrives late.
-Tool calls and their results always come back together, as a *unit*.
+Pinning a dropped message brings it back. A dropped tool call also comes back when its result
+arrives. A call and its results always return together, as one *unit*.
 """
 
 from collections.abc import Container, Iterable, Sequence
@@ -71,8 +71,11 @@ def check_may_pin(meta: ContextMeta, seq: int) -> None:
 def _with_pinned_unit(
     items: Sequence[Item], seq: int, restored: Sequence[StoredMessage]
 ) -> list[Item]:
-    """Return a window's entries with the evicted message `seq` put back and pinned. `restored`
-    holds that message and its related tool calls and results, which return with it."""
+    """Return a window's `items` with the dropped message `seq` put back and pinned, so that
+    compaction keeps it.
+
+    `restored` holds the messages to insert: that one, and its matching tool calls or results.
+    """
     if not any(each.seq == seq for each in restored):
         raise Stale(f"Message {seq} has just left the window.")
     if not any(map(_has_parts, restored)):
@@ -96,11 +99,11 @@ def _has_parts(message: StoredMessage) -> bool:
 
 
 def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> list[StoredMessage]:
-    """Return message `seq` from `rows`, with the tool calls and results that must accompany it in a
-    window. With `call_id`, only that tool call is followed.
+    """Return message `seq` from `rows` together with its matching tool calls or results, because
+    providers reject one without the other.
 
-    A message that cannot be sent to a model is returned alone, with its content marked to be left
-    out.
+    If the message has several tool calls, `call_id` can select just one. If no model could accept
+    the message, it is returned alone with all its content marked as `skipped`.
     """
     by_seq = {row.seq: row for row in rows}
     members = unit_items(map(restored_item, rows), seq, call_id)
@@ -124,11 +127,11 @@ def newest_callers(rows: Iterable[StoredMessage], call_ids: Container[str]) -> d
 def with_unit(
     items: Sequence[Item], restored: Sequence[StoredMessage], pinned_seq: int = 0
 ) -> list[Item] | None:
-    """Return a window's entries with evicted messages put back. `restored` holds a message and its
-    related tool calls and results. If `pinned_seq` is given, that message is also pinned.
+    """Return the window's `items` with a dropped message put back. `restored` holds that message,
+    and the tool calls and results that must accompany it. Pass its seq as `pinned_seq` to keep it
+    from being dropped again.
 
-    Return None if they cannot be put back, because other messages in the window now use the same
-    tool call ids.
+    Returns None if the tool call ids would clash with others in the window.
     """
     rows = filter(_has_parts, restored)
     unit = [edited(restored_item(row), skipped=row.skipped) for row in rows]

@@ -38,15 +38,14 @@ PROFILE_DIVISOR = 3
 tokens."""
 
 SURE_DIVISOR = 4
-"""Old messages that are quoted to help answer a question may take `1 / SURE_DIVISOR` of a window's
-available tokens, even if that evicts recent messages. Beyond that, they get only unused space."""
+"""Recalled messages may push recent messages out of a window, but only to fill `1 / SURE_DIVISOR`
+of its available tokens. Beyond that, they get only unused space."""
 
 
 def question_position(messages: Sequence[PreparedMessage]) -> int | None:
-    """If these appended messages end with a question from the user, return its index, and otherwise
-    None. Trailing system messages are ignored.
+    """Return the index of the last non-system message if it is a user's question, or else None.
 
-    Any finished user message counts as a question if it has text and no tool calls or results.
+    A question is any finished user message that has text and no tool calls or results.
     """
     for position in reversed(range(len(messages))):
         message = messages[position]
@@ -63,20 +62,19 @@ def question_position(messages: Sequence[PreparedMessage]) -> int | None:
 
 
 def is_worth_a_block(best_outside: float, best_inside: float, ratio: float) -> bool:
-    """Return whether messages that have left the window match a question well enough to be quoted.
-    Their best search score must exceed `ratio` times the best score of the messages still in the
-    window."""
+    """Return whether recalling old messages is worthwhile for a user's question. It is if the best
+    search score outside the window exceeds `ratio` times the best score inside it."""
     return best_outside > ratio * best_inside
 
 
 def compact_with_recall(
     context: Context, plan: Plan, candidates: Candidates, question_seq: int
 ) -> tuple[Outcome, RecallResult]:
-    """Compact the window after a user's question was appended, and add material that may help to
-    answer it. That material comes from `candidates`: quotes of older messages, and facts remembered
-    about the user.
+    """Compact the window after a user's question, and add search results that may help the model
+    answer.
 
-    Returns what compaction did, and a report for the client on what was added.
+    `candidates` holds those results: older messages, and facts remembered about the user. Returns
+    the outcome of the compaction, and a report of what was added.
     """
     window, meta, shared = context.window, context.meta, candidates.shared
     window.settle()
@@ -140,8 +138,8 @@ def _compact_with_block(
 
 
 def _tokens_max(window: Window, plan: Plan) -> int:
-    """Return how many tokens of a window may be spent on quoting older messages for a new
-    question."""
+    """Return how many tokens recall may use for the earlier messages that it adds to this
+    window."""
     bare = Window()
     bare.replace_items(
         [at for at in window.items if type(at) is not RecalledItem or at.is_profile()]

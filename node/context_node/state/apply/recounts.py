@@ -31,9 +31,9 @@ def recounted_items(
 
 
 def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]:
-    """Group updated token counts by the window entry that they belong to, preserving their order.
+    """Group new token counts by the message or summary that they apply to, preserving their order.
 
-    The keys are `(kind, seq)`, where `kind` tells a message from a summary, for example.
+    The keys are `(kind, seq)`, because a summary can have the same seq as a message.
     """
     found: dict[tuple[int, int], list[Recount]] = {}
     for recount in recounts:
@@ -42,10 +42,11 @@ def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]
 
 
 def recounted_item(item: Item, recounts: list[Recount]) -> Item:
-    """Return a message or summary from the window, updated with the token counts in `recounts[0]`.
+    """Return a window's message or summary with its token counts replaced, for example after a
+    change of model.
 
-    `recounts` holds the new counts for everything at the item's seq. Several summaries can share a
-    seq, so each removes the entry that it has used.
+    The new counts come from `recounts[0]`. For a summary, that entry is also popped from the list,
+    because the next entry may belong to another summary with the same seq.
     """
     if recounts and type(item) is ListItem:
         return list_item(recounted_entries(item.entries, recounts.pop(0).counts))
@@ -70,11 +71,11 @@ def upper_bound(item: Item) -> Recount:
 
 
 def recounted_entries(entries: Sequence[ListEntry], counts: Sequence[int]) -> tuple[ListEntry, ...]:
-    """Return `entries` with new token counts. Each entry is a key-value detail, such as an order
-    id, that the window has kept from a dropped message.
+    """Return `entries` with new token counts. Entries are key-value pairs, such as an order id,
+    that a window keeps from dropped messages.
 
-    `counts` alternates between key and value counts. If it has the wrong length, upper bounds are
-    used instead.
+    `counts` has two numbers per entry: the tokens of its key, then of its value. If the lengths do
+    not match, upper bounds are used instead.
     """
     if len(counts) != 2 * len(entries):
         counts = [cost for each in entries for cost in count_pair(each.key, each.value)]

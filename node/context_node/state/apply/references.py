@@ -29,8 +29,8 @@ from context_node.state.shard.commands import (
 from context_node.state.shard.context import Context, Rows, RowsGone
 
 CARRIED_BYTES_MAX = 1 << 20
-"""The maximum bytes of old messages to embed in a Raft command that puts them back into a window.
-Above this, the command lists only their seqs, and each replica reads them from its own database."""
+"""The maximum bytes of stored messages to copy into a Raft log entry that rebuilds a window. Above
+this, the entry lists only their seqs, and each replica reads the messages from its own database."""
 
 Returning = AppendMessages | PutConfig | RebuildWindow | SwitchBranch
 AnyReturning = TypeVar("AnyReturning", bound=Returning)
@@ -41,10 +41,11 @@ def has_references(command: Command) -> bool:
 
 
 def by_reference(command: AnyReturning, context: Context | None) -> AnyReturning:
-    """Shrink a large Raft command that brings old messages back into a window, by naming the
-    messages instead of including them. Each replica then reads them from its own database.
+    """Shrink a large Raft command by replacing the stored messages in it with references.
 
-    Messages that are only in the archive, or may still change, are included in full.
+    Some commands, such as rebuilding a window, carry old messages that each replica can read from
+    its own database instead. Messages that are only in the archive, or may still change, stay in
+    the command.
     """
     messages = returning(command)
     if sum([len(message.body) for message in messages]) <= CARRIED_BYTES_MAX:
@@ -64,11 +65,11 @@ def by_reference(command: AnyReturning, context: Context | None) -> AnyReturning
 
 
 def referred(command: Returning, context: Context, rows: Rows) -> Iterator[StoredMessage]:
-    """Yield the old messages that a Raft command puts back into a window, or nothing if the command
-    is out of date.
+    """Yield the full stored messages that a Raft command needs to rebuild a window. Yields nothing
+    if the context has changed in a way that invalidates the command.
 
-    Message bodies that the command does not carry are read from the database through `rows`, so
-    flush all earlier writes first. Raises `RowsGone` if one is missing.
+    The command may give only a message's seq. Its content is then read from the database with
+    `rows`, so flush pending writes first. Raises `RowsGone` if it is not there.
     """
     assert command.basis is not None
     try:
@@ -85,8 +86,12 @@ def referred(command: Returning, context: Context, rows: Rows) -> Iterator[Store
 
 
 def with_messages(command: AnyReturning, messages: Sequence[StoredMessage]) -> AnyReturning:
-    """Return a copy of a Raft command, such as a branch switch, with `messages` as the old messages
-    that it puts back into the window."""
+    """Return a copy of a command that rebuilds a window, with its list of messages replaced by
+    `messages`.
+
+    This is used to strip the messages' bodies before the command enters the Raft log, and to fill
+    them in again afterwards.
+    """
     if isinstance(command, RebuildWindow):
         return replace(command, messages=tuple(messages))
     if isinstance(command, SwitchBranch | PutConfig):

@@ -71,8 +71,8 @@ from context_windows.window.window import Window, joined
 
 
 def replace_messages(state: ShardState, context: Context, command: RewriteWindow) -> CommandOutcome:
-    """Replace a range of the window, or all of it, by summaries or other messages. If a client
-    sends no replacement, the range is hidden from the model."""
+    """Replace some or all of a window's messages with others, such as a summary. If a client
+    removes messages without replacing them, they are also hidden from recall."""
     version = context.meta.version + 1
     if (covers := command.covers) is not None:
         items = _replaced_range(context, command, covers, version)
@@ -150,11 +150,11 @@ def finish_rewrite(
 
 
 def begin_run(state: ShardState, command: BeginRun) -> CommandResult:
-    """Record that a range of messages is about to be sent to the model or webhook that summarizes
-    them.
+    """Record that a model or webhook is about to be asked to summarize some of a context's
+    messages.
 
-    Raises `VersionConflict` if the context already has such a call in progress, or must wait
-    because of a retry delay or its hourly limit.
+    Raises `VersionConflict` if it is too early: another summary is in progress, the last one failed
+    recently, or the context has reached its limit of summaries per hour.
     """
     context = state.existing(command)
     check_active(context)
@@ -186,10 +186,11 @@ _decode = msgspec.json.Decoder(dict[str, Any]).decode
 def _replaced_range(
     context: Context, command: RewriteWindow, covers: tuple[int, int], version: int
 ) -> list[Item]:
-    """Return the window's entries with a range of messages replaced, usually by a summary.
+    """Return a copy of the window's entries in which a range of messages is replaced by
+    `command.replacement`, usually a summary.
 
-    `covers` is the range's first and last seq. `version` is the context version to record in the
-    summary.
+    `covers` is the first and last seq of that range. The new entries are stamped with `version`,
+    the context's version number.
     """
     first, last = covers
     items, if_version = context.window.items, command.if_version
@@ -316,11 +317,14 @@ def _replaced_whole(
 
 
 def _waiting_units(context: Context, links: Links, summaries: Sequence[Item]) -> set[int]:
-    """Find what must stay when a client replaces the whole window with `summaries`: a streaming
-    answer, and tool calls that still await results. Calls that `summaries` repeats need not stay.
+    """Find the unfinished messages that must stay when a client replaces the whole window with
+    `summaries`.
 
-    Messages are kept in whole groups, such as a tool call with its results. Returns the `id()` of
-    each group in `links` to keep.
+    These are a streaming answer and any tool calls that await results. A call is exempt if
+    `summaries` contains a copy of it.
+
+    `links` groups the messages that belong together, such as a call and its results. Returns the
+    Python `id()` of each group to keep.
     """
     items = context.window.items
     given = {part.call_id for item in summaries for part in item.parts if opens_call(part)}
@@ -362,10 +366,13 @@ def _without_present(
 def _with_new_prefix(
     items: Sequence[Item], links: Links, covered: set[int], summaries: Sequence[Item], through: int
 ) -> list[Item]:
-    """Return a copy of the window `items` with its older part replaced by `summaries`.
+    """Return the window `items` with its older messages replaced by `summaries`.
 
-    That part ends at the seq `through`, and `covered` holds the indexes of the items to remove. Any
-    system messages in `summaries` replace the old system prompt.
+    Args:
+        covered: The indexes of the items to remove.
+        summaries: The items to insert. System messages among them replace the
+            system prompt.
+        through: The last seq to replace.
     """
     systems = [item for item in summaries if item.role in SYSTEM_ROLES]
     rest = [item for item in summaries if item.role not in SYSTEM_ROLES]
@@ -408,11 +415,10 @@ def _check_undisturbed(old: Sequence[Item], new: Sequence[Item]) -> None:
 
 
 def check_result(context: Context, items: Sequence[Item], *, may_evict: bool = False) -> None:
-    """Raise `Unprocessable` if an edit would leave a context with an invalid window (`items`).
+    """Raise `Unprocessable` unless `items` is a valid replacement for the context's window.
 
-    The edit must not remove the last non-system message, or providers would refuse the window. The
-    result must also fit the budget. Pass `may_evict=True` to skip the budget check if compaction
-    will follow.
+    The replacement must not leave only system messages, which providers refuse. It must also fit
+    the token budget, unless `may_evict` says that compaction will follow.
     """
     _check_provider_summary(context.window.items, items)
     items = without_stale_blocks(items)
@@ -436,11 +442,12 @@ def check_result(context: Context, items: Sequence[Item], *, may_evict: bool = F
 
 
 def _check_provider_summary(before: Sequence[Item], after: Sequence[Item]) -> None:
-    """Raise `Unprocessable` if an edit of a window removes a summary that the model provider wrote,
-    but keeps the summarized messages.
+    """Refuse a window edit that removes a provider's summary but keeps the messages that it covers.
+    Raises `Unprocessable`.
 
-    We count those messages as zero tokens, since the summary stands in for them. Without it they
-    would take up room again, and the window could exceed its budget.
+    Some model providers put a summary of the earlier messages into an answer. We then count those
+    messages as zero tokens. Without the summary they would take up room again, and the window could
+    exceed its budget.
     """
     found = find_provider_summary(before)
     if found is None or find_provider_summary(after) is not None:

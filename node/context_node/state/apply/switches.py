@@ -1,11 +1,9 @@
-"""Applies the Raft command that switches a chat to another branch. Branches arise when a message is
-edited or regenerated.
+"""Applies the Raft command that switches a chat to another branch, for example from a regenerated
+answer back to the original.
 
-A window may contain only messages of the active branch, so the command carries a replacement
-window, prepared by the shard's leader. Each switch saves a snapshot of that window.
-
-This code also replaces the window after messages are hidden or unhidden, or the context's settings
-change.
+The old window has messages of the wrong branch, so it is replaced by one that the shard's leader
+has prepared. The same code replaces the window when messages are hidden or unhidden, or the
+context's settings change.
 """
 
 import dataclasses
@@ -46,8 +44,8 @@ from context_windows.window.window import Window
 
 
 class Switch(NamedTuple):
-    """A change to another branch of a chat that has been checked but not yet applied, with the
-    window that the chat will then have."""
+    """A validated plan to switch a chat to another branch, such as the conversation as it was
+    before an edit. It includes the window that the chat will then have."""
 
     head: NewHead
     window: Window
@@ -69,11 +67,13 @@ def switch_branch(state: ShardState, context: Context, command: SwitchBranch) ->
 def prepare_switch(
     state: ShardState, context: Context, head: NewHead, rules: Rules, hiding: Hiding | None = None
 ) -> Switch | None:
-    """Compute the window that a chat would have on another branch, without modifying the context.
-    Returns None if nothing would change.
+    """Compute the window that a chat would have after switching branches, as when a user goes back
+    to an earlier version of an answer. The context is not modified.
 
-    `head` names the branch and supplies the old messages for its window. Raises `Stale` if some are
-    missing. Pass `hiding` to also change which messages are hidden from the model.
+    `head` names the target branch and carries the messages that its window needs. `hiding`
+    optionally changes which messages are hidden from the model.
+
+    Returns None if nothing would change. Raises `Stale` if `head` lacks a needed message.
     """
     if head.seq == context.meta.head_seq and hiding is None:
         return None
@@ -83,12 +83,14 @@ def prepare_switch(
 def head_window(
     context: Context, head: NewHead, hiding: Hiding | None = None, *, is_recounted: bool = False
 ) -> Window:
-    """Build the window for the branch that a chat is switching to.
+    """Build the window for a chat that switches to another branch of its history, for example after
+    a user edits a question.
 
     Args:
-        head: The new window's layout, and the messages that the current window lacks.
+        head: Describes the new window, and supplies messages that the current one lacks.
         hiding: Which messages to hide from the model, or None for no change.
-        is_recounted: Whether the model changes too. If so, quotes from other chats are dropped.
+        is_recounted: Whether the chat also changes its model. Text recalled from other
+            chats is then dropped.
 
     Raises:
         Stale: A required message is neither in `head` nor in the current window.
@@ -119,10 +121,10 @@ def compacted_switch(
     rules: Rules,
     hiding: Hiding | None = None,
 ) -> Switch:
-    """Prepare to switch a chat to another branch, by shrinking that branch's `window` to the
-    current budget.
+    """Prepare to switch to another branch of an edited chat, by compacting that branch's `window`
+    to fit the budget.
 
-    This does not change the context. Pass the result to `carry_out_switch` to do so.
+    The context is unchanged until the result is passed to `carry_out_switch`.
     """
     plan = state.live_plan(context, rules)
     outcome = compact(window, plan)
@@ -140,10 +142,11 @@ def compacted_switch(
 
 
 def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules: Rules) -> None:
-    """Switch a chat to the branch and window prepared in `switch`, and increment the context's
-    version.
+    """Switch a chat to another branch, such as the conversation as it was before an edit, and
+    increment its version.
 
-    Call `state.touch` afterwards, so that the context is saved.
+    `switch` comes from `prepare_switch` and holds the new window. Call `state.touch` afterwards, so
+    that the context is saved.
     """
     meta, head, before = context.meta, switch.head, context.meta.branch
     outcome, was_visible, stays = switch.outcome, meta.visible(), head.seq == meta.head_seq
@@ -177,8 +180,9 @@ def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules:
 
 
 def check_may_branch(meta: ContextMeta, parent: int) -> None:
-    """Raise `Unprocessable` if a new message after `parent` would give the context too many
-    branches."""
+    """Raise `Unprocessable` if continuing the chat from message `parent` would exceed
+    `BRANCHES_MAX`. Continuing from any message but the newest, as an edit does, creates a
+    branch."""
     if parent != meta.last_seq and len(meta.tree.parents) >= BRANCHES_MAX:
         raise Unprocessable(
             f"This context has {BRANCHES_MAX} branches, which is the maximum. Continue behind its"
@@ -199,7 +203,8 @@ def whole_messages(items: Iterable[Item]) -> dict[int, BodyWithInfo]:
 
 
 def pinned_seqs(extents: Iterable[Extent]) -> set[int]:
-    """Return the seqs of the pinned messages in a window, given its stored layout."""
+    """Return the seqs of a window's pinned messages, which compaction must keep. `extents` are the
+    window's entries in their stored form."""
     return {extent.seq for extent in extents if isinstance(extent, Edited) and extent.pinned}
 
 
@@ -212,12 +217,12 @@ def told_ranges(items: Iterable[Item]) -> list[Range]:
 
 
 def _with_own_summaries(extents: Iterable[Extent], base_version: int, version: int) -> list[Extent]:
-    """Return a window's entries, with each summary newer than `base_version` marked as created at
-    `version`.
+    """Return a window's entries, with the summaries made after context version `base_version`
+    relabelled as made at `version`.
 
-    This is for switching a chat to another branch. A summary's text is saved only with the window
-    version that created it. Marking it as new saves the text again, so that a fork of just this
-    branch still has it.
+    The relabelling causes their text to be saved again. This is needed when a chat switches to
+    another branch, such as a regenerated answer. A later copy of only that branch would otherwise
+    lack the text.
     """
     positions = count()
     return [

@@ -1,8 +1,8 @@
-"""Removes erased or hidden text from the other chats that quote it.
+"""Removes the copies of a message after it is erased or hidden.
 
-A window may quote the same user's other chats, which are first marked as quotable. Removing content
-from a marked chat also stores a cleanup task (`Withdrawal`). The removal and the task share one
-Raft entry, so a crash cannot lose the task. `service/windows/withdrawals.py` runs these tasks.
+Recall can copy a message into the windows of the same user's other chats. Erasing or hiding it
+therefore queues a cleanup task, a `Withdrawal`. Both happen in one Raft entry, so a crash cannot
+lose the task. `service/windows/withdrawals.py` runs the tasks.
 """
 
 from typing import NamedTuple
@@ -29,8 +29,8 @@ SCOPES_MAX = 256
 
 
 def share(state: ShardState, command: ShareContext) -> None:
-    """Mark a context as one that the user's other chats may quote. If its text is erased later, the
-    mark shows that their quotes must be removed too.
+    """Record that recall may copy this context's messages into the user's other chats. A later
+    erasure then knows to look for such copies.
 
     The context's revision and timestamps do not change.
     """
@@ -42,11 +42,10 @@ def share(state: ShardState, command: ShareContext) -> None:
 
 
 def withhold(state: ShardState, command: WithholdMessages) -> None:
-    """Stop the user's other chats from quoting this context's messages, up to
-    `command.through_seq`.
+    """Keep a chat's messages up to `command.through_seq` from being recalled in the user's other
+    chats. This is for messages that mention something that should be forgotten.
 
-    This is used when the messages mention a fact that should be forgotten. Unlike a normal write,
-    it does not restart the context's retention period.
+    It does not count as activity, so it does not postpone the chat's expiry.
     """
     context = state.existing(command)
     meta = context.meta
@@ -60,8 +59,12 @@ def withhold(state: ShardState, command: WithholdMessages) -> None:
 
 
 class SharedState(NamedTuple):
-    """The properties of a context that decide what other chats may quote from it. Comparing them
-    before and after a write shows whether existing quotes must be removed."""
+    """The properties of a chat that decide which of its messages recall may quote in the user's
+    other chats.
+
+    They are compared before and after a write, to detect that text quoted earlier is no longer
+    allowed.
+    """
 
     status: int
     erasures: int
@@ -71,10 +74,11 @@ class SharedState(NamedTuple):
 
 
 def shared_state(context: Context | None) -> SharedState | None:
-    """Capture the state that decides what other chats may quote from this context. Callers compare
-    it before and after a command.
+    """Capture the state that determines which of this chat's messages other chats may recall.
+    Comparing it before and after a write shows whether recalled text must be removed from their
+    windows.
 
-    Returns None if the context was never shared with other chats.
+    Returns None if this chat was never shared with others.
     """
     if context is None or not (scopes := (meta := context.meta).sharing.shared_in):
         return None
@@ -86,11 +90,11 @@ def shared_state(context: Context | None) -> SharedState | None:
 
 
 def note_withdrawal(state: ShardState, index: int, context: Context, before: SharedState) -> None:
-    """Check whether the command just applied has invalidated quotes of this chat in other chats,
-    for example by erasing a message. If so, schedule their removal.
+    """Schedule the removal of text that other chats have recalled from this one, if a command has
+    made that necessary, for example by erasing a message.
 
-    `index` is the command's Raft log index. Get `before` by calling `shared_state(context)` before
-    applying the command.
+    Call this after applying the command at Raft log `index`. `before` is what
+    `shared_state(context)` returned before the command.
     """
     meta, now = context.meta, shared_state(context)
     assert now is not None
@@ -103,10 +107,10 @@ def note_withdrawal(state: ShardState, index: int, context: Context, before: Sha
 
 
 def begin_withdrawal(state: ShardState, index: int, command: BeginWithdrawal) -> None:
-    """Keep searches that are still running from bringing erased text back.
+    """Invalidate the searches across a user's chats that began before Raft log entry `index`.
 
-    A search of a user's chats may have read the text just before it was erased. This marks searches
-    that began before Raft log entry `index` as outdated, so that their results enter no window.
+    This is part of erasing a message. A search in progress may already have read the message, and
+    must not add it to another chat's window.
     """
     # Recent scopes are tracked separately, so that one user's erasure does not disturb another's
     # recall.
@@ -120,10 +124,11 @@ def begin_withdrawal(state: ShardState, index: int, command: BeginWithdrawal) ->
 
 
 def check_not_withdrawn(state: ShardState, context: Context, shared: Shared) -> None:
-    """Raise `Stale` if the quotes in `shared` may no longer be added to the context's window.
+    """Check that text recalled from the user's other chats (`shared`) may still be added to this
+    context's window.
 
-    The quotes come from a search of the user's other chats. Since that search, text in those chats
-    may have been erased or hidden, or this context may have lost access to them.
+    Raises `Stale` if the search that found the text is out of date. That happens if messages have
+    since been erased or hidden, or if this context has lost access to those chats.
     """
     index = state.withdrawn_indexes.get(_key(shared.scope), state.withdrawn_index)
     if shared.searched_index < index or not state.recalls_in(context.meta, shared.scope):
@@ -135,8 +140,11 @@ def _key(scope: RecallScope) -> int:
 
 
 def withdraw_quotes(state: ShardState, command: WithdrawQuotes) -> Event | None:
-    """Remove from a window the excerpts that were taken from the other chats in `command.sources`,
-    for example because their text was erased. This does not postpone the context's expiry."""
+    """Remove the excerpts of certain other chats (`command.sources`) from a context's window.
+
+    Recall adds such excerpts, and they must go when, for example, the original text is erased.
+    Their removal does not count as activity, so an idle context still expires on time.
+    """
     context, gone = state.existing(command), set(command.sources)
     items = context.window.items
     kept = [item for item in items if gone.isdisjoint(source_ids(item))]

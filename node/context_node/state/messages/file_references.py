@@ -26,11 +26,12 @@ _REFERENCE = re.compile(r"/v1/contexts/[^/\s]{1,768}/files/([0-9a-f]{64})")
 
 
 def for_clients(json: bytes, keys: Container[str], references_to: str | None = None) -> bytes:
-    """Remove the secret `file_key` fields from stored messages' JSON before a client sees it.
-    `keys` holds the values of those fields.
+    """Prepare stored messages' JSON for a client, by removing the secret `file_key` fields whose
+    values are in `keys`.
 
-    Attached files are stored as placeholders. Pass the context's id as `references_to` to turn them
-    into download paths. The caller must replace any that remain with the files' content.
+    The JSON has a placeholder for each attached file. To turn placeholders into download paths,
+    pass the context's id as `references_to`. If the result still has placeholders, the caller must
+    fill in the files' content.
     """
     json = without_keys(json, keys)
     if references_to is None or not inline_bytes(json, keys):
@@ -44,11 +45,11 @@ def for_clients(json: bytes, keys: Container[str], references_to: str | None = N
 
 
 def find_references(messages: Any) -> list[tuple[FileField, bytes]]:
-    """Find where a client's messages give the download path of a stored file instead of its
-    content. Returns `(field, the file's SHA-256)` pairs.
+    """Find the references to stored files in `messages`, as `(field, the file's SHA-256)` pairs.
 
-    Such a path belongs in a field for base64 data. Raises `FormatError` if it is given as a link,
-    which the model provider could not download.
+    To avoid uploading a file again, a client can put its download path where the base64 data would
+    go. Raises `FormatError` if such a path is used as a URL instead, because the model provider
+    could not fetch it.
     """
     found = []
     for holder, name in file_fields(messages):

@@ -68,9 +68,10 @@ def _tool_names(messages: Sequence[Message]) -> dict[str, str]:
 
 
 def _by_message(turns: Sequence[Turn]) -> Iterator[list[Turn]]:
-    """Group consecutive `Turn` objects by the stored message that they were parsed from.
+    """Group conversation turns by the stored message that they came from.
 
-    One message can produce several, for example an answer with several rounds of tool calls.
+    A turn is a stretch of content from one speaker. One message can hold several turns, such as an
+    answer with several rounds of tool calls.
     """
     group: list[Turn] = []
     for turn in turns:
@@ -87,8 +88,8 @@ def _said(turn: Turn) -> list[Piece]:
 
 
 def _derived(grouped: GroupedTurns, format: str) -> Iterator[Traced]:
-    """Convert conversation turns to messages in an SDK's format, and yield each with the stored
-    message that it came from."""
+    """Convert a group of stored messages to an SDK's format. Yields `(stored message, converted
+    message)` pairs, since the conversion is not always one to one."""
     speaker = _said(grouped.turns[0])[0].message
     results = [result for turn in grouped.turns for result in turn.results]
     body = find_dialect(format).build_body(grouped, HISTORY, Omissions())

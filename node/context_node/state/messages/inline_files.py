@@ -36,10 +36,10 @@ MEDIA_CHARS_MIN: Final = 16 << 10
 and stored as separate files."""
 
 OTHER_CHARS_MIN: Final = 128 << 10
-"""The length from which base64 data that is not recognised as media is moved out of its message
-into a file.
+"""Base64 data of an unknown type is stored as a separate file if it has at least this many
+characters.
 
-It is high so that base64 from model providers, such as encrypted reasoning, stays in the message.
+The threshold is high so that data such as a model's encrypted reasoning stays inside its message.
 """
 
 SLICE_CHARS: Final = 64 << 10
@@ -87,10 +87,10 @@ class InlineFile(NamedTuple):
 
 
 def find_files(json: bytes, rest_bytes_max: int) -> Iterator[InlineFile | None]:
-    """Yield the base64-encoded files embedded in a JSON text. An occasional None tells the caller
-    to let other tasks run.
+    """Yield the base64-encoded files embedded in a JSON text. Also yields None now and then, so
+    that the caller can let other tasks run during a long scan.
 
-    The scan gives up once the text outside the files exceeds `rest_bytes_max` bytes.
+    The scan stops after it has passed more than `rest_bytes_max` bytes that belong to no file.
     """
     position, file_bytes = 0, 0
     probe = _PROBE_STEP
@@ -111,11 +111,11 @@ def find_files(json: bytes, rest_bytes_max: int) -> Iterator[InlineFile | None]:
 
 
 def split_at_stubs(json: bytes, keys: Container[str] | None = None) -> list[bytes | Stub]:
-    """Split stored messages' JSON at the placeholders for attached files, giving `[bytes, Stub,
-    bytes, ...]`.
+    """Split the JSON of stored messages at the placeholders for attached files. Returns `[bytes,
+    Stub, bytes, ...]`, with a `Stub` for each placeholder.
 
-    A real placeholder contains its message's secret `file_key`. Pass those as `keys` to ignore
-    lookalikes in a client's text.
+    A user's text could imitate a placeholder. To accept only real ones, pass `keys`, the secret
+    `file_key` values of the messages.
     """
     pieces: list[bytes | Stub] = []
     end = 0
@@ -126,8 +126,12 @@ def split_at_stubs(json: bytes, keys: Container[str] | None = None) -> list[byte
 
 
 class Speller:
-    """Encodes an attachment, chunk by chunk, to put it back into a message's JSON. `spelling` says
-    how the client originally sent it: as plain text, or in some variant of base64."""
+    """Encodes an attached file the way the client originally sent it: as plain text or a variant of
+    base64 (`spelling`).
+
+    Files are stored apart from their messages. This is used to put one back into its message's
+    JSON, chunk by chunk.
+    """
 
     def __init__(self, spelling: Spelling) -> None:
         self._spelling = spelling
@@ -139,8 +143,8 @@ class Speller:
         self._decoder = getincrementaldecoder("utf-8")("replace")
 
     def add(self, piece: bytes) -> Iterator[bytes]:
-        """Encode the next chunk of a file for use in a JSON string, and yield the output. Bytes
-        that do not fill a whole block are kept for the next call."""
+        """Take the next chunk of a file, and yield it as base64 or JSON-escaped text. Some bytes
+        may be buffered until the next call to `add` or `end`."""
         start = self._size - len(self._rest)
         self._rest += piece[:start]
         while len(self._rest) == self._size:
@@ -148,7 +152,8 @@ class Speller:
             self._rest, start = piece[start : start + self._size], start + self._size
 
     def end(self) -> bytes:
-        """Return the last of the file's base64 or text output. Call this after the final `add`."""
+        """Encode and return the bytes of the file that are still buffered. Call this after the last
+        `add`."""
         return self._written(self._rest) if self._rest else b""
 
     def _written(self, content: bytes) -> bytes:
@@ -219,8 +224,11 @@ def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFil
 
 
 def _run(json: bytes, position: int) -> Iterator[tuple[int, bytes]]:
-    """Yield the base64 text that starts at `position` in `json`, as (end offset, chunk) pairs.
-    Stops at the first other character, including a line break or `=`."""
+    """Read base64 text from `json` in chunks, starting at `position`. Yields (end offset, chunk)
+    pairs.
+
+    Stops at padding (`=`), a line break or any other character outside the base64 alphabet.
+    """
     start = position
     while True:
         # The slices grow, because a run may be only a word.

@@ -4,9 +4,9 @@
     message_text(body)                               # for search and embeddings
     plain_text(message)                              # for a model to read
 
-By default the result has the message's text, tool calls and tool results, but no ids, signatures or
-files. Reasoning and summaries written by a provider are left out too. They may repeat other
-messages, whose content would then survive being erased (promise H8 in docs/promises.md).
+By default this includes tool calls and their results, but no ids, signatures or files. A provider's
+reasoning and summaries are left out too, because they could repeat a message that is later erased.
+See docs/promises.md (H8) for what erasure guarantees.
 """
 
 import re
@@ -81,7 +81,8 @@ class Passage(NamedTuple):
     call."""
 
     kind: int
-    """The kind of content, such as `TEXT`, `CALL` or `RESULT`."""
+    """Where the text came from, such as a text block (`TEXT`), a tool call (`CALL`) or a tool
+    result (`RESULT`)."""
     text: str
     """The readable text of one content block. For a tool call this is its arguments, and for a tool
     result its output without any files."""
@@ -163,11 +164,10 @@ def waits_for_approval(part: Mapping[str, Any]) -> bool:
 
 
 def read_as_text(message: Message) -> tuple[set[bytes], set[bytes]]:
-    """Return the SHA-256 digests of a message's files that the model reads as text, as `(inline,
-    attached)`.
+    """Find which of the base64 blobs extracted from a message will reach the model as text.
 
-    `inline` files are long base64 strings that the store moved out of the message's text.
-    `attached` files are ordinary text attachments.
+    Returns two sets of SHA-256 digests. The first has blobs that were part of a text, such as a
+    tool call's arguments. The second has attached text files.
     """
     texts: list[Any] = []
     files: list[str] = []
@@ -208,8 +208,12 @@ def _text(piece: Piece) -> str:
 
 
 def _is_record(item: Any) -> bool:
-    """Return whether an element of a tool's output is a data object with a `text` field, such as
-    `{"id": 7, "text": "Hi"}`, rather than an SDK's text block."""
+    """Return whether an item in a tool's output is ordinary data that happens to have a `text`
+    field.
+
+    True for `{"id": 7, "text": "Hi"}`, but False for the content block `{"type": "text", "text":
+    "Hi"}`.
+    """
     return type(item) is dict and "text" in item and not str(item.get("type")).endswith("text")
 
 

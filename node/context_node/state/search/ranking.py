@@ -27,8 +27,8 @@ NEIGHBOUR_REACH: Final = 4
 finds answers, which rarely repeat the words of their question."""
 
 SHORT_WORDS: Final = 75
-"""When older messages are ranked for quoting in a window, those longer than this many words (about
-100 tokens) get a lower score, because they use more of the token budget."""
+"""The length, in words, above which recall lowers a message's search score (about 100 tokens).
+Short messages are preferred because they use less of the window's budget."""
 
 MEANING_WORDS: Final = 3
 """The weight of semantic similarity in a search score, relative to keyword matches. A perfect
@@ -83,12 +83,13 @@ def with_meanings(
     messages: int,
     closeness_min: float = 0,
 ) -> dict[Key, float]:
-    """Add a bonus for similar meaning to the messages' keyword `scores`, and return the combined
-    scores.
+    """Combine keyword search and semantic search into one score per message.
 
     Args:
+        scores: Each message's keyword score.
         closeness: Each message's embedding similarity to the query.
-        messages: The number of messages searched, which scales the bonus.
+        messages: How many messages were searched. Keyword scores grow with this
+            number, so similarities are scaled to match.
         closeness_min: The similarity that a message needs if it matches no keyword.
     """
     weight, joined = MEANING_WORDS * word_weight(messages, 1), dict(scores)
@@ -127,10 +128,13 @@ def neighbour_scores(own: Mapping[int, float], branch: Branch) -> dict[int, floa
 def for_window(
     own: Mapping[int, float], near: Mapping[int, float], sizes: Mapping[int, int]
 ) -> dict[int, float]:
-    """Score old messages to decide which to quote in the window. All mappings are keyed by seq.
+    """Score the messages that recall could add to a window. The arguments and the result are keyed
+    by seq.
 
-    A message gets its search score (`own`), plus a bonus if nearby messages match (`near`). Long
-    messages are penalized, using the word counts in `sizes`.
+    Args:
+        own: Each message's search score.
+        near: Its bonus for being close to other matching messages.
+        sizes: Its word count. Long messages are penalized.
     """
     return {
         seq: by_length(own.get(seq, 0) + near.get(seq, 0), size)
@@ -146,8 +150,11 @@ def by_length(score: float, size: int) -> float:
 
 
 def for_results(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
-    """Boost the score of each matching message if a nearby message in the chat matches the search
-    too. `own` maps seqs to their scores before the boost, and the result has the same form."""
+    """Boost the search scores of messages that are close to other matches in the chat.
+
+    `own` and the result both map seqs to scores. `branch` is the sequence of messages along which
+    distance is measured.
+    """
     seqs = sorted(own)
     positions = _positions(seqs, branch)
     near = dict.fromkeys(seqs, 0.0)
@@ -161,8 +168,7 @@ def for_results(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
 
 
 def _starts(branch: Branch) -> list[int]:
-    """Return the zero-based position at which each seq range of a chat branch starts, followed by
-    the total number of messages.
+    """Return the running total of messages over the seq ranges in `branch`, starting at 0.
 
     For example, the ranges [(1, 2), (5, 7)] hold 2 and 3 messages, which gives [0, 2, 5].
     """

@@ -50,7 +50,7 @@ _NAMED_AFTER: Final = re.compile(r"\b(\w++) is (?:my|our|the)(?: \w+)? $")
 _QUOTED: Final = re.compile(r"""(?<!\w)["'`“„«]([^\n"'`”“»]{4,80})["'`”“»](?!\w)""")
 _WORD: Final = re.compile(r"""[^\s"'`(),;:=\u0e00-\U0010ffff]{4,}""")
 _ODD: Final = re.compile(r"\d|[a-z][A-Z]|[@#$%^&*_+~]|[!?]\w|\w-\w+-\w")
-"""Matches signs that a word is not natural language, such as digits, symbols or mixed case."""
+"""Matches signs that a word may be a password, such as digits, symbols or mixed case."""
 
 _IN_NAME: Final = re.compile(r"(?<=\b\d)P")
 """Matches the "P" in "1Password", so that the secret detector does not mistake this product name
@@ -60,9 +60,8 @@ _TOPIC: Final = re.compile(
     r"|[ -](?:manager|vault|polic[yi]|hash|generator|rule|field|strength)",
     re.IGNORECASE,
 )
-"""Recognizes general talk about passwords, so that it is not mistaken for a secret. It is matched
-right after the keyword, and accepts phrases such as "password manager" and the plural
-"passwords"."""
+"""Matches what follows a word like "password" in harmless phrases, such as "password manager" or
+the plural "passwords". This keeps general talk from being mistaken for a secret."""
 _NAME: Final = re.compile(r"\d?[A-Za-z]+[.!?]?")
 """Matches words that could be product names, such as "KeePassXC" or "iCloud". It helps the password
 detector avoid false alarms."""
@@ -151,10 +150,11 @@ def _near_label(text: str, start: int, end: int) -> Iterator[str]:
 
 
 def _is_name(word: re.Match[str], is_topic: bool) -> bool:
-    """Return whether a word that looks like a password is really a name, and so need not be masked.
-    An example is "iCloud" in "my passwords are in iCloud".
+    """Return whether a suspected password is only a name, like "iCloud" in "my passwords are in
+    iCloud". Names are not redacted.
 
-    `is_topic` is true if the text is about passwords in general rather than a particular one.
+    `is_topic` says that the surrounding text discusses passwords in general, which makes a name
+    more likely.
     """
     before, after = word.string[: word.start()][-16:], word.string[word.end() :]
     is_spelled = bool(_NAME.fullmatch(word[0]))

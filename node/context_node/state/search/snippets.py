@@ -137,11 +137,10 @@ def _weight(chunk: str, weights: Mapping[str, float]) -> float:
 def _best_passage(
     chunk: str, offset: int, weights: Mapping[str, float], reach: int
 ) -> tuple[float, int]:
-    """Find the passage of `reach` characters in `chunk` that best matches the weighted search
-    terms. Return (its score, its start position).
+    """Find the passage that best matches the search terms in one chunk of a long text. Returns
+    (score, start position in the whole text).
 
-    `chunk` begins at `offset` in a longer text, and the returned position refers to that longer
-    text.
+    `offset` is where the chunk starts in the text. `reach` is the passage's length in characters.
     """
     counts = dict.fromkeys(weights, 0)
     matches = []

@@ -49,10 +49,11 @@ words: Han, Hangul, Thai, Lao, Myanmar, Khmer and kana. Most of them put no spac
 SINGLE: Final = re.compile(
     f"[{_HAN}]|(?<![{UNSPACED}])(?:[{_HANGUL}]|[{UNSPACED}](?![{UNSPACED}]))"
 )
-"""Matches the characters that the search index treats as words by themselves, in scripts that it
-otherwise indexes in pairs, such as Chinese.
+"""Matches the characters to index as one-character words in languages such as Chinese, Japanese and
+Korean. Such text is otherwise indexed as pairs of characters.
 
-These are all Han characters, the first syllable of a Korean word, and any isolated character.
+It matches every Han character, the first syllable of a Korean word, and a character that stands
+alone.
 """
 
 _OTHER_THAN_ASCII: Final = re.compile(r"[^\x00-\x7f]+(?: [^\x00-\x7f]+)*")
@@ -152,9 +153,11 @@ def query_terms(text: str, *, is_typed: bool = False) -> list[str]:
 
 
 def term_share(term: str) -> float:
-    """Return the factor, 0.5 or 1, by which to multiply a search term's weight. Many words are
-    looked up as two terms, a stem and a prefix. Each then gets half, so that the word does not
-    count twice."""
+    """Return a search term's share of its word's weight, 0.5 or 1.
+
+    Longer words are searched for twice: by their stem, and by their first letters with a wildcard.
+    Each term then gets half, so that the word does not count double.
+    """
     return 0.5 if term.endswith("*") or _prefix(term) else 1.0
 
 

@@ -32,7 +32,7 @@ class Actor(msgspec.Struct, frozen=True, gc=False, array_like=True):
     key_id: str = ""
     key_name: str = ""
     prefix: str = ""
-    """The prefix of context ids to which the API key is restricted."""
+    """The caller's API key can access only contexts whose ids begin with this prefix."""
     request_id: str = ""
     cause: Cause = "request"
 
@@ -65,11 +65,11 @@ class AuditEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """When the affected context was created. This tells it apart from other contexts with the same
     id, even after a restore."""
     reached_ms: int = 0
-    """How far ahead the shard's clock had run before an administrator corrected it, as a Unix time
-    in milliseconds.
+    """If the shard's clock ever ran ahead and was set back, the latest time that it showed, in Unix
+    milliseconds.
 
-    A restore must repeat the erasures made after the backup. It needs this value to identify them
-    if the backup was dated by the wrong clock.
+    A restore repeats the erasures that were made after its backup. This value lets it find them
+    even if the backup is wrongly dated in the future.
     """
 
 
@@ -81,8 +81,8 @@ class AuditFilter(msgspec.Struct, frozen=True):
     request_id: str = ""
     subject: str = ""
     prefix: str = ""
-    """Filters audit events by tenant. An event matches if the API key that caused it is restricted
-    to context ids that begin with this string."""
+    """Match only the events caused by one tenant's API keys. The tenant is given by the prefix of
+    its context ids, such as `acme:`."""
     since_ms: int = 0
 
 
@@ -95,11 +95,10 @@ class NoteCall(msgspec.Struct, frozen=True, array_like=True, tag="audit/1"):
 
 
 class RestoreEvents(msgspec.Struct, frozen=True, array_like=True, tag="audit-restore/1"):
-    """A command that imports a batch of audit events from a backup. They replace the events that
-    any earlier restore imported.
+    """A command that imports one batch of a backup's audit log, oldest events first.
 
-    `total` is the number of events in all batches, and `skipped` is the number in the earlier
-    batches. Events are sent oldest first.
+    The whole log has `total` events, of which `skipped` came in earlier batches. It replaces any
+    log that an earlier restore imported.
     """
 
     at_ms: int

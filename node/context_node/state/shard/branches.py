@@ -23,19 +23,23 @@ BRANCHES_MAX = 10_000
 """The maximum number of branches that edits and regenerated answers may add to one chat. Each takes
 about 7 bytes to store."""
 LEFT_MAX = 1_000
-"""When a user returns to an earlier branch of a chat, such as the one before an edit, its old
-window can be restored. A chat keeps track of at most this many branches for that purpose."""
+"""The maximum number of inactive branches per chat whose windows can be restored. Editing a message
+starts a new branch of the chat, and the user may later switch back to the old one."""
 
 _first = itemgetter(0)
 
 
 @dataclass(frozen=True, slots=True)
 class Branch:
-    """One path through a context's tree of messages, from a first message to `head`."""
+    """One version of a conversation, as the seqs of its messages.
+
+    Editing a message or regenerating an answer starts a new branch. If message 3 is a regenerated
+    version of message 2, the chat has the branches 1, 2 and 1, 3.
+    """
 
     ranges: list[Range]
-    """The seqs of the branch's messages, as sorted inclusive ranges with gaps between them, such as
-    `[(1, 2), (5, 6)]`."""
+    """The seqs of the messages in this variant of the chat, as sorted inclusive ranges. For
+    example, `[(1, 2), (5, 6)]` if the user edited question 3, so that 5 and 6 replaced 3 and 4."""
 
     @property
     def head(self) -> int:
@@ -47,8 +51,8 @@ class Branch:
         return position > 0 and seq <= self.ranges[position - 1][1]
 
     def between(self, first: int, last: int) -> list[Range]:
-        """Return which of the messages numbered `first` to `last` are on this path through the
-        chat, as inclusive ranges."""
+        """Return this branch's seqs from `first` to `last`, as inclusive ranges. For a branch with
+        messages 1, 2, 5 and 6, `between(2, 6)` is `[(2, 2), (5, 6)]`."""
         cut = [(max(low, first), min(high, last)) for low, high in self.ranges]
         return [(low, high) for low, high in cut if low <= high]
 
@@ -64,8 +68,8 @@ class Branch:
         return found
 
     def before(self, seq: int, count: int) -> list[Range]:
-        """Return the `count` messages that precede `seq` on this branch of the chat, as ascending
-        (first seq, last seq) ranges."""
+        """Return the `count` messages that lead up to `seq` in this version of the conversation, as
+        ascending (first seq, last seq) ranges."""
         found = []
         for low, high in reversed(self.between(1, seq - 1)):
             if count <= 0:
@@ -80,8 +84,8 @@ class Branch:
         return self.before(seq, count) + self.after(seq - 1, count + 1)
 
     def shared_seq(self, other: "Branch") -> int:
-        """Return the seq of the last message that the two branches have in common, or 0 if there is
-        none."""
+        """Return the seq of the last message before two branches of a chat diverge, or 0 if they
+        share none. A chat branches when a message is edited or an answer is regenerated."""
         shared = 0
         for mine, theirs in zip(self.ranges, other.ranges, strict=False):
             if mine[0] != theirs[0]:
@@ -97,37 +101,48 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
     starts a new branch. A chat that has never branched is just `Tree()`."""
 
     parents: tuple[tuple[int, int], ...] = ()
-    """A (seq, parent seq) pair for each message that starts a new branch of the chat, sorted by
-    seq. The parent of every other message is `seq - 1`."""
+    """The points at which an edit or a regenerated answer made the chat branch, sorted by seq. For
+    example, `(7, 2)` means that message 7 follows message 2. Any message that is not listed follows
+    `seq - 1`."""
     head: int | None = None
-    """The seq of the last message on the chat's active branch. None means the chat's newest
-    message, which is the usual case."""
+    """The seq of the last message in the conversation as the user currently sees it. Usually None,
+    which means the newest message. It is set, for example, when the user switches back from a
+    regenerated answer to the original."""
     switched_version: int = 0
-    """The context's version just after the chat last switched to another branch, or 0 if it never
-    has."""
+    """The context's version just after the chat last switched to an alternative history, as when a
+    user edits a message or regenerates an answer. 0 if it never has."""
     left: tuple[tuple[int, int], ...] = ()
-    """The branches of the chat that were active earlier, as when a user has since regenerated an
-    answer. Each is (seq of its last message, last context version at which it was active)."""
-    pins: tuple[int, ...] = ()
-    """The seqs of pinned messages that are currently hidden or on an inactive branch of the chat.
+    """The branches that the chat has switched away from, for example by regenerating an answer.
 
-    A pin normally keeps a message in the window. This list preserves the pins until the messages
-    can return to it.
+    Each is a pair: the seq of the branch's last message, and the context's version just before the
+    switch.
     """
+    pins: tuple[int, ...] = ()
+    """The seqs of pinned messages that cannot be in the window for now, because they are hidden or
+    on an inactive branch of the chat. They are remembered so that they are still pinned (protected
+    from compaction) when they return."""
     omitted: tuple[Range, ...] = ()
     """The seq ranges that hold only empty placeholders.
 
-    Forking a chat copies just one of its branches into a new context. Placeholders stand in for the
-    messages of the other branches, so that the copied messages keep their seqs.
+    Copying a chat leaves out superseded messages, such as an answer that was later regenerated.
+    Placeholders fill the gaps, so that the other messages keep their seqs.
     """
 
     def omits(self, seq: int) -> bool:
-        """Return whether message `seq` was left out when this context was copied from another chat.
-        Only one branch of that chat was copied, and its other messages became placeholders."""
+        """Return whether message `seq` is only an empty placeholder.
+
+        When a chat is copied, placeholders stand in for superseded messages, such as an answer that
+        was later regenerated.
+        """
         return bool(self.omitted) and seq in Branch(list(self.omitted))
 
     def parent(self, seq: int) -> int:
-        """Return the seq of a message's parent, or 0 if it has none."""
+        """Return the seq of the message that `seq` follows in the conversation, or 0 if there is
+        none.
+
+        This is usually `seq - 1`, but an edited question or a regenerated answer continues from an
+        earlier message.
+        """
         position = bisect_right(self.parents, seq, key=_first)
         if position and self.parents[position - 1][0] == seq:
             return self.parents[position - 1][1]
@@ -148,14 +163,17 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         return Branch(ranges[::-1])
 
     def children(self, seq: int, last_seq: int) -> list[int]:
-        """Return the sorted seqs of the messages whose parent is message `seq`. `last_seq` is the
-        seq of the chat's newest message."""
+        """Return the sorted seqs of the messages that directly follow message `seq`.
+
+        There can be several: a question has two if its answer was regenerated once. `last_seq` is
+        the seq of the chat's newest message.
+        """
         named = [child for child, parent in self.parents if parent == seq]
         return [seq + 1, *named] if seq < last_seq and self.parent(seq + 1) == seq else named
 
     def siblings(self, seqs: Iterable[int]) -> dict[int, list[int]]:
-        """For each message in `seqs` that was edited or regenerated, return the ascending seqs of
-        all its variants, such as {5: [3, 5]}."""
+        """Map each edited or regenerated message in `seqs` to the sorted seqs of all its variants.
+        For example, if message 5 is an edit of message 3, `siblings([5])` is `{5: [3, 5]}`."""
         if not self.parents:
             return {}
         families: dict[int, list[int]] = {}
@@ -173,7 +191,12 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         return {seq: family for seq, family in found.items() if len(family) > 1}
 
     def newest_leaf(self, seq: int, last_seq: int) -> int:
-        """Return the newest descendant of message `seq`, or `seq` itself if it has none."""
+        """Return the seq of the newest message that continues the conversation from message `seq`,
+        or `seq` itself if none does.
+
+        Edits and regenerated answers split a chat into branches, so this need not be the chat's
+        newest message, `last_seq`.
+        """
         # A run of consecutive messages is under `seq` if its parent is.
         ends = [first - 1 for first, _ in self.parents] + [last_seq]
         position = bisect_right(self.parents, seq, key=_first)
@@ -186,17 +209,17 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         return under.head
 
     def with_message(self, seq: int) -> "Tree":
-        """Return the chat's tree of branches with message `seq` appended to the active one."""
+        """Return this tree with message `seq` added to the end of the active branch. A chat's
+        messages form a tree because editing or regenerating one starts a new branch."""
         if self.head is None:
             return self
         return replace(self, parents=(*self.parents, (seq, self.head)), head=None)
 
     def switched(self, head: int, last_seq: int, version: int) -> "Tree":
-        """Return a copy of this tree of messages, switched to the branch of the chat that ends at
-        message `head`.
+        """Return a copy of this tree in which the active branch ends at message `head`.
 
-        `last_seq` is the newest seq on any branch. `version` is the context's version after the
-        switch.
+        A chat gets a new branch when a message is edited or regenerated. `last_seq` is the newest
+        seq on any branch. `version` is the context's version after the switch.
         """
         old = last_seq if self.head is None else self.head
         left = [*(each for each in self.left if each[0] != head), (old, version - 1)]
@@ -206,8 +229,12 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def up_to(self, last_seq: int, head: int, version: int) -> "Tree":
-        """Return the chat's tree of messages as it was at `version`, when `last_seq` was its newest
-        message. The active branch of the result ends at message `head`."""
+        """Return a copy of this record of a chat's edits and regenerated answers, rolled back to an
+        earlier `version` of the chat.
+
+        `last_seq` is the newest message to keep. `head` is the message at which the visible
+        conversation should end.
+        """
         left = [(seq, at) for seq, at in self.left if seq <= last_seq and at <= version]
         return Tree(
             self.parents[: bisect_right(self.parents, last_seq, key=_first)],
@@ -218,8 +245,12 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def is_valid(self, last_seq: int, version: int) -> bool:
-        """Return whether this record of a chat's branches is consistent. For example, it must not
-        refer to a message after `last_seq`, or to a context version after `version`."""
+        """Check this record of a chat's branches (its edits and regenerated answers) for impossible
+        values.
+
+        `last_seq` and `version` are the chat's latest seq and version number. The record must not
+        refer to anything newer.
+        """
         seqs = [seq for seq, _ in self.parents]
         named = [*seqs, *self.pins, *[seq for seq, _ in self.left]]
         named += [seq for each in self.omitted for seq in each]

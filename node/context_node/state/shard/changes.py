@@ -60,11 +60,12 @@ class StoredRows(Protocol):
         ...
 
     def rewrites(self, ordinal: int, first: int, last: int) -> Sequence[tuple[int, bytes]]:
-        """Read the saved snapshots of a context's window, from version `first` through `last`.
-        `ordinal` is the context's database key.
+        """Read saved snapshots of a context's earlier windows, as (version, encoded window) pairs,
+        oldest first.
 
-        Returns (version, encoded snapshot) pairs, oldest first. If there are more than
-        `REWRITES_MAX`, the oldest are left out.
+        A window's version number rises with each change. This reads the versions `first` through
+        `last`, or only the newest `REWRITES_MAX` snapshots among them. `ordinal` is the context's
+        database key.
         """
         ...
 
@@ -81,14 +82,14 @@ class StoredRows(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """The database rows that are looked up before a command is applied, such as those for its
-    idempotency key and message ids."""
+    """The database rows that a Raft command needs, fetched before it is applied. For example, the
+    row of an append's idempotency key shows whether the append is a retry."""
 
     key: KeyRow | None = None
     ids: Mapping[str, IdRow] = field(default_factory=dict)
     patched: Mapping[int, PatchedRow] = field(default_factory=dict)
-    """Earlier edits to the metadata of the message that is about to be edited again, keyed by its
-    seq."""
+    """For a command that edits a message's metadata, the edits already stored for that message,
+    keyed by seq."""
     rows: StoredRows | None = None
     """A reader for the shard's database. It is provided only to commands that read rows while they
     are applied, such as the erasure of a message."""
@@ -98,10 +99,10 @@ NOTHING_FOUND = Found()
 
 
 class LoadedBatch(NamedTuple):
-    """Rows of a copied or restored chat that are waiting to be written to the database.
+    """One batch of rows of a copied or restored chat, waiting to be written to the database.
 
-    `ordinal` is the new context's primary key. `meta` holds its settings and counters in the last
-    batch, and is None before.
+    `ordinal` is the new context's primary key. Only the final batch has `meta`, the context's
+    settings and counters.
     """
 
     ordinal: int
@@ -116,8 +117,8 @@ class Changes:
 
     messages: list[MessageRow] = field(default_factory=list)
     trimmed: dict[int, list[tuple[int, int]]] = field(default_factory=dict)
-    """The seq ranges of archived messages to delete from the node's disk, by the context's database
-    key. They are deleted before any new messages are inserted."""
+    """Messages to delete from the node's disk now that they are archived, as `{context's database
+    key: seq ranges}`. The deletes run before any inserts."""
     never_stored: list[MessageRow] = field(default_factory=list)
     """Messages that moved to the Postgres archive before this node got round to writing them to its
     own database. They no longer need to be written, but must still be added to the search index."""
@@ -127,33 +128,29 @@ class Changes:
     """Client-chosen message ids that wait to be written to the database. Each entry is (the
     context's database key, the message id, the row to store for it)."""
     rewrites: list[tuple[int, int, bytes]] = field(default_factory=list)
-    """Snapshots of windows that wait to be written to the database. Each entry is (the context's
-    database key, its version, the encoded snapshot)."""
+    """Window snapshots that have not been written to the database yet, as (context's database key,
+    context's version, encoded snapshot)."""
     keys_below: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """Which old idempotency keys to delete at the next database write.
-
-    Maps a context's row id to (number, Unix milliseconds). Idempotency keys are numbered in order,
-    and those with a lower number or an earlier time are deleted.
-    """
+    """The cutoffs for deleting old idempotency keys at the next database write, as `{context's row
+    id: (serial number, Unix milliseconds)}`. A key is deleted if it is below either cutoff."""
     expired_keys: list[tuple[int, int, int]] = field(default_factory=list)
-    """The expired idempotency keys to delete, as `(first, last, cutoff_ms)` tuples. Each selects
-    the keys older than `cutoff_ms` in the contexts numbered `first` to `last`."""
+    """Pending deletions of expired idempotency keys, as `(first, last, cutoff_ms)` tuples. `first`
+    to `last` is a range of contexts, by database id. Their keys from before `cutoff_ms` are
+    deleted."""
     erased_ids: list[tuple[int, int]] = field(default_factory=list)
-    """The erased messages whose content hashes have yet to be wiped from the database, as
-    (context's primary key, seq) pairs."""
+    """The erased messages whose hashes must still be wiped from the database, as (context's primary
+    key, seq) pairs. A leftover hash could be used to confirm a guess at the erased text."""
     erased_keys: list[tuple[int, bytes]] = field(default_factory=list)
-    """The stored request hashes that must still be wiped from the database, because the requests'
-    content has been erased. Each is identified by (the context's primary key, the request's
-    idempotency key)."""
+    """The requests whose content has been erased, as (context's primary key, idempotency key)
+    pairs. The database holds a hash of each request, which has yet to be wiped."""
     purged: list[int] = field(default_factory=list)
-    """The database keys of the contexts whose rows the next flush must delete. These contexts were
-    either permanently deleted, or left incomplete by an abandoned fork or restore."""
+    """The primary keys of the contexts to delete in the next database write. This includes
+    half-built contexts that an interrupted copy or restore has left behind."""
     purged_ids: set[str] = field(default_factory=set)
-    """The ids of the contexts that were permanently deleted since the last flush. An id stays in
-    this set even if a new context has reused it."""
+    """The ids of the contexts that were permanently deleted since the shard last wrote to its
+    database. An id stays in this set even if a new context has reused it."""
     contexts: dict[str, Context] = field(default_factory=dict)
-    """The contexts that have changed since the last flush, by id. The next flush saves their state
-    and their new idempotency keys."""
+    """The contexts with changes that are not yet written to the database, by id."""
     policies: set[str] = field(default_factory=set)
     preambles: set[int] = field(default_factory=set)
     """The database keys of the contexts whose system instructions or tool definitions have changed
@@ -187,8 +184,11 @@ class Changes:
         context.tail.append(row)
 
     def add_rewrite(self, context: Context, version: int, record: bytes) -> None:
-        """Queue a snapshot of a context's window at `version` to be written to the database.
-        `record` is the encoded snapshot, including the text of any new summary."""
+        """Queue a snapshot of a context's window for writing to the database.
+
+        `record` is the encoded snapshot. `version` is the version number that the context had when
+        the snapshot was taken.
+        """
         self.rewrites.append((context.ordinal, version, record))
         self.pending_bytes += len(record)
 
@@ -198,7 +198,8 @@ class Changes:
         self.pending_bytes += CHARGE_BYTES
 
     def add_chunk(self, digest: bytes, number: int, data: bytes) -> None:
-        """Queue a chunk of a file. It is written unless the database already has it."""
+        """Queue one chunk of an attached file for the next database write. `digest` is the whole
+        file's hash, and `number` is the chunk's position in the file."""
         self.files.chunks[digest, number] = data
         self.pending_bytes += len(data)
 

@@ -29,8 +29,8 @@ def is_ahead(meta: ContextMeta, now_ms: int) -> bool:
 
 
 def reset_times(meta: ContextMeta, now_ms: int) -> None:
-    """Set a context's timestamps that lie in the future back to `now_ms`. Also reset its
-    summarizer's deadline, retry delay and rate limit, which came from the same wrong clock."""
+    """Repair a context's timestamps after a clock has run ahead. Those in the future are set to
+    `now_ms`. The timers that schedule its summaries are reset too."""
     meta.updated_at_ms = min(meta.updated_at_ms, now_ms)
     meta.last_message_at_ms = min(meta.last_message_at_ms, now_ms)
     meta.tombstoned_at_ms = meta.tombstoned_at_ms and min(meta.tombstoned_at_ms, now_ms)

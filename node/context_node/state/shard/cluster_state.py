@@ -69,8 +69,12 @@ class RegisterNode(msgspec.Struct, frozen=True, array_like=True, tag="node-regis
 
 
 class MarkNode(msgspec.Struct, frozen=True, array_like=True, tag="node-mark/1"):
-    """Mark a node as cordoned, draining or removed. None leaves a flag unchanged. `epoch` is a
-    fencing token: unless it is 0, the command is refused if the cluster has seen a higher one."""
+    """A command that marks a node as cordoned (gets no new replicas), draining (gives up its
+    replicas) or removed. None leaves a flag unchanged.
+
+    `epoch` locks out replaced operators: the command is refused if the cluster has seen a higher
+    epoch. 0 skips this check.
+    """
 
     at_ms: int
     epoch: int
@@ -99,11 +103,11 @@ class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, tag="level-raise/
 
 
 class AdvanceEpoch(msgspec.Struct, frozen=True, array_like=True, tag="epoch-advance/1"):
-    """A command that keeps a superseded Kubernetes operator from changing the cluster.
+    """A Raft command that keeps a replaced Kubernetes operator from changing the cluster. It is
+    sent before a change such as moving a replica.
 
-    `epoch` is the sender's fencing token. The cluster remembers the highest token and refuses lower
-    ones. Shards do not check tokens themselves, so this command is sent before a change such as
-    moving a replica.
+    A newer operator has a higher `epoch`. The cluster remembers the highest one that it has seen,
+    and refuses this command if its `epoch` is lower.
     """
 
     at_ms: int

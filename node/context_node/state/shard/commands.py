@@ -114,33 +114,33 @@ class Basis(msgspec.Struct, frozen=True, gc=False, array_like=True):
     tokenizer: str
     model: str
     erasures: int | None = None
-    """The context's count of message erasures when the leader prepared a write. The write is
-    refused if the count has changed by the time it is applied."""
+    """How many of the context's messages had been erased when the leader prepared this write. If
+    another is erased before the write is applied, the write is refused as stale."""
     epoch: tuple[int, int] | None = None
-    """The value of `Context.epoch` when the leader prepared the command. That value changes when
-    the context is recreated, or its window is compacted or edited. The command is then refused as
-    out of date."""
+    """The value of `Context.epoch` when this command was prepared. The command is refused if the
+    value has changed since, which means that the context was recreated or its window was compacted
+    or edited."""
     version: int | None = None
     trimmed_seq: int | None = None
-    """The seq of the last message that had been moved from the nodes' disks to the archive when
-    this command was prepared. If more have moved since, the command is refused, because it may need
-    them."""
+    """The seq up to which messages had been archived and deleted from the nodes when this command
+    was prepared. The command is refused if that seq has advanced, because messages that it needs
+    may be gone."""
 
 
 class Recount(msgspec.Struct, frozen=True, array_like=True):
-    """The token counts of one message or summary, recomputed because its context has switched to
-    another model.
+    """New token counts for one message or summary, after its context has switched to another model.
 
-    `kind` and `seq` identify it in the window. `counts` has one number for each of its content
-    parts, such as a text or a tool call, including parts that the window omits.
+    `counts` has one number per content part, such as a text or a tool call. Parts left out of the
+    window are counted too.
     """
 
     kind: int
     seq: int
     counts: tuple[int, ...]
     cut_tokens: tuple[tuple[int, ...], ...] = ()
-    """How many tokens each part of the message would take if it were truncated to save room.
-    `cut_tokens[i][j]` is the count for part i at the j-th of several fixed lengths."""
+    """Precomputed token counts for shortened versions of the message. A window can cut long content
+    to one of several preset lengths, and `cut_tokens[i][j]` is the size of content block i at
+    preset j."""
     bare_tokens: tuple[int, ...] = ()
     """How many tokens each content part of the message would take with its images and other media
     removed. Empty if the message has no media."""
@@ -165,11 +165,11 @@ class StoredMessage(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FoundCall(msgspec.Struct, frozen=True, array_like=True):
-    """A tool call that has left the window, and must be put back because its result has now
+    """A tool call that was dropped from the window, and must be put back because its result has now
     arrived.
 
-    `unit` holds the calling message and its related tool calls and results, in window order. It is
-    empty if the call was not found in the chat's history.
+    `unit` holds the messages to put back, in order: the one that made the call, and its related
+    calls and results. It is empty if the chat's history has no such call.
     """
 
     call_id: str
@@ -177,65 +177,64 @@ class FoundCall(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NewHead(msgspec.Struct, frozen=True, array_like=True):
-    """Describes the branch that a chat is switching to, as when a user returns to an earlier
-    variant of an answer.
+    """The point from which a chat continues after switching branches, as when a user returns to an
+    answer that they had regenerated.
 
-    `seq` is the last message of that branch. The other fields describe the window that the leader
-    has built for it.
+    `seq` is the message that becomes the end of the chat. The other fields describe the new window.
     """
 
     seq: int
     extents: list[Extent] | None = None
-    """The message ranges and summaries that make up the window after the chat switches branches.
-    None if the chat is already on the requested branch."""
+    """The message ranges and summaries of the new window when a chat switches branches, for example
+    from a regenerated answer back to the original. None if no switch is needed."""
     messages: tuple[StoredMessage, ...] = ()
-    """The messages that must be added to the window when a chat switches branches. Those that can
-    be reused from the current window are not included."""
+    """The messages that the window gains when a chat switches branches, for example from a
+    regenerated answer back to the original."""
     prompt_seq: int = 0
-    """The seq at which the system prompt ends on the branch that the chat is switching to, or 0 if
-    that branch has no system prompt."""
+    """The seq of the last system message at the start of the chat, or 0 if there is none. An edited
+    chat has several branches, and this refers to the one that is becoming active."""
     base_version: int = 0
-    """The version of the chat's earlier window from which the new window was built, or 0 if it was
-    built from scratch."""
+    """When a chat switches branches, for example to undo an edit, its new window may be built from
+    an earlier one. This is that earlier window's version, or 0 if none was used."""
     rewrites: tuple[Rewrite, ...] = ()
     changed_seq: int | None = None
-    """The seq of the first message that differs from the saved window snapshot on which this branch
-    switch is based, or None. The model's reasoning from there on was written for a different
-    prompt, and may be invalid."""
-    trimmed_for: Limits | None = None
-    """The limits, such as the token budget, to which the new window was cut down. None if
-    everything fit.
+    """When a chat goes back to an earlier point, its window is rebuilt from a snapshot. This is the
+    first seq at which the result differs from the snapshot, or None.
 
-    They are kept so that dropped messages can be brought back if the budget grows.
+    The model's stored reasoning from that seq on may be invalid, because it was written for a
+    different prompt.
     """
+    trimmed_for: Limits | None = None
+    """The token limits that forced messages out of the window when the chat switched branches, or
+    None if everything fit. If the budget later grows, those messages can be brought back."""
     evicted: tuple[Range, ...] = ()
-    """The seq ranges that were dropped during a branch switch, because the branch's earlier window
-    did not fit the current settings."""
+    """The seq ranges of the messages dropped to make the window fit when a chat switches branches,
+    for example back to the version before an edit."""
     skipped: tuple[Range, ...] = ()
-    """When a chat switches to another branch, its window is rebuilt. These are the seq ranges that
-    the policy filtered out of the new window. They will not be summarized."""
+    """The seq ranges that the policy filtered out when the window was rebuilt, for example after a
+    switch to another version of an answer. These messages will not be summarized."""
     too_old: tuple[Range, ...] = ()
-    """The seq ranges of the old messages that are left out of the new window, because newer
-    messages already fill it."""
+    """When a window is rebuilt, for example after a user edits a question, these are the seq ranges
+    of the old messages that do not fit into it."""
     hidden: tuple[Range, ...] = ()
-    """The seq ranges left out of the chat's new window because a user has hidden them from the
-    model. The API uses them to explain why those messages are missing."""
+    """The seq ranges of the messages that a user has hidden from the model. Recorded when a window
+    is rebuilt, so that the API can explain why they are missing."""
 
 
 class Shared(msgspec.Struct, frozen=True, array_like=True):
-    """What an append takes from the user's other chats: the facts remembered about the user, and a
-    record of which chats were searched for text to quote."""
+    """The part of an append command that supports memory across a user's chats. It carries the
+    facts remembered about the user, and says which chats recall has searched."""
 
     scope: RecallScope
     searched_index: int
-    """The Raft log index at which the leader began to search the user's other chats for quotes.
+    """The Raft log index at which recall began to search the user's other chats.
 
-    It keeps erased text from being quoted: the append is refused if anything in those chats has
-    been erased or hidden since.
+    If anything in those chats is erased or hidden after this index, the search results must not be
+    added to the window.
     """
     profile: tuple[Quote, ...] | None = None
-    """The facts remembered about the user across chats, to be shown to the model in the window.
-    None if the leader did not look them up for this append."""
+    """The remembered facts about the user, to be put into the window when a message is appended.
+    None if they were not looked up."""
     profile_frame_tokens: int = 0
 
 
@@ -247,23 +246,24 @@ class Candidates(msgspec.Struct, frozen=True, array_like=True):
     """
 
     skipped: Skipped | None = None
-    """Why the search for relevant old messages gave no results, such as `timeout`, or None. The
-    client sees this reason in the response to its append."""
+    """Why recall was skipped for an appended question, such as `timeout`, or None if it was not.
+    The reason is reported to the client."""
     quotes: tuple[Quote, ...] = ()
-    """Earlier messages that could be quoted to help answer a new question, best match first. Some
-    may still be in the window, since appending the question could push them out."""
+    """The earlier messages that recall has found for a new question, best match first. This
+    includes some that are still in the window, in case appending the question pushes them out."""
     incarnation: int = 0
     tokens_max: int = 0
     frame_tokens: int = 0
     """When older messages are quoted in a window, they are wrapped in a fixed explanatory text.
     This is the token count of that text."""
     ratio: float = 0
-    """How much more relevant old messages must be than the window's content in order to be added to
-    it. With 1.5, the best old message needs 1.5 times the search score of the best one in the
-    window. 0 disables the check."""
+    """A threshold that skips recall when the window already matches the question well. With 1.5,
+    old messages are recalled only if the best one has 1.5 times the search score of the window's
+    best message. 0 disables the check."""
     other_score: float = 0
-    """The best search score among the window's messages, not counting those in `quotes`. Old
-    messages are compared with it to decide whether they are worth quoting."""
+    """A baseline for recall: how well the window already matches the user's question. It is the
+    best search score of any message in the window, except those that are themselves candidates for
+    recall (`quotes`)."""
     embeddings: Coverage = "off"
     shared: Shared | None = None
     is_partial: bool = False
@@ -281,11 +281,10 @@ class ContextWrite(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class SwitchBranch(ContextWrite, frozen=True, tag="branch/1"):
-    """A command that switches a chat to another branch, such as an earlier variant of a regenerated
-    answer.
+    """A command that changes which messages of a chat the model sees.
 
-    It is also used to hide messages from the model or to unhide them. In that case `hiding` is set,
-    and the branch stays the same.
+    Editing a message or regenerating an answer splits a chat into branches, and this command
+    selects one. If `hiding` is set, it instead hides or unhides messages on the current branch.
     """
 
     head: NewHead
@@ -299,10 +298,10 @@ class SwitchBranch(ContextWrite, frozen=True, tag="branch/1"):
 class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     """A command that appends messages to a context.
 
-    If `create` is set, a missing context is created with those settings.
+    `create`, if set, holds the settings with which to create the context if it is missing.
 
-    A tool result may arrive after its call was dropped from the window. `found` holds such calls,
-    so that they can be put back.
+    `found` holds old tool calls to put back into the window, because this append brings their
+    results.
     """
 
     messages: tuple[PreparedMessage, ...]
@@ -318,8 +317,9 @@ class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     recall: Candidates | None = None
     basis: Basis | None = None
     extra_tokens: int | None = None
-    """How many more input tokens the model provider counted than we did, used to correct our future
-    counts. It comes from the usage that the client reported with the last appended message."""
+    """The provider's count of a model call's input tokens minus our own count, used to correct
+    future estimates. The client reports the provider's count with the last message of the
+    append."""
     payer: Payer | None = None
     """The tenant and API key to which the messages' token usage is attributed."""
 
@@ -334,28 +334,30 @@ class GrowMessage(ContextWrite, frozen=True, tag="grow/1"):
     incarnation: int
     base_version: int
     message: PreparedMessage
-    """The id, role and token counts of the streaming message after this update. The content is left
-    out, because each replica rebuilds it by patching its stored copy."""
+    """The id, role and new token counts of the message that is being streamed. Its content is sent
+    separately, as a diff in `fields`."""
     fields: tuple[Splice, ...]
     """The new content of a streaming message, as a byte-level diff against its stored JSON."""
     delta_digest: bytes
-    """The hash of the request, used to recognise a retry."""
+    """A hash of the client's request to add text to a streaming message, used to recognise a
+    retry."""
     has_cut_bounds: bool = False
-    """Whether this message's truncated sizes are upper bounds rather than exact.
+    """Whether the token counts for truncated copies of this message are only upper bounds.
 
-    A long message records how many tokens it would take if truncated to fit a window. While it
-    streams, upper bounds may stand in until a `CountCuts` command supplies the exact counts.
+    These counts are stored in case a long message has to be shortened to fit a window. They may be
+    estimated while the message is streaming. A later `CountCuts` command makes them exact.
     """
     found: tuple[FoundCall, ...] = ()
     basis: Basis | None = None
 
 
 class CountCuts(ContextWrite, frozen=True, tag="cuts/1"):
-    """A command that stores how many tokens a streaming message would have if it were truncated to
-    fit a window.
+    """A command that replaces estimated token counts of a streamed message with exact ones.
 
-    While the message grows, these counts may be only estimates. This command makes them exact. It
-    is refused if the message has changed since the context was at `base_version`.
+    A long message may have to be truncated to fit a window, so the sizes of its truncated forms are
+    stored with it. While the message grows, those sizes may be only estimates.
+
+    The command is refused if the message has changed since version `base_version` of the context.
     """
 
     incarnation: int
@@ -367,9 +369,8 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     """A command that creates a context or changes its settings. A field that is None leaves its
     setting unchanged.
 
-    The model changes only if `sets_model` is true, and is then taken from `defaults`. A new model
-    or tokenizer may count tokens differently, so `recounts` carries new token counts for the
-    window's messages.
+    To change the model, put it in `defaults` and set `sets_model`. When the model or tokenizer
+    changes, `recounts` supplies new token counts for the window's messages.
     """
 
     defaults: Defaults
@@ -394,17 +395,18 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     """A replacement window that the leader has built to suit the context's new settings, or None if
     the current window can stay."""
     is_override: bool = False
-    """Whether these settings are temporary ones that a client sent with an append or a read. The
-    context's permanent settings are then kept aside, to be restored later."""
+    """Whether the new settings override the context's permanent ones only temporarily, instead of
+    replacing them. This is the case when a client includes settings in a request to append messages
+    or read the window."""
     settings_hash: str = ""
-    """The client's hash of these settings, which later calls may send instead of the settings."""
+    """A hash that the client computed of the context's settings. In later requests, the client can
+    send just this hash instead of repeating the settings."""
     may_create: bool = True
     """Whether the command may create the context if it does not exist, or reactivate it if it was
     soft-deleted."""
     sets_window: bool = True
-    """Whether the command sets a window option, such as the token budget, and not just metadata or
-    retention. Doing so discards any temporary settings that a client sent with an earlier append or
-    read."""
+    """Whether the command sets an option that affects the window, such as the token budget. If so,
+    it also clears any temporary overrides of the context's settings that earlier requests made."""
 
 
 class PatchMetadataCommand(ContextWrite, frozen=True, tag="patch/1"):
@@ -420,8 +422,8 @@ class PatchMessageMetadata(ContextWrite, frozen=True, tag="patch-message/1"):
     incarnation: int
     seq: int
     appended: bytes
-    """The message's original metadata, as JSON. Replicas need it to apply the patch, but may have
-    deleted their copy of the message after archiving it."""
+    """The metadata that the message was first stored with, as JSON. The command carries it because
+    a replica may no longer have the message, once that has moved to the archive."""
     patch: bytes
     key: KeyUse | None = None
 
@@ -449,8 +451,7 @@ class Purge(ContextWrite, frozen=True, tag="purge/1"):
     actor: Actor = Actor()
     incarnation: int | None = None
     if_expired: bool = False
-    """Whether to erase the context only if its retention period has run out at the time of the
-    command."""
+    """If true, erase the context only if it has been idle for its whole retention period."""
     is_archived: bool = False
     """Whether the archive may have a copy of the context. If so, the shard keeps the context on a
     list of pending erasures until that copy is deleted too."""
@@ -464,8 +465,9 @@ class ResetTimes(ContextWrite, frozen=True, tag="reset-times/1"):
 class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     """A command that erases a message's content and leaves an empty placeholder.
 
-    A summary that includes the message is removed too, and the window is refilled with the original
-    messages. If some of these exist only in Postgres, the command carries them in `archived`.
+    If the message was summarized, the summary is deleted too, and the other messages that it
+    covered return to the window. `archived` supplies any that are no longer stored on the nodes,
+    but only in Postgres.
     """
 
     incarnation: int
@@ -474,31 +476,27 @@ class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     actor: Actor = Actor()
     basis: Basis | None = None
     recounts: tuple[Recount, ...] = ()
-    """New token counts for the messages that this erasure puts back into the window, if the chat
-    has changed models since they were stored.
-
-    For example, erasing message 3 deletes a summary of messages 1 to 5, so the other four come
-    back.
-    """
+    """Token counts for the old messages that return to the window when this erasure deletes their
+    summary. They are needed if the chat has switched to a model that counts tokens differently."""
     first_version: int = 0
-    """The oldest saved version of the window from which this command removes the message.
+    """The oldest window snapshot to erase the message from, identified by its version.
 
-    An erased message must also disappear from past windows. If there are many, that work is split
-    over several commands.
+    A context keeps snapshots of its past windows. If there are many, the erasure is split over
+    several commands.
     """
     last_version: int | None = None
-    """Used to split a large erasure into steps. If set, this command only removes the message from
-    past versions of the window, up to this version. It is None in the final step, which erases the
-    message itself."""
+    """If set, this command only removes the message from saved past windows, up to this window
+    version. This lets a large erasure run as several commands. The final command has None here, and
+    erases the message itself."""
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):
-    """Reports how much of one context has been copied to the archive.
+    """Records how much of one context has been copied to the Postgres archive.
 
     - `seq`: the newest message copied.
-    - `revision`: the version of the settings and window that was copied.
-    - `trimmed_seq`: the newest message that nodes may now delete from their disks. Messages in
-      the window are kept regardless.
+    - `revision`: the copied version of the context's settings and window.
+    - `trimmed_seq`: nodes may delete their own copies of the messages up to this seq,
+      except those still in the window.
     """
 
     context_id: str
@@ -555,8 +553,8 @@ class RebuildWindow(ContextWrite, frozen=True, tag="rebuild/1"):
 class PinMessage(ContextWrite, frozen=True, tag="pin/1"):
     """A command that pins a message so that it stays in the window, or unpins it.
 
-    Pinning an evicted message brings it back. `restored` then carries that message and its related
-    tool calls and results, in window order.
+    If the message has already left the window, pinning brings it back. The field `restored` then
+    holds the message and any tool calls and results that belong with it, in window order.
     """
 
     seq: int
@@ -589,24 +587,23 @@ class FailRun(ContextWrite, frozen=True, tag="run-failed/1"):
 
 
 class FinishLoad(ContextWrite, frozen=True, tag="load-end/1"):
-    """A command that finishes copying a context into a shard, and makes it visible to clients. The
-    copy comes from the archive or from another context (a fork).
+    """A command that finishes copying a context from the archive or from another context. The copy
+    then becomes visible to clients.
 
-    `parts` is the number of batches of database rows that earlier commands have delivered.
-    `completion` holds the rest of the context's state, already validated by the leader.
+    Earlier commands have sent the database rows in batches, and `parts` says how many batches to
+    expect. `completion` holds the rest of the context's state, which the leader has validated.
     """
 
     name: str
     parts: int
     completion: Completion
     base_version: int | None = None
-    """When forking a chat, the version of the original's window that the copy starts from. None
-    when restoring a chat."""
+    """For a fork, which version of the original chat's window was copied. None for a restore."""
     key: KeyUse | None = None
     actor: Actor = Actor()
     too_old: tuple[Range, ...] = ()
-    """The seq ranges of the old messages that do not fit into a newly copied chat's window. They
-    are reported as evicted."""
+    """When a chat is copied, the seq ranges of the old messages that did not fit into the copy's
+    window. Used only to report what was left out."""
 
 
 class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
@@ -629,9 +626,11 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
     retention: str = ""
     recall: Recall | None = None
     retention_since_ms: int = 0
-    """When the policy last changed its retention period, or its status as the default policy.
-    Contexts get a grace period from this time, so that such a change does not delete them at once.
-    It is 0 for a policy written by release 0.2."""
+    """The start of a grace period that keeps a policy change from deleting old chats at once.
+
+    It is reset when `retention` or the policy's default flag changes. Policies written by release
+    0.2 have 0.
+    """
     default_until_ms: int = 0
     """When this policy last stopped being the default policy, in Unix milliseconds, or 0 if that
     never happened."""
@@ -658,11 +657,11 @@ class DeletePolicyCommand(msgspec.Struct, frozen=True, array_like=True, tag="pol
 
 
 class CopyPolicy(msgspec.Struct, frozen=True, array_like=True, tag="policy-copy/1"):
-    """A command that updates a shard's copy of a named policy, unless the shard has a newer
-    version.
+    """A command that copies a cluster-wide policy into one shard. It has no effect if the shard has
+    a newer version.
 
-    `sizes` gives the token counts of the policy's system instructions and tools, for each
-    tokenizer. Sending the same version again only adds the counts for new tokenizers.
+    `sizes` maps tokenizers to the token counts of the policy's instructions and tools. The same
+    version can be sent again to add a tokenizer.
     """
 
     at_ms: int
@@ -690,18 +689,18 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, tag="compare/1"):
 
 
 class ShareContext(ContextWrite, frozen=True, tag="share/1"):
-    """A command that marks a chat as one that the user's other chats may have quoted. It precedes
-    the first quote, so that a later erasure knows to clean those chats too."""
+    """A command that marks a chat as shared, before recall first copies its text into another of
+    the user's chats. If a message is erased later, the mark shows that there may be copies to
+    remove."""
 
     scope: RecallScope
 
 
 class BeginWithdrawal(msgspec.Struct, frozen=True, array_like=True, tag="withdrawal-begin/1"):
-    """A command that begins removing quotes of erased or hidden messages from other chats. `scopes`
-    names the affected groups of chats, such as all chats of one user.
+    """A command that invalidates running searches, so that recall cannot copy a just erased or
+    hidden message into another chat's window. It is the first step in cleaning up such copies.
 
-    It invalidates the searches running in those chats, which could otherwise quote the messages
-    again.
+    `scopes` selects the affected chats, such as all chats of one user.
     """
 
     at_ms: int
@@ -709,18 +708,21 @@ class BeginWithdrawal(msgspec.Struct, frozen=True, array_like=True, tag="withdra
 
 
 class WithdrawQuotes(ContextWrite, frozen=True, tag="withdraw/1"):
-    """A command that removes the text that a context's window has quoted from certain other chats,
-    for example because the original was erased. `sources` has the ids of those chats."""
+    """A command that removes excerpts of other chats from a context's window.
+
+    Recall adds such excerpts, and they must go when, for example, the original text is erased.
+    `sources` has the ids of the chats whose excerpts to remove.
+    """
 
     sources: tuple[str, ...]
 
 
 class WithholdMessages(ContextWrite, frozen=True, tag="withhold/2"):
-    """A command that stops sharing this chat's messages, up to `through_seq`, with the user's other
-    chats. It is used when they may mention a fact that should be forgotten.
+    """A command that keeps this chat's messages, up to `through_seq`, from being recalled in the
+    user's other chats. It is used when they may mention a fact that should be forgotten.
 
-    `last_seq` was the chat's newest seq when the command was created. If the chat has grown since,
-    all its messages so far are withheld, to be safe.
+    `last_seq` is the chat's newest seq when the command was created. If more messages have arrived
+    since, the command covers every message so far, to be safe.
     """
 
     through_seq: int
@@ -728,9 +730,12 @@ class WithholdMessages(ContextWrite, frozen=True, tag="withhold/2"):
 
 
 class EndWithdrawals(msgspec.Struct, frozen=True, array_like=True, tag="withdrawal-end/1"):
-    """A command that marks cleanup tasks as finished. Each task removed erased or hidden text from
-    the other chats that had quoted it. `indexes` holds the Raft log index at which each task was
-    created."""
+    """A command that marks cleanup tasks as finished.
+
+    Recall can copy a message's text into the user's other chats. When the message is erased or
+    hidden, a task removes those copies. `indexes` identifies the tasks by the Raft log entries that
+    created them.
+    """
 
     at_ms: int
     indexes: tuple[int, ...]
@@ -779,8 +784,8 @@ PreparedCommand = (
 """The Raft commands that the leader computes from a context's current state. They are rejected if
 that state changes before they are applied."""
 KeyedWrite = SwitchBranch | PatchMetadataCommand | ReportUsage | RewriteWindow | RebuildWindow
-"""Commands that share the code for handling retries and deleted contexts. A retry, recognized by
-its idempotency key, gets the original result. A new command fails if its context has been
+"""The Raft commands that get the same two checks before they are applied. If the idempotency key
+shows a retry, the original result is returned. Otherwise, the command fails if its context has been
 deleted."""
 PolicyCommand = PutPolicyCommand | DeletePolicyCommand | CopyPolicy | RestorePolicies
 Command = (
@@ -810,8 +815,11 @@ _GROWN_FIELDS: Final = {
     CopyPolicy: ("record", record_encoder(PolicyRecord)),
     RestorePolicies: ("records", record_encoder(list[PolicyRecord])),
 }
-"""Encoders for the nested structs that have gained fields since release 0.2, as `{command type:
-(attribute name, encoder)}`. They omit unused new fields, so that the output matches that of 0.2."""
+"""Encoders that keep Raft commands compatible with release 0.2, by omitting newer fields that are
+unused.
+
+Maps a command type to `(attribute name, encoder for that attribute)`.
+"""
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
@@ -850,16 +858,16 @@ listed have existed since version 1."""
 
 
 class OlderRevision(Exception):
-    """Raised when the Raft log holds a command from a release that is no longer supported.
+    """The Raft log holds a command from an old release that is no longer supported.
 
-    This release might apply the command differently, which could lose an acknowledged write
-    (promise H1 in docs/promises.md).
+    Applying the command with the current code might give a different result, and so lose an
+    acknowledged write.
     """
 
 
 class NewerRevision(Exception):
-    """The log holds a command that this version does not understand. Skipping it would make the
-    replicas differ."""
+    """The Raft log holds a command from a newer release, which this node cannot apply. It must not
+    be skipped, or the replicas would diverge."""
 
 
 def command_revision(command: object) -> int:
@@ -881,11 +889,11 @@ def check_rules(command: Command) -> None:
 
 
 def returning(command: Command) -> Sequence[StoredMessage]:
-    """Return the old messages that a Raft command puts back into a window, as when a chat switches
-    branches.
+    """Return the earlier messages that a Raft command carries in order to rebuild a window, for
+    example after the user edits a question.
 
-    Their bodies may have been left out to keep the command small. The caller must then read them
-    from the database.
+    A message's `body` may be empty to keep the command small. The caller must then read it from the
+    database.
     """
     if type(command) is AppendMessages:
         return () if command.parent is None else command.parent.messages

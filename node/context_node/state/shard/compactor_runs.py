@@ -36,8 +36,8 @@ class Run(msgspec.Struct, frozen=True, array_like=True):
     """The deadline for this call to the summarizer, in Unix milliseconds, or 0 once the call has
     ended."""
     since_ms: int
-    """When the current hour began, in Unix milliseconds. A context may request only a limited
-    number of summaries in each such hour."""
+    """A context's summaries are rate-limited per hour. This is when the current one-hour period
+    began, in Unix milliseconds."""
     count: int
     failures: int = 0
     """The number of failed calls to the summarizer or webhook since the last success."""
@@ -48,8 +48,11 @@ class Run(msgspec.Struct, frozen=True, array_like=True):
 
 
 def next_run_ms(run: Run | None, now_ms: int, per_hour: int) -> int:
-    """Return the earliest time at which the summarizer or webhook may be called again. It may be in
-    the past."""
+    """Return the earliest time at which a context may request its next summary, in Unix
+    milliseconds. The time may be in the past.
+
+    `run` describes the previous attempt, if any. `per_hour` limits the number of attempts.
+    """
     if run is None:
         return 0
     at_ms = max(run.until_ms, run.retry_at_ms)
@@ -59,12 +62,12 @@ def next_run_ms(run: Run | None, now_ms: int, per_hour: int) -> int:
 
 
 def begun(run: Run | None, covers: tuple[int, int], now_ms: int, until_ms: int) -> Run:
-    """Return the record of a summarizer call that starts now.
+    """Return the record of a new attempt to summarize a context's messages.
 
     Args:
-        run: The context's previous call, if any. If it never finished, it counts as a failure.
+        run: The previous attempt, if any. An unfinished one is counted as a failure.
         covers: The first and last seq to summarize.
-        until_ms: The new call's deadline.
+        until_ms: The new attempt's deadline.
     """
     if run is None:
         return Run(1, covers, until_ms, now_ms, 1)
@@ -90,11 +93,11 @@ def failed(run: Run, error: str, retry_at_ms: int) -> Run:
 
 
 def rewritten(run: Run | None, covers: tuple[int, int]) -> Run | None:
-    """Return the status of a summarizer call (`run`) after the messages in the seq range `covers`
-    were replaced in the window.
+    """Mark an attempt to summarize messages (`run`) as finished if any of them have just been
+    replaced in the window, for example by a summary.
 
-    If the call was still working on any of those messages, it now counts as successfully finished.
-    Otherwise it is unchanged.
+    `covers` is the replaced range of seqs. Returns an updated copy, or `run` itself if it is
+    unaffected.
     """
     if run is None or not run.until_ms or run.covers[0] > covers[1] or run.covers[1] < covers[0]:
         return run

@@ -66,17 +66,19 @@ A window with more than `LONG_ITEMS` messages and summaries is processed either 
 batches of `STEP_ITEMS`. One item takes 20 to 60 microseconds to read.
 """
 LONG_BYTES = 4 << 20
-"""If a context's window is larger than this many bytes, commands that process it are applied in a
-thread, so that they do not block the event loop."""
+"""Windows larger than this many bytes are processed in a thread when a write is applied, so that
+they do not block the event loop."""
 
 Status = Literal["active", "tombstoned"]
 STATUSES: tuple[Status, ...] = ("active", "tombstoned")
 
 
 class Sources(msgspec.Struct, frozen=True, array_like=True):
-    """A context's explicit settings and its fallback defaults. They are merged with its policy to
-    give the effective configuration, and are kept so that they can be merged again when the policy
-    changes."""
+    """The inputs from which a context's settings are computed: the values that clients have set,
+    and the defaults.
+
+    They are stored so that the settings can be recomputed when the context's policy changes.
+    """
 
     token_budget: int | None
     trigger_ratio: float | None
@@ -92,11 +94,10 @@ class Sources(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Config(msgspec.Struct, frozen=True, array_like=True):
-    """A context's effective settings, combined from what clients have set, its policy and the
-    defaults.
+    """A context's effective settings, combined from its own values, its policy and the defaults.
 
-    `trigger_ratio` and `target_ratio` are the shares of the token budget at which compaction starts
-    and stops. None leaves the choice to `resolve_ratios`.
+    `trigger_ratio` is how full the window must be for compaction to start, and `target_ratio` is
+    how full it may be afterwards. For both, None means the default.
     """
 
     token_budget: int
@@ -121,10 +122,11 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
     retention: str = ""
     """Its own; see `retention.py`."""
     sources: Sources | None = None
-    """The explicit values and defaults from which the context's settings were computed. They are
-    needed again when its policy changes.
+    """The context's own settings and defaults, before they were merged with its policy. Kept so
+    that they can be merged again when the policy changes.
 
-    None for contexts from release 0.2, which keep their original budget and compaction ratios.
+    None for contexts created by release 0.2, which keep their original budget and compaction
+    thresholds.
     """
 
     @property
@@ -164,26 +166,29 @@ class HistoryMeta(msgspec.Struct, array_like=True):
     """The total size of the chat's history. It counts the JSON of all messages, even archived ones,
     and the saved snapshots of earlier windows."""
     tokens: int = 0
-    """The total token count of the chat's messages. In a fork (a copy of another chat), the count
-    starts at the size of the window, not of the whole copied history."""
+    """The total token count of the chat's messages. If the chat began as a copy of another, only
+    the copied messages that were in its window are counted."""
     usage: Sums = ()
     """The tokens that providers have billed for this chat, totalled per model over all branches. A
     context that was forked from another does not inherit its usage."""
     prompt_seq: int = 0
-    """The seq of the last message of the system prompt, meaning the system messages with which the
-    chat begins. Empty messages do not end the prompt."""
+    """The seq at which the chat's opening run of system messages ends. Empty messages within that
+    run are ignored."""
     recounted_seq: int = 0
     """Messages up to this seq were stored before the context last changed its model. Their tokens
     must be counted again if they return to the window."""
     grown_seq: int = 0
-    """The seq of the newest message that has been updated since it was appended, such as a streamed
-    answer. It is 0 if there is none."""
+    """The highest seq of any message that was saved more than once, as an answer is while it
+    streams. 0 if there is none."""
     overlapped_seq: int = 0
     """The seq of the latest answer that kept streaming after another message had followed it, or 0
     if none did. This happens when the user writes again before the answer is finished."""
     questions: tuple[tuple[int, int], ...] = ()
-    """The recent user messages, as (seq, context version when it arrived). Used to place a late
-    answer after the right question if the user has already asked another."""
+    """A (seq, window version on arrival) pair for each recent user message.
+
+    A user may ask a second question before the first is answered. These pairs help to place each
+    answer after the right question.
+    """
     erasures: tuple[Erasure, ...] = ()
     erased_version: int = 0
     """The context's version after the latest erasure of a message, or 0 if there was none. Windows
@@ -195,7 +200,8 @@ class HistoryMeta(msgspec.Struct, array_like=True):
     hiding: Hiding | None = None
     derived: DerivedMessages | None = None
     began_at_ms: int = 0
-    """The time of the first message, if that is older than the context, as after an import."""
+    """The time of the chat's first message, in Unix milliseconds. It is set only if that message
+    predates the context, as in an imported chat, and is otherwise 0."""
     # The metadata has this number too, but clients may replace the metadata.
     copied_seq: int = 0
     """If this context was forked from another, the seq of the last message that was copied."""
@@ -214,11 +220,11 @@ class WindowMeta(msgspec.Struct, array_like=True):
     """The version of the context's named policy that was last applied to its window. If the policy
     has changed since, the window must be compacted again."""
     extras: tuple[int, int, int] = (0, 0, 0)
-    """How many more input tokens the provider counted than we did, in each of the last three
-    reported model calls. We correct our own counts by the median."""
+    """The error in the node's token estimate for each of the last three reported model calls: the
+    provider's input count minus the node's. Later estimates are corrected by the median."""
     run: Run | None = None
-    """The state of the context's latest call to its summarizer or webhook, or None if there was
-    none."""
+    """The state of the latest attempt to summarize this context's old messages, or None if there
+    has been no attempt."""
     preamble: PreambleInfo = PreambleInfo()
     """The hash and token counts of the system instructions and tool definitions that are sent with
     the window. These may come from the context or from its policy."""
@@ -232,10 +238,11 @@ class WindowMeta(msgspec.Struct, array_like=True):
     """The sorted seq ranges that a client has explicitly replaced in the window, for example with
     its own summary. These messages stay out even if the token budget grows."""
     earlier_extras: tuple[tuple[int, tuple[int, int, int]], ...] = ()
-    """How far our token counts were from the provider's under earlier models and prompts. If the
-    context switches back to one of them, these differences correct its counts.
+    """Token count corrections for the models and prompts that this context used before, kept in
+    case it switches back.
 
-    Each entry is (checksum of the settings, last three differences). The newest is last.
+    A correction is the difference between the provider's count and ours. Each entry is (checksum of
+    the model and prompt, last three corrections), oldest entry first.
     """
 
     def note_by_hand(self, covers: Range) -> None:
@@ -252,8 +259,7 @@ class WindowMeta(msgspec.Struct, array_like=True):
         self.by_hand = tuple(ranges)
 
     def give_up(self, first: int, last: int) -> None:
-        """Take the messages with seqs `first` through `last` off the backlog of messages that wait
-        to be summarized."""
+        """Stop trying to summarize the messages with seqs `first` through `last`."""
         self.unsummarized = tuple(without(self.unsummarized, [(first, last)]))
 
 
@@ -279,24 +285,24 @@ class ArchivePosition(msgspec.Struct, array_like=True):
     seq: int = 0
     """The seq of the newest message that has been copied to the archive."""
     revision: int = 0
-    """The value of the context's change counter (`revision`) when its settings and window were last
-    copied to the archive."""
+    """Which revision of the context's settings and window the Postgres archive holds. A context's
+    revision number grows whenever the context changes."""
     trimmed_seq: int = 0
     """The seq up to which messages have been deleted from the nodes' disks, and exist only in the
     archive. Messages that are in the window are exempt, and stay on disk."""
 
 
 class SideRows(msgspec.Struct, array_like=True):
-    """Tracks changes to a context's instructions, tools, message metadata and files, which have
-    their own database rows. Backups and the archive compare these counters to see what must be
-    copied again."""
+    """Change counters for a context's instructions, tools, message metadata and files. Backups and
+    the archive use the counters to copy only what has changed."""
 
     preamble_revision: int = 0
-    """The value of the context's change counter (`revision`) when its system instructions or tool
-    definitions were last changed. It is 0 if none were ever set on the context itself."""
+    """The value of the context's change counter, `revision`, when its system instructions or tool
+    definitions last changed. 0 if they were never set. Those inherited from a policy do not
+    count."""
     patched_revision: int = 0
-    """The value of the context's change counter (`revision`) when the metadata of any of its
-    messages was last edited, or 0 if never."""
+    """The context's revision number at the latest edit of a message's metadata, or 0 if there has
+    been no such edit."""
     patched_bytes: int = 0
     """The bytes taken by edits to the metadata of this context's messages. Such edits are stored
     apart from the messages."""
@@ -337,8 +343,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
     rows: SideRows = msgspec.field(default_factory=SideRows)
     sharing: Sharing = NOT_SHARING
     overridden: Config | None = None
-    """A request can temporarily override a context's settings. This holds the original settings in
-    the meantime, and is None otherwise."""
+    """The context's own settings, set aside while a request's temporary settings are in force. None
+    if nothing is overridden."""
     settings_hash: str = ""
     """The hash that the client sent with the current settings, or empty. Later requests may send
     only this hash instead of repeating the settings."""
@@ -361,21 +367,22 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
     @property
     def head_seq(self) -> int:
-        """The seq of the last message on the chat's active branch, or 0 if that branch is empty."""
+        """The seq of the message at which the conversation currently ends, or 0 if there is none.
+        It need not be the newest message, since a user can go back to an earlier answer."""
         return self.last_seq if self.tree.head is None else self.tree.head
 
     @property
     def branch(self) -> Branch:
-        """The chat's active branch: the path through its edited and regenerated messages that the
-        window follows."""
+        """The chat's active branch, from which its window is built. A chat gains a branch whenever
+        a message is edited or an answer is regenerated."""
         return self.tree.branch(self.head_seq)
 
     def hidden(self, prompt_seq: int | None = None) -> list[Hidden]:
-        """Return the ranges of messages that a user has hidden from the model, including by
+        """Return the ranges of messages that a user has hidden from the model, one by one or by
         clearing the chat.
 
-        Clearing spares the system prompt, which ends at `prompt_seq`. By default, the active
-        branch's system prompt is used.
+        Clearing does not hide the system messages that open the chat. `prompt_seq` is the seq of
+        the last of those, and is looked up if omitted.
         """
         history = self.history
         if history.hiding is None:
@@ -384,18 +391,17 @@ class ContextMeta(msgspec.Struct, array_like=True):
         return history.hiding.on_branch(prompt_seq, history.provider_summaries)
 
     def visible(self, head: int | None = None, prompt_seq: int | None = None) -> Branch:
-        """Return the seqs of the messages on the chat's active branch that are not hidden from the
-        model.
+        """Return the seqs of the chat's messages that are not hidden from the model.
 
-        To use another branch, pass its last seq as `head`, and the last seq of its system prompt as
-        `prompt_seq`.
+        Edits and regenerated answers split a chat into branches. By default, the current branch is
+        used. For another, pass the seqs at which that branch ends (`head`) and its system prompt
+        ends (`prompt_seq`).
         """
         branch = self.branch if head is None else self.tree.branch(head)
         return Branch(without(branch.ranges, spans(self.hidden(prompt_seq))))
 
     def shared(self) -> Branch:
-        """Return the seqs of this chat's messages that the model may also see in the user's other
-        chats."""
+        """Return the seqs of the messages that recall may show in the same user's other chats."""
         return Branch(self.visible().between(self.sharing.withheld_seq + 1, self.last_seq))
 
     def is_visible(self, seq: int) -> bool:
@@ -411,23 +417,24 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
     @property
     def stable_seq(self) -> int:
-        """The newest seq, not counting a message that is still streaming at the end of the
-        window."""
+        """The seq of the chat's last message, or the seq before it if that message is still
+        streaming."""
         return self.last_seq - bool(self.open_seq)
 
     @property
     def open_seq(self) -> int:
-        """The seq of the chat's newest message if it is still streaming and is also last in the
-        window. Otherwise 0."""
+        """The seq of the message that is still streaming at the end of both the chat and its
+        window, or 0 if there is none."""
         if not self.opened or (last := self.opened[-1]).is_late or self.tree.head is not None:
             return 0
         return last.seq if last.seq == self.last_seq else 0
 
     @property
     def seals_at_ms(self) -> int | None:
-        """When the oldest message that is still streaming will time out and be marked as finished.
+        """When the chat's oldest unfinished message will time out and be marked as finished.
 
-        None if no message can time out. A chat's newest message never does.
+        The timeout applies only once a newer message follows it. Until then, or if all messages are
+        finished, this is None.
         """
         first = self.opened[0] if self.opened else None
         return first.saved_at_ms + OPEN_MS if first and first.seq < self.last_seq else None
@@ -457,16 +464,19 @@ def opening_tokens(config: Config) -> int:
 
 
 def calibration(meta: ContextMeta) -> int:
-    """Return the correction to add to our token count of a request, so that it matches the
-    provider's count."""
+    """Return how many tokens to add to our count of a prompt to match the model provider's count.
+    This is estimated from the context's recent model calls, and may be negative."""
     bound = calibration_max(meta)
     # Take the median of the last three differences, so that one outlier has no effect.
     return max(-bound, min(bound, sorted(meta.window.extras)[1]))
 
 
 def calibration_max(meta: ContextMeta) -> int:
-    """Return the most tokens by which a provider's usage report may correct our estimate of a
-    window's size. The limit is half of the token budget that is available for messages."""
+    """Return the largest correction allowed to a window's token count: half of the budget for
+    messages.
+
+    Our count is an estimate, which is corrected when the model's provider reports the real usage.
+    """
     return (
         max(
             0,
@@ -479,11 +489,11 @@ def calibration_max(meta: ContextMeta) -> int:
 
 
 def adopt_preamble(meta: ContextMeta, preamble: Preamble) -> None:
-    """Record in `meta` that a context now uses the instructions and tools in `preamble`. Only their
-    hash and token counts are recorded.
+    """Store the hash and token counts of a system prompt and tool definitions (`preamble`) in a
+    context's state (`meta`).
 
-    If they have changed and the context has messages, the caller must also save the window with
-    `ShardState.note_rewrite`.
+    Changing the prompt or tools in mid-chat changes the window. The caller must then record the new
+    window with `ShardState.note_rewrite`.
     """
     old, digest = meta.window.preamble, preamble.digest()
     # The measured differences from the provider's counts may stem from instructions or tools that
@@ -515,11 +525,10 @@ def reconfigure(meta: ContextMeta, config: Config, preamble: Preamble, is_recoun
 
 
 def _counted_with(meta: ContextMeta) -> int:
-    """Return a checksum of the settings that affect a context's token count: model, tokenizer,
-    instructions and tools.
+    """Return a checksum of a context's model, tokenizer, instructions and tools.
 
-    We calibrate our count against the provider's. A changed checksum means that the calibration is
-    outdated.
+    The node corrects its token counts with the usage that the LLM provider reports. That correction
+    is valid only while this checksum stays the same.
     """
     named = f"{meta.config.model} {meta.config.tokenizer} ".encode()
     return crc32(named + meta.window.preamble.digest)
@@ -545,32 +554,32 @@ class WindowRecord(msgspec.Struct, array_like=True):
     rewritten: list[tuple[int, int, int]]
     rewritten_floor: int
     closed: Totals
-    """The size of the window's older part, in entries, tokens and bytes. Storing these totals lets
-    an append run without loading that part from disk."""
+    """The number of entries, tokens and bytes in the part of the window that stays on disk when the
+    context is loaded. With these totals, an append needs only the newest entries in memory."""
     prefix_hash: bytes
     rewrites: tuple[Rewrite, ...] = ()
 
 
 class IdRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """What the database stores for a client-chosen message id, so that a retried append gets its
-    original result. The row is kept until the context is permanently deleted."""
+    """The database row that maps a client-chosen message id to the result of appending that
+    message, so that a retry gets the same response. It is kept until the context is permanently
+    deleted."""
 
     seq: int
     version: int
     estimate: int
     digest: bytes
-    """The hash of the message's content, used to recognise a retried append.
-
-    A streamed message is saved repeatedly as it grows. The hashes of its earlier versions are
-    appended to this value, so that retries of those saves are recognised too.
-    """
+    """The hash of the message's content, used to recognise a retried append. For a message that was
+    updated while streaming, the hashes of its recent versions follow."""
 
 
 class CopiedMessage(msgspec.Struct, frozen=True, array_like=True):
-    """A stored message in a form that can be copied out of its shard, for example to the archive.
+    """A stored message, packaged for copying out of its shard, for example to the archive.
 
-    `body` is its JSON, and `info` encodes its role and token counts. `id_row` records the id that
-    the client gave it, if any, so that retries are still recognised.
+    Attributes:
+        body: The message's JSON.
+        info: Its encoded role and token counts.
+        id_row: The record of its client-chosen id, if any, for detecting retries.
     """
 
     body: bytes
@@ -585,9 +594,11 @@ class Record(msgspec.Struct, array_like=True):
     meta: ContextMeta
     window: msgspec.Raw
     unsealed: Sequence[CopiedMessage] = ()
-    """The chat's first unfinished (streaming) message and all later ones. This is filled only when
-    the record is written to the Postgres archive, whose messages table accepts only final
-    messages."""
+    """The end of the chat, starting at the first message that is still streaming.
+
+    Used only in the Postgres archive. Its messages table accepts only final messages, so these are
+    saved with the context instead.
+    """
 
 
 class DecodedRecord(NamedTuple):
@@ -638,19 +649,18 @@ POOR_CACHE_TOKENS_MIN = 50_000
 hit rate. Below that, the waste is negligible."""
 
 REWRITTEN_MAX = 256
-"""How many recent changes to its window a context remembers.
+"""The maximum length of a context's log of recent changes to its window.
 
-Writing a summary takes time, so the summarized messages may change meanwhile. The remembered
-changes are used to detect that and refuse the summary. If they do not reach back far enough, it is
-refused too.
+The log is used to reject a summary whose messages changed while it was being written. A summary
+that was begun before the log's oldest entry is rejected too.
 """
 
 
 class KeyRow(msgspec.Struct, frozen=True, array_like=True):
     """The stored result of a request with an idempotency key, to be returned again on a retry.
 
-    `digest` is the request's hash. `number` counts up with each key in the context, so that the
-    oldest keys can be dropped.
+    `digest` is the request's hash. `number` orders a context's rows by age, so that the oldest can
+    be dropped.
     """
 
     number: int
@@ -672,9 +682,9 @@ class Epoch(NamedTuple):
 class Context:
     """A context that is loaded in memory, with its settings and its window.
 
-    It also buffers what is not in the database yet: messages (`tail`), message ids (`fresh_ids`)
-    and idempotency keys (`fresh_keys`). While a message is streaming, it and all later messages
-    stay in `tail`.
+    It also buffers new messages (`tail`), message ids (`fresh_ids`) and idempotency keys
+    (`fresh_keys`) until they are written to the database. A streaming message stays buffered until
+    it ends, as do the messages after it.
     """
 
     id: str
@@ -709,9 +719,8 @@ class Context:
 
     @property
     def sealed_count(self) -> int:
-        """The number of entries at the start of the window that streaming cannot change. It
-        excludes any answer still streaming at the window's end, and trailing placeholders for
-        missing tool results."""
+        """How many of the window's first messages are final, so that their JSON can be cached. The
+        rest may still change, such as an answer that is still streaming."""
         return self.window.sealed_count(self.meta.open_seq)
 
     @property
@@ -727,8 +736,9 @@ class Context:
         return min(self.meta.archive.trimmed_seq, self.meta.last_seq - len(self.tail))
 
     def recent_row(self, seq: int) -> BodyInfoRow:
-        """Return message `seq` from memory, as (seq, JSON, encoded role and token counts). It must
-        be one of the recent messages that the context keeps in `tail`."""
+        """Return a recent message from memory, in the form of a database row: `(seq, JSON body,
+        info)`. `info` encodes its role and token counts. The message must still be cached in
+        `self.tail`."""
         return seq, *self.tail[seq - self.tail_from][1:]
 
     def seal_overdue(self, now_ms: int) -> None:
@@ -766,9 +776,9 @@ class Context:
         self.window.stored_count = self.window.closed_count
 
     def calibrate(self, extra_tokens: int) -> bool:
-        """Record that the provider counted `extra_tokens` more input tokens for a request than we
-        did, to correct our future counts. Return True if this changes how many tokens are available
-        for messages."""
+        """Correct future token counts, given that the provider counted `extra_tokens` more than we
+        did for a prompt. Return whether the window now has a different amount of room for
+        messages."""
         before, window = messages_budget(self.meta), self.meta.window
         window.extras = (*window.extras[1:], extra_tokens)
         is_changed = messages_budget(self.meta) != before
@@ -776,37 +786,41 @@ class Context:
         return is_changed
 
     def mark_stable(self) -> None:
-        """Record that appends will not change the window's current messages, so a provider can
-        cache them as a prompt prefix. A last message that is still streaming is excluded."""
+        """Mark the window's current messages as suitable for the provider's prompt cache, because
+        appends will not change them. The last message is left unmarked if it is still streaming."""
         self.window.mark_stable(self.meta.stable_seq, self.meta.open_seq)
 
     def mark_grown(self, version: int, seq: int) -> None:
-        """Record that the streaming message `seq` changed in context version `version`. Any summary
-        that is being made from its earlier text will be refused as outdated."""
+        """Record that more of the streaming message `seq` was saved, so that a summary based on its
+        earlier text is rejected. `version` is the context's version after the save."""
         # Consecutive saves share one entry, or a long answer would push all other entries out.
         if self.rewritten and self.rewritten[-1][1:] == (seq, seq):
             self.rewritten.pop()
         self.mark_rewritten(version, seq, seq)
 
     def mark_rewritten(self, version: int, from_seq: int, to_seq: int) -> None:
-        """Record that the window's messages `from_seq` through `to_seq` changed at `version`. Any
-        summary of them that is still being written is now outdated, and will be refused."""
+        """Record that window version `version` changed the messages `from_seq` through `to_seq`. If
+        a model is summarizing those messages right now, its summary will be refused as outdated."""
         self.rewritten.append((version, from_seq, to_seq))
         if len(self.rewritten) > REWRITTEN_MAX:
             self.rewritten_floor = self.rewritten.pop(0)[0]
 
     def mark_replaced(self, version: int, from_seq: int, to_seq: int) -> None:
         """Record that the messages `from_seq` through `to_seq` were replaced in the window, for
-        example by a summary. Any other attempt to summarize them, whether running or queued, is
-        cancelled."""
+        example by a summary. This cancels any pending attempt to summarize them.
+
+        `version` is the context's version after the change.
+        """
         self.mark_rewritten(version, from_seq, to_seq)
         self.meta.window.run = rewritten(self.meta.window.run, (from_seq, to_seq))
         self.meta.window.give_up(from_seq, to_seq)
 
     def was_rewritten_since(self, version: int, from_seq: int, to_seq: int) -> bool:
-        """Return whether any message from `from_seq` through `to_seq` has been edited in the window
-        since the context was at `version`, for example by being pinned or summarized. Also return
-        True if `version` is too old to tell."""
+        """Return whether the part of the window from `from_seq` through `to_seq` has changed since
+        window version `version`. Pinning and summarizing are examples of such changes.
+
+        Only recent changes are remembered, so a very old `version` always gives True.
+        """
         if version < self.rewritten_floor:
             return True
         return any(
@@ -815,11 +829,10 @@ class Context:
         )
 
     def note_joined(self, count_before: int, left: int = 0) -> None:
-        """After an append, update the cached description of the window that is saved to the
-        database.
+        """Bring the cached list of the window's seq ranges up to date after an append.
 
-        The new entries begin at index `count_before` of the window. They replace the last `left`
-        old entries, as when a streaming answer is updated.
+        `count_before` is the index of the first new message in the window. `left` is how many
+        messages at the window's end were replaced, as when a streaming answer is saved again.
         """
         if (extents := self.window.extents) is not None:
             drop_last(extents, left)
@@ -841,8 +854,8 @@ class Context:
     def record(self, unsealed: Sequence[CopiedMessage] = ()) -> bytes:
         """Serialize the context's settings, counters and window.
 
-        `unsealed` are unfinished messages to include, such as a streaming answer. Pass them when
-        writing to the Postgres archive.
+        In the Postgres archive, this record also carries the messages that are not final yet, such
+        as a streaming answer. Pass those as `unsealed`.
         """
         self.meta.window.tokens = self.window.tokens
         window = self.window
@@ -866,8 +879,8 @@ def encode_record(
 ) -> bytes:
     """Encode a context's settings, counters and window for storage. `read_record` decodes them.
 
-    When writing to the archive, pass the messages that are not final yet as `unsealed`, to include
-    them too.
+    In the archive, the record also holds `unsealed`: an answer that is still streaming, and all
+    messages after it.
     """
     return _encode(Record(meta, msgspec.Raw(_encode_window(window)), unsealed))
 
@@ -951,11 +964,10 @@ def read_meta(record: bytes) -> ContextMeta:
 
 
 def read_unsealed(record: bytes) -> Sequence[CopiedMessage]:
-    """Return the messages that were not final yet when a context was archived: a streaming message
-    and everything after it.
+    """Decode an archived context's `record`, and return the messages embedded in it.
 
-    The archive keeps these in the context's own `record` rather than in its messages table. Raises
-    `msgspec.MsgspecError` if the record is invalid.
+    Most messages are archived in a separate table. Only a message that was still streaming, and
+    those after it, are kept in the record. Raises `msgspec.MsgspecError` if the record is invalid.
     """
     return _records.decode(record).unsealed
 
@@ -1036,10 +1048,10 @@ class WindowLoad:
 
 
 def _read_items(extents: Sequence[Extent], rows: Rows, start: int, stop: int) -> list[Item]:
-    """Load the entries `[start:stop]` of a saved window.
+    """Load the slice `[start:stop]` of a window from the database.
 
-    A saved window (`extents`) refers to its messages by seq, so `rows` is called to fetch them from
-    the database. Raises `RowsGone` if one no longer exists.
+    `extents` lists the window's messages by seq, and the callback `rows` fetches their content.
+    Raises `RowsGone` if a message no longer exists.
     """
     wanted = extents_between(extents, start, stop)
     ranges = held_ranges(wanted)

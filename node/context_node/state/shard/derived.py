@@ -1,8 +1,8 @@
-"""Traces copied text to its source, so that erasing a message erases its copies too (see
-docs/promises.md, H8).
+"""Traces copied text to its source, so that erasing a message erases its copies too (promise H8 in
+docs/promises.md).
 
-Copies occur in the results of a model's history searches, and in the facts remembered about a user.
-Both cite their sources by context id and seq:
+Text is copied when a model searches the chat history with a tool, or remembers a fact about the
+user. Each copy cites its sources by context id and seq:
 
     named_sources(body, "chat-2")    # {Source("chat-2", 3), Source("chat-1", 12)}
 """
@@ -21,23 +21,19 @@ from context_windows.messages.parts import CALL_AND_RESULT, RESULT
 from context_windows.window.ranges import Range, merged
 
 MADE_FROM: Final = "made_from"
-"""A fact remembered about a user is stored as a message. This is the metadata field in which it
-lists the chat messages that it was learned from."""
+"""The metadata key that lists the chat messages from which a fact about a user was learned."""
 
 _EARLIER: Final = "earlier_sources"
-"""The metadata key under which release 0.1 listed the messages behind earlier versions of a
-remembered fact.
+"""A metadata key that release 0.1 set when it updated a fact remembered about a user. It lists the
+messages from which the fact's earlier versions were learned.
 
-It is still read, so that erasing one of those messages also erases the fact.
+Erasing one of those messages must still erase the fact.
 """
 
 RANGES_MAX: Final = 64
-"""The maximum number of seq ranges with which a context tracks its derived messages. Beyond this,
-the two oldest ranges are merged.
-
-A derived message contains text taken from another message. It is tracked so that it can be erased
-along with the original.
-"""
+"""A context lists the messages that contain text taken from other messages, so that an erasure can
+find the copies. This is the maximum length of that list, in seq ranges. Beyond it, the two oldest
+ranges are merged."""
 
 _FIELD: Final = b'"%b":' % MADE_FROM.encode()
 _SIGN: Final = "[history: "
@@ -50,8 +46,9 @@ _DEPTH_MAX: Final = 6
 
 
 class DerivedMessages(msgspec.Struct, frozen=True, array_like=True):
-    """Tracks which messages may quote other messages, as the results of a search tool do. When a
-    message is erased, only these need to be checked for copies of its text."""
+    """Tracks the messages of a chat that may contain text copied from other messages, such as a
+    search tool's results. Erasing a message must also erase its copies, and this narrows down where
+    to look."""
 
     ranges: tuple[Range, ...] = ()
     has_others: bool = False
@@ -66,18 +63,21 @@ class DerivedMessages(msgspec.Struct, frozen=True, array_like=True):
 
 
 def may_be_derived(body: bytes) -> bool:
-    """Quickly check whether a message's JSON may hold text taken from other messages, such as a
-    history search result or a remembered fact. False positives are possible."""
+    """Quickly check whether a message's JSON might contain text copied from other messages. An
+    example is the result of a tool that searches the chat's history. False positives are
+    possible."""
     return b"[history: " in body or _FIELD in body
 
 
 def named_sources(body: bytes, own_id: str) -> set[Source]:
-    """Return the messages that a stored message cites as the source of its text.
+    """Return the (context id, seq) of each message from which a given message took its text.
 
-    For example, a search tool's result cites the messages that it found, and a fact remembered
-    about a user cites where it was said. Ordinary messages cite nothing.
+    For example, the result of a search tool takes text from the messages that it found. Most
+    messages have no such sources.
 
-    `body` is the message's JSON, and `own_id` is the id of its context.
+    Args:
+        body: The message to examine, as JSON.
+        own_id: The id of the context that contains it.
     """
     if not may_be_derived(body):
         return set()
@@ -93,12 +93,12 @@ def named_sources(body: bytes, own_id: str) -> set[Source]:
 
 
 def is_lost(source: Source, erased: Collection[int], own_id: str) -> bool:
-    """Return whether a message must be erased because the message that it was derived from has
-    been.
+    """Return whether an erasure must cascade to a derived message, such as a fact learned from a
+    chat.
 
     Args:
-        source: The original message.
-        erased: The seqs erased from the original's context. 0 stands for the whole context.
+        source: The message from which it was derived.
+        erased: The seqs erased from the source's context. 0 means the whole context.
         own_id: The id of the context that holds the derived message.
     """
     # A fact in a profile may come from any message up to its source.
@@ -108,8 +108,8 @@ def is_lost(source: Source, erased: Collection[int], own_id: str) -> bool:
 
 
 def entry_sources(entry: Mapping[str, Any]) -> list[Source]:
-    """Return where a remembered fact about a user was learned: the newest source message in each
-    chat. `entry` is the stored fact, as decoded JSON."""
+    """Return the messages from which a remembered fact about a user was learned. If several are in
+    one chat, only the newest is returned. `entry` is the stored fact, as decoded JSON."""
     found = list[Source]()
     for field in _EARLIER, MADE_FROM:
         with suppress(msgspec.ValidationError):  # An app has written something else there.
@@ -118,7 +118,8 @@ def entry_sources(entry: Mapping[str, Any]) -> list[Source]:
 
 
 def latest_sources(sources: Iterable[Source]) -> list[Source]:
-    """Reduce a list of message references to one per context: the one with the highest seq."""
+    """Given (context id, seq) references to messages, return only the newest one for each
+    context."""
     seqs: dict[str, int] = {}
     for each in sources:
         seqs[each.context_id] = max(each.seq, seqs.get(each.context_id, 0))
@@ -126,8 +127,11 @@ def latest_sources(sources: Iterable[Source]) -> list[Source]:
 
 
 def _results(value: Any, depth: int) -> Iterator[str]:
-    """Yield the excerpts of old messages that a history lookup tool returned to the model. `value`
-    is the tool's output, which an SDK may have wrapped in objects or JSON strings."""
+    """Yield the excerpts of chat history that a tool's output (`value`) contains.
+
+    Models get such excerpts by calling the store's tools for looking up old messages. An SDK may
+    wrap them in objects or JSON strings, so the search is recursive.
+    """
     if isinstance(value, str) and value.startswith(_SIGN):
         yield value
     elif isinstance(value, str) and _SIGN in value and depth < _DEPTH_MAX:

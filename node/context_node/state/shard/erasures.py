@@ -19,11 +19,11 @@ from context_windows.messages.parts import PROVIDER_SUMMARY, describe_part, enco
 from context_windows.window.items import Info
 
 ERASED_DIGEST: Final = bytes(16)
-"""The placeholder for the hash of erased content. The real hash must go, because it could confirm a
-guess at the text.
+"""Replaces a message's stored hash when the message is erased.
 
-These hashes serve to recognise retried requests. The placeholder matches any content, so a late
-retry cannot store the erased text again.
+The store keeps content hashes to recognize retried requests, but a hash could confirm a guess at
+the erased text. This value counts as matching any content, so a late retry cannot store the text
+again.
 """
 
 _KEPT: Final = ("seq", "revision", "parent", "id", "role")
@@ -42,13 +42,16 @@ class Erasure(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The value of the context's change counter just after the message was erased. An archived copy
     with a lower value still contains the erased text."""
     is_whole: bool = True
-    """True if the whole message was erased. False if only a chat summary that the model provider
-    had embedded in it was removed, because that summary covered another, erased message."""
+    """Whether the whole message was erased, rather than just a summary inside it.
+
+    Some model providers embed a summary of the chat in an answer. Erasing an earlier message must
+    erase that summary too.
+    """
 
 
 def erased_seqs(erasures: Iterable[Erasure]) -> list[int]:
-    """Return the seqs of the messages that were erased completely, in the order of their
-    erasure."""
+    """Return the seqs of the erased messages, in the order of their erasure. Messages that had only
+    a part removed are not included."""
     return [each.seq for each in erasures if each.is_whole]
 
 

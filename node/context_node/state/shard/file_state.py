@@ -40,17 +40,17 @@ class Upload(msgspec.Struct, array_like=True):
     """How many chunks of each file in the upload have arrived so far, keyed by the file's
     SHA-256."""
     parts: int = 0
-    """How many batches of a context's database rows have arrived so far. Forks and restores copy a
-    context in such batches."""
+    """The number of batches of database rows received so far, if this upload copies or restores a
+    whole context."""
     ordinal: int = 0
-    """The database key of the new context, if this upload is a fork or a restore. It is 0 for a
-    file upload."""
+    """The primary key of the context that this upload creates, when a whole chat is being copied or
+    restored. It is 0 for an ordinary file upload."""
     last_seq: int = 0
-    """The seq of the last message received so far. Used only when the upload carries a chat that is
-    being copied or restored."""
+    """While a chat is being copied or restored, the seq of the last message received so far. Unused
+    for file uploads."""
     source_id: str = ""
-    """The id of the context being copied, if this transfer is for a fork. Erasing data in that
-    context cancels the transfer, so that the erased text is not copied."""
+    """When a chat is being copied (forked), the id of the original. An erasure in the original
+    cancels the copying, so that the erased text does not survive."""
 
 
 class StoreChunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk/1"):
@@ -69,8 +69,8 @@ class StoreChunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk/1"):
 
 
 class EndUpload(msgspec.Struct, frozen=True, array_like=True, tag="upload-end/1"):
-    """A command that cleans up after a file upload, fork or restore. It deletes any uploaded data
-    that no context uses."""
+    """A command that ends a transfer of attached files to a shard, and deletes any transferred data
+    that no context uses. It follows an upload, or the copying or restoring of a chat."""
 
     at_ms: int
     upload: bytes

@@ -24,10 +24,10 @@ RANGES_MAX = 1_000
 takes about 12 bytes to store."""
 
 UNDONE_MAX = 64
-"""Maximum number of past periods of hiding that a context remembers.
+"""The maximum number of entries in `Hiding.undone`.
 
-A period lasts from hiding messages from the model until unhiding them. Windows saved in that time
-lack those messages.
+Messages can be hidden from the model and later shown again. Each entry records one such period,
+because windows saved during it may lack those messages.
 """
 
 
@@ -40,10 +40,10 @@ class Hidden(NamedTuple):
     """The context's version when these messages were hidden from the model. Only summaries from
     before this version can contain their text."""
     newest_seq: int = 0
-    """The chat's newest seq when this range of messages was hidden from the model.
+    """The chat's newest seq at the time this range of messages was hidden from the model.
 
-    Some providers embed a summary of the chat in their answers. Up to this seq, such a summary
-    could reveal the hidden text, so those answers are hidden too.
+    Some providers embed a summary of the chat in an answer, which could leak the hidden text. Such
+    answers are hidden too, up to this seq.
     """
 
 
@@ -52,11 +52,12 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
 
     hidden: tuple[Hidden, ...] = ()
     cleared: tuple[Hidden, ...] = ()
-    """The ranges of messages that are hidden from the model because the user cleared the chat. They
-    start at seq 1 and have no gaps. Clearing never hides the system prompt."""
+    """The seq ranges that the user has hidden from the model by clearing the chat. Together they
+    cover everything from seq 1 to the latest clearing. The system prompt stays visible even so."""
     undone: tuple[Range, ...] = ()
-    """Ranges of context versions whose saved windows may be incomplete. They lack messages that
-    were hidden from the model at the time, and have been unhidden since."""
+    """The periods during which messages were temporarily hidden from the model, as ranges of
+    context versions. A window saved in such a period may lack messages that are now visible
+    again."""
 
     @property
     def cleared_seq(self) -> int:
@@ -76,8 +77,8 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return replace(self, hidden=tuple(hidden))
 
     def check_room(self) -> None:
-        """Raise `Unprocessable` if the context has reached its limit on ranges of hidden
-        messages."""
+        """Raise `Unprocessable` if no more messages can be hidden from the model. Hidden messages
+        are recorded as seq ranges, and a context may have at most `RANGES_MAX` of those."""
         if len(self.hidden) >= RANGES_MAX:
             raise Unprocessable(
                 f"This context hides {RANGES_MAX} ranges of messages, which is the maximum. Show"
@@ -86,7 +87,7 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
             )
 
     def hidden_with(self, seq: int, ranges: Sequence[Range]) -> list[Range]:
-        """Narrow the seq `ranges` to the messages that were hidden from the model together with
+        """Return the parts of `ranges` that were hidden from the model by the same request as
         message `seq`. This lets a tool call and its results be unhidden together."""
         versions = [each.version for each in self.hidden if each.first <= seq <= each.last]
         together = spans(each for each in self.hidden if each.version in versions)
@@ -97,8 +98,8 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return replace(self, hidden=hidden, undone=undone)
 
     def with_cleared(self, seq: int, version: int, newest_seq: int) -> "Hiding":
-        """Return a copy which records that the user has cleared the chat up to `seq`, hiding those
-        messages from the model. This replaces any earlier cut-off, even a higher one.
+        """Return a copy in which the chat is cleared: all messages up to `seq` are hidden from the
+        model. If the chat had been cleared beyond `seq`, that part is undone.
 
         `version` and `newest_seq` are the context's current version and last seq.
         """
@@ -112,10 +113,11 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
     def _without(
         self, entries: Sequence[Hidden], ranges: Sequence[Range], version: int
     ) -> tuple[tuple[Hidden, ...], tuple[Range, ...]]:
-        """Unhide the messages in `ranges`, as of context version `version`.
+        """Compute the effect of making the hidden messages in `ranges` visible to the model again.
 
-        Returns the `entries` that stay hidden, and a new value for `self.undone`, which records
-        during which versions messages used to be hidden.
+        Returns `(entries that stay hidden, past periods of hiding)`. A period is a range of context
+        versions. For example, hiding a message at version 5 and showing it at `version` 9 adds (5,
+        8).
         """
         kept, undone, ranges = list[Hidden](), list(self.undone), merged(ranges)
         for each in entries:
@@ -126,9 +128,12 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return tuple(kept), tuple(merged(undone)[-UNDONE_MAX:])
 
     def up_to(self, last_seq: int, version: int) -> "Hiding":
-        """Copy this record of hidden messages for a fork or other partial copy of the chat.
-        Anything after message `last_seq` is left out. `version` is the context version at which the
-        copy starts."""
+        """Return this record of hidden messages, trimmed for a copy of the chat that ends at
+        message `last_seq`.
+
+        The record also notes the chat's version number at the time each message was hidden. Those
+        numbers are capped at `version`.
+        """
 
         def cut(entries: Iterable[Hidden]) -> tuple[Hidden, ...]:
             return tuple(
@@ -141,13 +146,13 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return Hiding(cut(self.hidden), cut(self.cleared), tuple(undone))
 
     def on_branch(self, prompt_seq: int, provider_summaries: Sequence[int]) -> list[Hidden]:
-        """Return the ranges of messages that the model must not see, because they were hidden or
-        the chat was cleared.
+        """Return the ranges of messages that the model must not see, because a client hid them or
+        cleared the chat.
 
         Args:
-            prompt_seq: The last seq of the system prompt, which stays visible after clearing.
-            provider_summaries: The seqs of chat summaries written by the model's provider. A
-                summary that could reveal a hidden message is hidden too.
+            prompt_seq: The last seq of the system prompt, which survives clearing.
+            provider_summaries: The seqs of the answers that contain a summary of the
+                chat. Those that could reveal a hidden message are hidden too.
         """
         entries = [*self.hidden]
         for each in self.cleared:
@@ -180,11 +185,14 @@ def may_reveal(summary: Summary, hidden: Iterable[Hidden]) -> bool:
 def without_derived(
     extents: Sequence[Extent], hidden: Sequence[Hidden], provider_summaries: Sequence[int] = ()
 ) -> tuple[list[Extent], list[Range]]:
-    """Remove the summaries, quotes and notes that could reveal a `hidden` message to the model. The
-    caller must remove the hidden messages themselves.
+    """Remove a window's summaries and excerpts of messages that are now hidden from the model. The
+    caller must remove the messages themselves.
 
-    `extents` are the entries of a stored window. Returns the remaining entries, and the seq ranges
-    that have lost their summary.
+    Returns the remaining entries, and the seq ranges that have lost their summary.
+
+    Args:
+        extents: The window's entries, as stored.
+        provider_summaries: The seqs of summaries that the LLM provider wrote itself.
     """
     gone, held = Branch(spans(hidden)), Branch(held_ranges(extents))
     # Messages before a provider's summary count as zero tokens. Without it, they count again.

@@ -16,7 +16,8 @@ from typing import Any, Final
 import msgspec
 
 EVERY: Final = 0
-"""The index key that all contexts share. Looking it up lists contexts without a filter."""
+"""The key under which every context is filed in the index for listing contexts. A list request with
+no filter looks up this key."""
 
 WIDE: Final = 1
 """The catch-all key in the index that finds contexts by metadata. Contexts with too many fields to
@@ -35,9 +36,11 @@ _NUMBER_CHARS_MAX: Final = 400
 
 
 def index_terms(context_id: str, metadata: bytes, problems: Sequence[str] = ()) -> frozenset[int]:
-    """Return the index keys by which a filtered list of contexts finds this context. They are
-    hashes of its id's prefixes, of the fields in its JSON `metadata`, and of its `problems`, such
-    as "over_budget"."""
+    """Return the keys under which to index a context, so that lists of contexts can be filtered
+    quickly.
+
+    The keys are hashes of id prefixes, metadata fields and `problems` (such as "over_budget").
+    """
     terms = [EVERY, *map(prefix_term, indexed_prefixes(context_id)), *map(problem_term, problems)]
     fields = [
         (name, text)

@@ -52,11 +52,11 @@ def difference(before: TokenUsage, after: TokenUsage) -> TokenUsage:
 
 
 def with_report(known: bytes, key: str) -> bytes | None:
-    """Add a usage report's idempotency key to those already seen, so that a retry is not counted
-    twice.
+    """Remember the idempotency key of a request that reports token usage, so that a retry is not
+    counted twice.
 
-    `known` is the concatenated hashes of recent keys. Returns its new value, or None if `key` is a
-    duplicate.
+    `known` holds the hashes of recent keys, concatenated. Returns it with the hash of `key` added,
+    or None if that hash was already there.
     """
     digest = blake2b(key.encode(), digest_size=REPORT_BYTES).digest()
     return None if digest in known else (known + digest)[-REPORTS_MAX * REPORT_BYTES :]

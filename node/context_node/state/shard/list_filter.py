@@ -25,8 +25,8 @@ puts the newest first. The timestamp is 0 if the list is sorted by id."""
 class Search(NamedTuple):
     """An index lookup for the contexts that match a filter.
 
-    `terms` are the index keys that a context must all have. Unless `is_exact` is true, the results
-    can include false positives.
+    Each of `terms` is the hash of a condition, such as `user=42`, and all must match. Unless
+    `is_exact` is true, the results can include false positives.
     """
 
     terms: tuple[int, ...]

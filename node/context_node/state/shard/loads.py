@@ -11,8 +11,8 @@ from context_node.state.api.patched_metadata import PatchedRow, row_bytes
 from context_node.state.shard.file_state import HeldFile, Upload
 
 ROW_BYTES = 50
-"""The typical size of the database row for a message id or an idempotency key, used to estimate the
-size of a batch of rows."""
+"""The estimated size of a small database row, such as one for an idempotency key. Used to size the
+batches in which a context is restored or copied."""
 
 PART_MESSAGES_BYTES_MAX = 2 << 20
 """The maximum uncompressed bytes of messages per Raft log entry when a context is restored or
@@ -42,8 +42,8 @@ class ContextEnd(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The files attached to a context that is being forked or restored, as (SHA-256, description)
     pairs. Their content is sent separately, beforehand."""
     lost_files: list[bytes] = []
-    """The digests of files that are missing from the backup. Reading such a file reports it as
-    corrupt."""
+    """When a context is restored from a backup, the SHA-256 digests of any attachments that the
+    backup lacks. A later attempt to read one reports it as corrupt."""
 
 
 class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -56,11 +56,11 @@ class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
     ids: list[IdRow] = []
     keys: list[KeyRow] = []
     rewrites: list[tuple[int, bytes]] = []
-    """Saved snapshots of the earlier windows of the context being copied, as (version, encoded
-    snapshot) pairs."""
+    """The past windows of a chat that is being forked or restored, as (window version, encoded
+    window) pairs."""
     end: ContextEnd | None = None
-    """The id, settings and window of the context whose rows end with this batch. Set only when
-    restoring a backup, where it separates one context's rows from the next one's."""
+    """Marks this batch as the last of a context during a restore from backup. It holds that
+    context's id, settings and window. None in all other batches."""
     patched: list[PatchedRow] = []
     """The changes that clients made to messages' metadata after appending them. If several entries
     are for the same message, the last one wins."""
@@ -78,10 +78,10 @@ class RowBatch(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class LoadPart(msgspec.Struct, frozen=True, array_like=True):
-    """One chunk of the data that a restore or fork writes to a shard. Each chunk travels in one
-    Raft log entry, and `number` counts them from 1.
+    """One chunk of the rows that are written to a shard when chats are restored or copied. Each
+    chunk is one Raft log entry, and `number` counts them from 1.
 
-    The restore of a backup ends with an empty chunk, which reopens the shard to clients.
+    An empty chunk marks the end of a backup. The shard then serves clients again.
     """
 
     name: str
@@ -90,11 +90,11 @@ class LoadPart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Completion(msgspec.Struct, frozen=True, array_like=True):
-    """The final piece of a context that is being copied from another context or restored from the
-    archive.
+    """The data needed to finish copying or restoring a context, once its messages have been
+    transferred.
 
-    It follows the messages, and holds the settings and the window. It also lists repairs to make
-    before clients see the context, such as messages to erase again.
+    It holds the context's settings and window. It also lists repairs to make before clients see the
+    context, such as removing messages that a user erased after they were archived.
     """
 
     end: ContextEnd
@@ -134,19 +134,19 @@ class ClusterRestore(msgspec.Struct, frozen=True):
 
 
 class LoadRows(msgspec.Struct, frozen=True, array_like=True, tag="load/1"):
-    """A command that stores the next batch of database rows for a restore or a fork. The leader has
-    already validated the rows and adapted them to this shard."""
+    """A command that writes one batch of database rows into a shard while chats are being restored
+    or copied. The leader prepares and validates the rows beforehand."""
 
     at_ms: int
     part: LoadPart
     start: Upload | None = None
-    """Identifies the context to create. Copying a chat, or restoring it from the archive, takes a
-    series of these commands, and only the first sets this field."""
+    """Identifies the new context when a chat is copied, or restored from the archive. The chat's
+    rows arrive in batches, and only the first batch sets this field."""
 
 
 CANCELLED = "cancelled"
-"""A special value for the name of the backup being restored. It means that the restore was
-cancelled, and that the shard is deleting the contexts restored so far."""
+"""Marks a restore as cancelled, when stored in place of the backup's name. The shard then deletes
+the contexts restored so far."""
 
 
 class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
@@ -156,42 +156,45 @@ class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
     backup: str = ""
     is_running: bool = False
     incarnation_base: int = 0
-    """The starting point for numbering contexts after a restore.
+    """An offset that keeps incarnation numbers unique after a restore. These numbers tell apart
+    contexts that have used the same id.
 
-    A context has an *incarnation* number, which tells it apart from deleted contexts with the same
-    id. Restored contexts get this base. New ones get the base plus the current Raft log index. The
-    base comes from the clock, because log indexes start over in a restored cluster.
+    A context's number is normally the Raft log index of its creation, but a restored cluster's log
+    starts over. So this offset, taken from the clock, is added. Restored contexts get the offset
+    alone.
     """
 
 
 class BeginRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-begin/1"):
-    """A command that closes an empty shard to clients and starts restoring a backup into it.
+    """A command that starts restoring a backup into an empty shard, and closes the shard to
+    clients.
 
-    It is refused if a context was created after the leader found the shard empty. To detect that,
-    `next_ordinal` holds the shard's context counter from that moment.
+    `next_ordinal` is the database key that the shard's next context is expected to get. If it does
+    not match, a context was created in the meantime, and the command is refused.
 
-    With `backup=CANCELLED`, it starts to undo an unfinished restore instead.
+    With `backup=CANCELLED`, the command starts to undo an unfinished restore instead.
     """
 
     at_ms: int
     backup: str
     next_ordinal: int
     reached_ms: int = 0
-    """The backup's timestamp in Unix milliseconds, set only if a wrong clock dated the backup in
-    the future.
+    """Normally 0. If a wrong clock dated the backup in the future, this is that date in Unix
+    milliseconds.
 
-    Without it, an erasure made after this restore would appear to be older than the backup.
+    It lets data erased after this restore be recognised as erased after the backup, despite the
+    dates.
     """
 
 
 class EndRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-end/1"):
-    """A command that ends the restore of a backup, and reopens the shard to clients.
+    """A command that finishes restoring a backup into a shard, and reopens the shard to clients.
 
-    `parts` is how many batches of data the restore sent. `is_cancelled` abandons the restore, so
-    that a later attempt starts from the beginning.
+    `parts` is the number of data batches that were sent. If `is_cancelled` is set, the restore is
+    abandoned, and a later attempt starts over.
 
-    Flush the replica before applying this command: restored contexts cannot be read until they are
-    in the database.
+    Write pending changes to the database before applying this command, or the restored contexts
+    cannot be read.
     """
 
     at_ms: int

@@ -61,8 +61,8 @@ def first_result(
 
 
 def _follows(tree: Tree, before: IdRow, row: IdRow) -> bool:
-    """Return whether message `row` could have come right after message `before` in one append
-    request. This helps to tell a retried request from one that merely reuses message ids."""
+    """Return whether one append request could have stored the messages `before` and `row` back to
+    back. If not, a request that repeats both ids is not a retry."""
     # If the append updated the first message, other messages may lie between the two.
     is_revised = len(before.digest) > DIGEST_BYTES and before.version == row.version
     return tree.parent(row.seq) == before.seq or (is_revised and before.seq < row.seq)
@@ -80,17 +80,18 @@ DIGESTS_BYTES_MAX = DIGEST_BYTES + FORMER_MAX * _FORMER.size
 
 
 def is_id_digest(digest: bytes) -> bool:
-    """Return whether `digest` has a valid length for a message's concatenated hashes, which are
-    stored to recognize retried writes."""
+    """Return whether `digest` has a valid length for the value that is stored with a message id to
+    recognize retries. That value is a hash of the message, followed by hashes of any earlier
+    versions."""
     return len(digest) <= DIGESTS_BYTES_MAX and len(digest[DIGEST_BYTES:]) % _FORMER.size == 0
 
 
 def with_former(digest: bytes, former: IdRow) -> bytes:
-    """Return the hash of a streaming message's new content (`digest`), followed by a short history
-    of the message's earlier saves.
+    """Combine the hash of a streaming message's new content (`digest`) with the hashes of its
+    recent versions (from `former`).
 
-    The history comes from `former`, the row stored for the previous save. It lets the node
-    recognise a late retry of an old save, which must not overwrite newer text.
+    The old hashes let the node recognise a late retry of an earlier update, which must not
+    overwrite newer text.
     """
     last = _FORMER.pack(former.digest[:DIGEST_BYTES], former.version, former.estimate)
     return (digest + last + former.digest[DIGEST_BYTES:])[:DIGESTS_BYTES_MAX]
@@ -106,10 +107,11 @@ def with_delta(row: IdRow, delta_digest: bytes) -> IdRow:
 
 
 def find_revision(row: IdRow, digest: bytes) -> IdRow | None:
-    """Detect a retry by looking for an earlier save of a message with the same content hash
-    (`digest`). `row` records the message's saves.
+    """Detect a retried append: return the record of the earlier write whose content hash was
+    `digest`, or None.
 
-    Returns the matching save, or None. An erased message always matches, so that a retry cannot
+    `row` holds the hashes that were stored under one message id. There can be several, because a
+    streamed message is saved repeatedly. An erased message matches any hash, so that a retry cannot
     bring it back.
     """
     if row.digest[:DIGEST_BYTES] in (digest, ERASED_DIGEST):

@@ -1,12 +1,13 @@
 """Tracks *open* messages: unfinished ones, such as streaming answers. A client updates one by
 appending again with the same id.
 
-A message stays open until the client marks it as final or it times out. A chat's newest message
-never times out, because a person may take days to approve a tool call in it.
+A message stays open until one of these happens:
 
-Only a limited amount may be appended after an open message, because everything from there on is
-costly to keep. It stays in memory (`Context.tail`), and is copied whenever the context's settings
-are backed up or archived.
+- The client marks it as final.
+- It times out. A chat's newest message never does, because a person may take days to
+  approve a tool call in it.
+- Too much is appended after it. All those later messages must stay in memory, and be
+  backed up and archived repeatedly, for as long as it is open.
 """
 
 import msgspec
@@ -19,8 +20,9 @@ OPEN_MS = 600_000
 has no such time limit."""
 
 FOLLOWERS_MAX, FOLLOWER_BYTES_MAX = 100, 4 << 20
-"""How many messages, and how many bytes, may follow a streaming message before it stops accepting
-updates. They are limited because they are all kept in memory until it is final."""
+"""A streaming message stops accepting updates once too many newer messages, or bytes, have been
+appended to its chat. These limits bound memory use, because the newer messages stay in memory until
+the streaming one is final."""
 
 
 class OpenMessage(msgspec.Struct, array_like=True):
@@ -35,17 +37,18 @@ class OpenMessage(msgspec.Struct, array_like=True):
     """The billed token usage reported for this streaming message so far. It is already included in
     the context's totals, so a later save must not count it again."""
     is_late: bool = False
-    """Whether the user sent another message before this answer arrived. The window then shows the
-    answer ahead of that message."""
+    """Whether the user sent a second message while waiting for this answer. The window then puts
+    the answer before that second message, although it was stored later."""
     is_recorded: bool = False
-    """Whether a snapshot of the window was taken after this streaming message was last saved.
+    """Whether this streaming message, as last saved, is part of a snapshot of the window. If so,
+    updating the message requires a new snapshot.
 
-    Snapshots let clients look up past windows. The message's next update would make that snapshot
-    outdated, so it must take a new one.
+    Snapshots let clients look up what a window held in the past.
     """
     has_cut_bounds: bool = False
-    """Whether this streaming message still needs an exact count of the tokens it would take if
-    truncated. Until then, only upper bounds are stored."""
+    """Whether some of this streaming message's token counts are still upper bounds rather than
+    exact. This concerns only the counts for its truncated forms, which are used when the whole
+    message does not fit a window."""
 
     def has_timed_out(self, last_seq: int, now_ms: int) -> bool:
         return self.seq < last_seq and now_ms >= self.saved_at_ms + OPEN_MS

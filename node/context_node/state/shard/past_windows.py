@@ -1,8 +1,8 @@
 """Reconstructs earlier versions of a window, to show what a model saw when it answered.
 
 A snapshot is stored whenever a window is compacted or edited. Between snapshots, a window only
-grows at its end (promise W4 in docs/promises.md). So any version can be rebuilt from the last
-snapshot before it and the messages appended since.
+grows at its end (see docs/promises.md). So any version can be rebuilt from the preceding snapshot
+and the messages appended since.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -31,16 +31,16 @@ from context_windows.window.ranges import Range
 from context_windows.window.window import Window
 
 LaterMessage = tuple[int, bytes, Info]
-"""A message to add to a saved snapshot when reconstructing a past window, as (seq, JSON body,
-`Info`). `Info` holds its role and token counts."""
+"""A message that was appended after a snapshot of the window was taken, as (seq, JSON body, role
+and token counts). A past window is reconstructed from a snapshot plus such messages."""
 
 
 class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     """A snapshot of a window, saved after it was compacted or edited, so that clients can later see
     what the model saw.
 
-    To save space, the text of a summary or a quote is stored only in the first snapshot that
-    contains it.
+    To save space, summaries and text added by recall are stored only in the first snapshot that
+    contains them.
     """
 
     last_seq: int
@@ -53,18 +53,18 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     rewritten_version: int = 0
     why: Why = UNCHANGED
     head: int | None = None
-    """The seq at which the chat's active branch ended when this snapshot was taken. None means the
-    same as `last_seq`."""
+    """The seq of the last message on the chat's active branch when this past window was recorded.
+    None means that it was the newest message in the whole chat (`last_seq`)."""
     base_version: int | None = None
-    """The version of the earlier window snapshot from which this one was built, or None. It is set
-    when the chat switches to another branch."""
+    """If this window was rebuilt from an older saved window, that window's version. This happens
+    when the chat switches branches, for example to go back to an earlier answer."""
     uncovered: tuple[Range, ...] = ()
-    """The sorted seq ranges whose summaries were removed from this window snapshot because they
-    included an erased message."""
+    """The gaps that erasure has left in this saved window, as sorted seq ranges. Erasing a message
+    also removes any summary of it, which leaves a gap for all the messages in that summary."""
     rewrites: tuple[Rewrite, ...] = ()
     open_seqs: tuple[int, ...] = ()
-    """The seqs of the messages that were still streaming when this version of the window was saved,
-    even those that were still empty."""
+    """The seqs of the messages that were still streaming when this snapshot of the window was
+    saved. Includes messages that had no content yet."""
     limits: Limits = Limits()
     """The budget and settings for which the window was built."""
     is_trimmed: bool = False
@@ -72,8 +72,8 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def head_seq(self) -> int:
-        """The seq of the last message on the chat's active branch at the time this window was
-        saved."""
+        """The seq of the message at which the chat ended when this window was saved. It is below
+        `last_seq` if the user had gone back, for example to an earlier variant of an answer."""
         return self.last_seq if self.head is None else self.head
 
 
@@ -84,13 +84,13 @@ read_rewrite = msgspec.msgpack.Decoder(RewriteRecord).decode
 def rewrite_record(
     context: Context, limits: Limits, why: Why = UNCHANGED, base_version: int | None = None
 ) -> bytes:
-    """Encode a snapshot of a context's window, so that this version can be reconstructed later.
-    Text quoted from other chats is left out.
+    """Encode a snapshot of a context's current window, so that the window can be reconstructed
+    later. Text that was recalled from other chats is not saved.
 
     Args:
         limits: The context's current token budget and related settings.
         why: What has changed in the window, and for what reason.
-        base_version: If the window was built from an earlier snapshot, that snapshot's version.
+        base_version: The version of the snapshot that the window was built from, if any.
     """
     version, window = context.meta.version, context.window
     trimmed_for = context.meta.window.trimmed_for
@@ -141,11 +141,11 @@ def _open_seqs(context: Context) -> tuple[int, ...]:
 
 
 def restored_record(context: Context) -> bytes:
-    """Encode the first entry (version 0) in the history of windows of a context restored from the
-    archive.
+    """Encode a marker which says that a context's earlier windows are unknown, because the context
+    was restored from the archive.
 
-    The entry marks all earlier windows as unknown. It also stores the text of the current
-    summaries, for later entries to refer to.
+    The marker is saved as the window snapshot for version 0. It includes the text of the current
+    summaries, so that later snapshots can refer to it.
     """
     summaries: list[Extent] = [
         extent for extent in context.window_extents() if isinstance(extent, WithBody)
@@ -154,10 +154,10 @@ def restored_record(context: Context) -> bytes:
 
 
 def needed_versions(record: RewriteRecord) -> set[int]:
-    """Return the versions of the older snapshots that the window snapshot `record` depends on.
+    """Return the version numbers of the older saved windows that are needed to rebuild the saved
+    window `record`.
 
-    Only the first snapshot with a given summary stores its text. Later snapshots refer back to that
-    one.
+    To save space, a summary's text is stored only with the first window that contained it.
     """
     return {
         extent.origin[0]
@@ -203,7 +203,9 @@ class PastWindow(NamedTuple):
     last_seq: int
     """The context's newest seq when it had this window, or 0 if it had no messages."""
     head_seq: int
-    """The seq at which the chat's active branch ended when it had this window."""
+    """The seq of the last message in the conversation as the user saw it at the time of this
+    window. It is below `last_seq` if, for example, the user had switched back to an earlier
+    answer."""
 
 
 def past_window(
@@ -213,16 +215,17 @@ def past_window(
     messages: Mapping[int, BodyWithInfo],
     later: Iterable[LaterMessage],
 ) -> PastWindow:
-    """Reconstruct a context's window as it was at `version`.
+    """Reconstruct an earlier version of a context's window. Starts from a saved snapshot of the
+    window, and adds the messages that were appended up to `version`.
 
     Args:
-        rewrite: The last snapshot of the window at or before that version, if there is one.
-        extents: That snapshot's layout: its ranges of messages, and its summaries.
-        messages: The messages that the snapshot refers to, by seq.
-        later: The messages appended after the snapshot. They are read only as far as needed.
+        rewrite: The newest snapshot that is not newer than `version`, if any.
+        extents: The snapshot's contents: seq ranges and summaries.
+        messages: The messages in those ranges, by seq.
+        later: The messages appended after the snapshot, read only as far as needed.
 
     Raises:
-        VersionGone: A message has been updated since, and its old content is no longer stored.
+        VersionGone: A message has changed, and its old content is no longer stored.
     """
     window = Window()
     newest = head = 0
@@ -251,10 +254,10 @@ def past_window(
 
 
 def are_alone(infos: Iterable[Info]) -> bool:
-    """Return whether all of these messages can simply be appended to a window, regardless of the
-    messages around them.
+    """Return whether these messages can be added to a window as they are, which lets the caller
+    skip rebuilding it.
 
-    Returns False if any has a tool call or result, arrived out of order, or begins with blank
+    They cannot if any has a tool call or result, arrived out of order, or begins with blank
     content.
     """
     for info in infos:

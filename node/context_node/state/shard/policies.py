@@ -92,8 +92,11 @@ def strategy_or_default(name: str, config: bytes) -> Strategy:
 
 
 def strategy_for(spec: PolicySpec, policies: dict[str, Policy]) -> Strategy:
-    """Return the compaction strategy that a context's policy specifies, looking up a named policy
-    in `policies`. Fall back to the default strategy if there is none."""
+    """Return the compaction strategy for a context's policy setting, `spec`.
+
+    `spec` can give a strategy directly, or name one of `policies`. If it does neither, the default
+    strategy is returned.
+    """
     if spec.ref is not None:
         return policies[spec.ref].strategy if spec.ref in policies else DEFAULT_STRATEGY
     if spec.strategy is None:
@@ -160,10 +163,10 @@ def copy_policy(policies: dict[str, Policy], record: PolicyRecord, sizes: dict[s
 
 
 def numbered_policy(present: Policy | None, record: PolicyRecord, clock_ms: int) -> Policy:
-    """Return `record` as the next version of a policy, with a new version number and timestamps.
+    """Give a new or edited policy, `record`, its next version number and its timestamps.
 
-    `present` is the current version, or None for a new policy. If nothing has changed, `present` is
-    returned.
+    `present` is the policy as it is stored now, if it exists. It is returned as it is if `record`
+    changes nothing.
     """
     old = present.record if present is not None else None
     created = old.created_at_ms if old is not None and not old.deleted else clock_ms
@@ -267,11 +270,8 @@ def followed_spec(config: Config, policies: dict[str, Policy]) -> PolicySpec:
 
 
 def followed_config(config: Config, policies: dict[str, Policy]) -> Config:
-    """Return a context's settings, brought up to date with the current `policies`.
-
-    The token budget and compaction thresholds are refreshed from the context's policy. If it never
-    chose one, the current default policy is used.
-    """
+    """Return a context's settings, updated with its policy's current token budget and compaction
+    thresholds. A context that has not chosen a policy follows the cluster's default one."""
     return with_policy(replace(config, policy=followed_spec(config, policies)), policies)
 
 
@@ -289,8 +289,9 @@ def retaining_policy(
 
 
 def retention_changed_ms(config: Config, policies: dict[str, Policy]) -> int:
-    """Return when a policy change last affected how long a context is kept, in Unix milliseconds,
-    or 0 if none has. The context gets a grace period from that time before it can expire."""
+    """Return when a context's retention period was last changed through a policy, in Unix
+    milliseconds, or 0 if never. This is used to keep the context from expiring right after such a
+    change."""
     if not config.follows_default:
         named = policies.get(config.policy.ref or "")
         return named.record.retention_since_ms if named else 0
@@ -305,12 +306,11 @@ def retention_changed_ms(config: Config, policies: dict[str, Policy]) -> int:
 def _ratios(
     sources: Sources, record: PolicyRecord | None, derived: float
 ) -> tuple[float | None, float | None]:
-    """Return `(trigger, target)` as fractions of a context's token budget. A window that grows past
-    the trigger is shrunk to the target.
+    """Return a context's compaction thresholds, `(trigger, target)`. For example, `(0.9, 0.5)`
+    shrinks a window to 50% of its budget once it passes 90%. None means unset.
 
-    The context's own values come first, then those of its policy (`record`), then the cluster's
-    defaults. None means unset. `derived` is the fallback trigger, used only to discard an inherited
-    target that is too high.
+    The context's settings override its policy (`record`), which overrides the cluster's defaults.
+    `derived` is the trigger to assume if none of them sets one.
     """
     trigger, target = sources.trigger_ratio, sources.target_ratio
     # The target is never inherited from a source with lower precedence than the trigger's.
@@ -358,11 +358,12 @@ def _first(*values: Any) -> Any:
 def changed_configs(
     meta: ContextMeta, command: PutConfig, policies: dict[str, Policy]
 ) -> tuple[Config, Config | None]:
-    """Work out a context's settings after a command, and return them as (effective, permanent).
+    """Return the settings that a context will have after `command`, as `(in effect, permanent)`.
 
-    A request can override settings temporarily. The second value holds the settings to return to
-    afterwards, and is None if nothing is overridden. Raises `PolicyNotFound`, `PolicyDeleted` or
-    `Unprocessable` for invalid settings.
+    The two differ when a request overrides settings temporarily. Without an override, `permanent`
+    is None.
+
+    Raises `PolicyNotFound`, `PolicyDeleted` or `Unprocessable` for invalid settings.
     """
     own = meta.overridden or meta.config
     # Only a new reference is checked, because a context may keep a deleted policy.
@@ -448,10 +449,10 @@ def _checked(config: Config, policies: dict[str, Policy]) -> Config:
 
 
 def changed_metadata(old: bytes, command: PutConfig) -> bytes:
-    """Return a context's metadata after a PUT request.
+    """Return a context's metadata after applying `command`.
 
-    If the request has metadata, it replaces `old`. Any fields of `command.default_metadata` that
-    are missing are then added. Raises `TooLarge` if they make the result too large.
+    `command.metadata`, if given, replaces `old`. Then `command.default_metadata` fills in any
+    missing fields. Raises `TooLarge` if these defaults push the result over the size limit.
     """
     metadata = old if command.metadata is None else command.metadata
     if command.default_metadata is None:

@@ -48,10 +48,10 @@ class PreambleChange(msgspec.Struct, frozen=True, array_like=True):
 def changed_preamble(
     old: Preamble, old_tokenizer: str, change: PreambleChange | None, tokenizer: str
 ) -> Preamble:
-    """Return a context's system instructions and tool definitions with `change` applied.
+    """Return a context's system prompt and tool definitions, updated with `change`.
 
-    `change` carries token counts that were computed in advance. Raises `Stale` if they were
-    computed for a different text or tokenizer.
+    Their tokens must have been counted beforehand. Raises `Stale` if the text or the tokenizer has
+    changed since that count.
     """
     if change is None:
         if old and tokenizer != old_tokenizer:

@@ -22,30 +22,33 @@ RETENTION_MS_MAX: Final = 100 * 365 * 86_400_000
 forever."""
 
 WATCH_MS: Final = 10 * 60_000
-"""How often a shard's leader writes a heartbeat to the Raft log while any chat can expire.
+"""How often a shard's leader records the time in the Raft log, if idle chats are set to expire.
 
-Missing heartbeats reveal an outage. Expiry is then paused, because chats may look idle only since
-nobody could write to them.
+A long gap between these records reveals an outage. Expiry is then postponed, so that no chat is
+deleted just because its user could not reach it.
 """
 
 GAP_MS: Final = 3 * WATCH_MS
-"""The longest normal gap between the timestamps that a leader regularly writes to the Raft log. A
-longer gap suggests an outage or a clock jump, and pauses the deletion of idle contexts."""
+"""How long a shard's leader may go without writing its time to the Raft log before we assume an
+outage or a clock jump. Either makes active chats look idle, so the deletion of idle chats is then
+paused."""
 
 HOLD_MS: Final = 86_400_000
 
 
 class RetentionState(msgspec.Struct, frozen=True, array_like=True):
-    """The state that a shard needs to delete idle contexts safely. Besides the default retention
-    period, it has timestamps for detecting outages and clock jumps, which would make active
-    contexts look idle."""
+    """A shard's state for deleting contexts that have been idle for too long.
+
+    Its timestamps detect outages and clock jumps, after which contexts that are still in use could
+    look idle.
+    """
 
     default: str = ""
     """How long idle contexts are kept if neither they nor their policy say so, such as `30d`. Empty
     if the cluster has no default."""
     watched_at_ms: int = 0
-    """The leader's last recorded clock reading, or 0 while no context can expire. A large gap to
-    the next reading reveals an outage or a clock jump."""
+    """The time that the shard's leader last recorded, in order to detect outages and clock jumps
+    before it deletes idle contexts. 0 if no context is set to expire."""
     held_at_ms: int = 0
     """The time of the last restore, outage or clock jump. These can make active chats look idle, so
     the automatic deletion of idle chats pauses for a while afterwards."""
@@ -68,11 +71,13 @@ class RetentionState(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WatchRetention(msgspec.Struct, frozen=True, array_like=True, tag="retention/1"):
-    """A heartbeat that the leader writes to the Raft log to detect outages.
+    """A periodic Raft log entry that keeps an outage from expiring chats.
 
-    An outage makes chats look idle, so a long gap between heartbeats pauses the deletion of idle
-    chats. `default` is the cluster's retention period, such as `30d`. `is_used` is false if no chat
-    can expire.
+    Chats can be set to expire when idle, and during an outage all of them look idle. A long gap
+    between these entries reveals the outage, and postpones expiry.
+
+    `default` is the cluster's retention period, such as `30d`. `is_used` says whether any chat can
+    expire.
     """
 
     at_ms: int
@@ -81,10 +86,10 @@ class WatchRetention(msgspec.Struct, frozen=True, array_like=True, tag="retentio
 
 
 class ForgetKeys(msgspec.Struct, frozen=True, array_like=True, tag="forget-keys/1"):
-    """A command that expires a shard's idempotency keys that are older than `before_ms`.
+    """A Raft command that expires a shard's idempotency keys older than `before_ms`.
 
-    Their rows are deleted a batch at a time. This command deletes those of the contexts numbered
-    `first` to `last` in the database.
+    To limit its work, it deletes expired keys only for the contexts whose database ids are `first`
+    to `last`.
     """
 
     at_ms: int
@@ -94,11 +99,11 @@ class ForgetKeys(msgspec.Struct, frozen=True, array_like=True, tag="forget-keys/
 
 
 def watched(state: RetentionState, command: WatchRetention) -> RetentionState:
-    """Return `state` updated with the leader's current time, which the leader sends regularly in
-    `command`.
+    """Return a shard's retention state, updated with the clock reading that the leader sends
+    periodically.
 
-    A large gap since the previous time means an outage or a clock jump. Either makes contexts look
-    idle, so their expiry is paused for a while.
+    A large gap between two readings pauses the expiry of idle contexts for a while. Such a gap
+    means an outage or a clock jump, which could make active contexts look idle.
     """
     # Use the leader's time, because the shard's clock stays ahead once a wrong clock has advanced
     # it.
@@ -109,8 +114,9 @@ def watched(state: RetentionState, command: WatchRetention) -> RetentionState:
 
 
 def held(state: RetentionState, now_ms: int) -> RetentionState:
-    """Return a copy of `state` with automatic deletion of idle chats paused from `now_ms`.
-    Otherwise, chats restored from an old backup could expire at once."""
+    """Return a copy of `state` that pauses the automatic deletion of idle chats, starting at
+    `now_ms`. This is used after a restore, when old chats would look idle and be deleted at
+    once."""
     return RetentionState(state.default, state.watched_at_ms, max(state.held_at_ms, now_ms))
 
 

@@ -1,11 +1,11 @@
-"""The in-memory state of a shard, with the helper methods that are used to apply Raft commands to
-it.
+"""The in-memory state of a shard, with helpers for applying Raft commands to it.
 
-Every change to a context must be queued in `ShardState.changes`, so that it reaches the database.
+Code here must follow two rules:
 
-All replicas must reach the same state, so every decision here depends only on the Raft log (promise
-W5 in docs/promises.md). For example, whether an idempotency key has expired does not depend on
-whether this replica has deleted its row yet.
+- Queue every change to a context in `ShardState.changes`, so that it reaches the
+  database.
+- Base every decision on the Raft log alone, so that all replicas reach the same
+  state (promise W5 in docs/promises.md).
 """
 
 from collections.abc import Sequence
@@ -63,12 +63,15 @@ KEYS_PER_SWEEP = 32
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
-    """Tells a context's subscribers what a command has done. `kind` is, for example, `message`,
-    `compaction`, `configured`, `tombstoned`, `purged` or `message_erased`.
+    """A notification of what a Raft command has changed.
 
-    Four kinds concern the whole shard, and have an empty `context_id`: `erased` (the archive has
-    deleted purged contexts), `restored` (a backup was restored), `discarded` (an upload was
-    abandoned) and `clock_reset`.
+    Most events concern one context and go to its subscribers. Their `kind` is, for example,
+    `message` or `compaction`. Four kinds concern the whole shard, and have an empty `context_id`:
+
+    - `erased`: Permanently deleted contexts were removed from the archive too.
+    - `restored`: A backup was restored.
+    - `discarded`: An upload was abandoned.
+    - `clock_reset`: The shard's clock was reset.
     """
 
     kind: str
@@ -76,29 +79,28 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     first_seq: int = 0
     """The seq of the first message that this event reports as appended, updated or erased."""
     bodies: Sequence[bytes] = ()
-    """The JSON of each message that the command has appended or updated."""
+    """The JSON of each message that this event reports as appended or updated."""
     compacted: bool = False
     """Whether the command changed what was already in the window, as compaction does, instead of
     only adding to its end."""
     forced: bool = False
-    """Whether messages that the policy would have kept had to be evicted to keep the window within
-    its token budget."""
+    """Whether the window exceeded its token budget, so that more messages were dropped than the
+    policy called for."""
     # Metrics do not count this as a compaction.
     over_budget: bool = False
     """Whether the window still exceeds its budget, because none of its remaining messages may be
     removed."""
     grown: bool = False
-    """Whether the first message that this event reports is an update of an existing one, such as a
-    streaming answer, rather than a new message."""
+    """Whether message `first_seq` was updated rather than newly added, as when a streaming answer
+    is saved again."""
     is_delta: bool = False
     """Whether this event comes from a request that sent only the new text of a streaming message,
     rather than the whole message."""
     metadata: bytes = b""
     """If the event reports an edit to a message's metadata, the complete new metadata as JSON."""
     is_withdrawal: bool = False
-    """Whether the command removed text that this context's window had quoted from another chat, for
-    example because the original was erased. If so, leftover copies of that text must be wiped from
-    disk too."""
+    """Whether this event reports that text recalled from another chat was removed from the window,
+    for example because the original was erased. The text must then be wiped from disk too."""
 
 
 CommandOutcome = tuple[CommandResult, Event | None]
@@ -122,28 +124,31 @@ class ShardState:
         self.policies: dict[str, Policy] = {}
         self.clock_ms = clock_ms
         self.reached_ms = 0
-        """The latest future time that a wrong clock has shown, in Unix milliseconds, or 0 if that
-        never happened.
+        """If the shard's clock ever ran ahead and was set back, the latest time that it showed, in
+        Unix milliseconds. Otherwise 0.
 
-        A backup made then is dated in the future, so it looks newer than erasures that came after
-        it. Erasures are logged with this value, so that a restore still applies them.
+        A restore repeats the erasures that were made after its backup. This value is logged with
+        each erasure, so that this works even for a backup wrongly dated in the future.
         """
         self.next_ordinal = next_ordinal
         self.cluster = ClusterState()
-        """The cluster's nodes and settings. Only the cluster-wide Raft group uses this."""
+        """The cluster's nodes and settings. They are replicated by a special Raft group, so this is
+        unused in ordinary shards."""
         self.erasures: dict[tuple[str, int], None] = {}
         """The erased contexts that must still be removed from the archive, oldest first. Each key
         is a context id, and a number that tells apart contexts that have had that id."""
         self.withdrawals: dict[int, Withdrawal] = {}
-        """Pending tasks to remove quotes of erased or hidden messages from other chats. Each key is
-        the Raft log index at which the task was created."""
+        """Unfinished cleanup tasks, keyed by the Raft log index that created them.
+
+        Recall can copy a message's text into the windows of the user's other chats. When that
+        message is erased or hidden, a task removes the copies.
+        """
         self.withdrawn_indexes: dict[int, int] = {}
         self.withdrawn_index = 0
-        """The Raft log index before which searches across a user's chats count as stale. The
-        results of a search that began earlier are refused, because they may quote text that has
-        since been erased.
+        """Keeps recall from bringing back text that was erased during its search. If a search of a
+        user's other chats began before this Raft log index, its results are refused.
 
-        `withdrawn_indexes` overrides this value for individual users.
+        Users with a recent erasure have their own index in `withdrawn_indexes`.
         """
         self.erased_messages = 0
         """The number of message erasures so far. A backup uses it to detect new erasures."""
@@ -165,8 +170,8 @@ class ShardState:
         """The shard-wide cutoff for idempotency keys. A key that was used before this time has
         expired, and no longer marks a request as a retry."""
         self.reports = b""
-        """Remembers which reports of token usage were counted recently, so that a retry is not
-        counted twice. It holds the hashes of their idempotency keys, concatenated."""
+        """The concatenated hashes of the idempotency keys of recent requests that reported a
+        model's token usage. They keep a retried request from being counted twice."""
         self.changes = Changes()
         self._stamp = (-1, b"")
 
@@ -178,7 +183,8 @@ class ShardState:
         return self._stamp[1]
 
     def check_serves(self) -> None:
-        """Raises `Unavailable` while a backup is being restored."""
+        """Raise `Unavailable` if the shard cannot serve requests because a backup is being restored
+        into it."""
         if self.restore.is_running:
             raise Unavailable(
                 "A backup is being restored; retry when `contextstore backup restore` has ended."
@@ -231,11 +237,10 @@ class ShardState:
             self.changes.keys_below[context.ordinal] = keys.first, keys.since_ms
 
     def follow(self, tokenizer: str, old: str | None, new: str | None) -> None:
-        """Update how many contexts use each policy, after a context has switched from policy `old`
-        to `new`.
+        """Record that a context has switched from the policy named `old` to the one named `new`.
 
-        Also register the context's `tokenizer` with the new policy. A policy's system prompt must
-        be counted with every tokenizer that its contexts use.
+        Each policy tracks how many contexts use it. It also tracks their tokenizers, because it
+        needs its system prompt's token count for each.
         """
         if new is not None and new in self.policies and tokenizer not in self.policies[new].sizes:
             self.policies[new].sizes[tokenizer] = Sizes()  # it has no preamble: `checked_preamble`
@@ -253,11 +258,11 @@ class ShardState:
         return own.over(policy_preamble(config.policy.ref, config.tokenizer, self.policies))
 
     def checked_preamble(self, config: Config, own: Preamble = NO_PREAMBLE) -> Preamble:
-        """Return the system instructions and tools that a context would use under `config`, after
-        checking that they fit. `own` holds those set on the context itself.
+        """Return a context's system instructions and tools, after checking that they fit the budget
+        in `config`. They come from the context itself (`own`) or from its policy.
 
-        Raises `BudgetTooSmallError` if they leave no room for messages. Raises `Unavailable` if the
-        policy's instructions have no token count for the context's tokenizer yet.
+        Raises `BudgetTooSmallError` if they leave no room for messages, and `Unavailable` if their
+        tokens have not been counted yet.
         """
         preamble = self.preamble(config, own)
         check_room(preamble.sizes, config.token_budget)
@@ -316,8 +321,8 @@ class ShardState:
         return trimmed_for is not None and self.limits(context).outgrows(trimmed_for)
 
     def live_meta(self, context: Context) -> ContextMeta:
-        """Return a context's settings and counters as they are under the latest version of its
-        policy. The context itself is not modified."""
+        """Return a context's settings and counters, updated for any edit of its policy that it has
+        not picked up yet. The context itself is not modified."""
         if not self.follows_newer_policy(context):
             return context.meta
         meta = context.meta.copy()
@@ -330,10 +335,11 @@ class ShardState:
         adopt_preamble(meta, self.preamble(meta.config, own))
 
     def needs_settings(self, context: Context) -> bool:
-        """Return whether a context's settings must be applied again before it is used.
+        """Return whether a context must be reconfigured before its next use, even if the request
+        changes no settings.
 
-        That is the case if the context has a new default policy, or if dropped messages may fit its
-        window again, as after a budget increase.
+        This happens when its default policy has changed, or when its window may have room for
+        dropped messages again, as after a budget increase.
         """
         return self.has_new_default(context) or self.needs_refill(context)
 
@@ -402,14 +408,15 @@ class ShardState:
     def settle(
         self, context: Context, rules: Rules, *, is_changed: bool, must_compact: bool
     ) -> Event | None:
-        """Bring a context's window up to date after a change of settings or metadata, and mark the
+        """Update a context's window after its settings or metadata have changed, and queue the
         context for saving.
 
-        Returns an event for subscribers, or None if the window is unchanged.
+        Returns an event that tells subscribers about the new window, or None if nothing changed.
 
         Args:
-            is_changed: Whether the caller has already changed the window.
-            must_compact: Whether to refit the window to its budget even if the policy is unchanged.
+            is_changed: Whether the caller has already modified the window.
+            must_compact: Whether to fit the window to its budget again. Otherwise that
+                happens only if the policy has changed.
         """
         outcome = NOTHING
         is_changed |= self.leave_scope(context)
@@ -424,18 +431,17 @@ class ShardState:
         return event
 
     def recalls_in(self, meta: ContextMeta, scope: RecallScope) -> bool:
-        """Return whether a context may quote messages from a group of chats (`scope`), such as all
-        chats of one user. This does not check that they belong to the same tenant; the caller
-        must."""
+        """Return whether recall for this context may search the group of chats `scope`, such as all
+        chats of one user. The caller must also check that the context and the group have the same
+        tenant."""
         settings = recall_for(meta.config.policy, self.policies)
         return settings is not None and settings.scope == scope.key and scope.has(meta.metadata)
 
     def leave_scope(self, context: Context) -> bool:
-        """Remove quotes of other chats from a context's window if it may no longer read those
-        chats, for example because it now belongs to a different user.
+        """Remove text that was recalled from other chats, if this context has lost access to those
+        chats. That happens, for example, when it is assigned to a different user.
 
-        Returns True if the window changed. The caller must then record the change with
-        `note_rewrite`.
+        Returns True if the window changed, in which case the caller must call `note_rewrite`.
         """
         meta, window = context.meta, context.window
         if (scope := meta.sharing.received_in) is None or self.recalls_in(meta, scope):
@@ -458,18 +464,18 @@ class ShardState:
         is_trimmed: bool = False,
         margin: int | None = None,
     ) -> None:
-        """Record that a window was compacted or edited, rather than just appended to, and store a
-        snapshot of it.
+        """Save a snapshot of a window that was just compacted or edited, with the reason for the
+        change.
 
         Args:
-            outcome: What compaction has removed.
-            command: The cause to report for changes that compaction did not make, such as "pin".
-            base_version: The version of the earlier snapshot from which the window was built.
-            changed_seq: Treat the window as changed from this seq on, even if it lists the same
-                messages as before. This is needed after a message's content was updated.
-            hidden: The messages that the command has removed because a user hid them.
-            is_trimmed: Whether the command itself has left out messages for lack of room.
-            margin: By how many tokens the budget may grow before evicted messages return.
+            outcome: What compaction removed.
+            command: The operation that edited the window, such as "pin".
+            base_version: The context version of the window that this one was built from.
+            changed_seq: The first message whose content was updated in place, if any.
+            hidden: The seq ranges that left the window because a user hid them.
+            is_trimmed: Whether the operation itself dropped messages for lack of room.
+            margin: Dropped messages may return once the budget has grown by more than
+                this many tokens.
         """
         meta, window = context.meta, context.window
         if has_blocks(window.items):
@@ -505,10 +511,11 @@ class ShardState:
     def record_window(
         self, context: Context, why: Why = UNCHANGED, base_version: int | None = None
     ) -> None:
-        """Save a snapshot of the context's window, so that clients can read this version later.
+        """Save a snapshot of the context's current window, so that clients can later look up what
+        the model saw.
 
-        `why` explains what changed in the window. If the window was built from an earlier snapshot,
-        `base_version` is that snapshot's version.
+        `why` says what changed. If the window was built from an earlier snapshot, `base_version`
+        identifies that snapshot.
         """
         for opened in context.meta.opened:
             opened.is_recorded = True
@@ -519,8 +526,8 @@ class ShardState:
     def expires_at_ms(self, meta: ContextMeta, *, is_applying: bool = False) -> int | None:
         """Return when a context will expire if nobody writes to it, or None if it is kept forever.
 
-        Pass `is_applying=True` while applying a Raft log entry. The result then matches that of
-        replicas that still run release 0.2.
+        Pass `is_applying=True` while applying a Raft log entry. Contexts from release 0.2 then
+        follow that release's expiry rules, so that old and new replicas agree during an upgrade.
         """
         own, is_old = meta.overridden or meta.config, meta.config.sources is None
         if is_old and is_applying:
@@ -552,10 +559,10 @@ class ShardState:
 
     def has_expired(self, meta: ContextMeta, now_ms: int, *, is_applying: bool = False) -> bool:
         """Return whether a context has been idle for so long that it should be deleted. `now_ms` is
-        the leader's time.
+        the time on the shard's leader.
 
-        Pass `is_applying=True` inside a Raft command, so that replicas on different releases reach
-        the same result.
+        Pass `is_applying=True` while applying a Raft log entry. Contexts from release 0.2 then
+        follow that release's expiry rules, so that all replicas agree during an upgrade.
         """
         expires_at_ms = self.expires_at_ms(meta, is_applying=is_applying)
         return expires_at_ms is not None and expires_at_ms <= now_ms

@@ -35,16 +35,16 @@ class RecallScope(msgspec.Struct, frozen=True, array_like=True):
     "ann"`."""
 
     tenant: str
-    """The tenant, identified by the prefix of its context ids, such as `acme:`. Where tenants'
-    prefixes are nested, a chat belongs to the longest that matches."""
+    """The prefix of the tenant's context ids, such as `acme:`. If an id matches several tenants,
+    such as `acme:` and `acme:eu:`, the longest prefix wins."""
     key: str
     value: str
-    """The metadata value that all chats in this group have in common, such as a user id. A number
-    is converted to text."""
+    """The metadata value that chats must share to recall each other's messages, such as a user id.
+    A number is converted to text."""
 
     def has(self, metadata: bytes) -> bool:
-        """Return whether a context's metadata has this object's `key` and `value`, such as
-        `user=42`. The caller must check separately that the context belongs to the right tenant."""
+        """Return whether a chat with this metadata belongs to this group of chats, such as those
+        with `user=42`. The caller must check the chat's tenant separately."""
         return scope_value(metadata, self.key) == self.value
 
     @property
@@ -65,18 +65,19 @@ def is_profile(context_id: str) -> bool:
 
 
 def profile_scope(context_id: str, metadata: bytes) -> RecallScope | None:
-    """Given a profile, return the scope that selects its user's chats. A profile is a special
-    context that holds the facts remembered about one user. Returns None for any other context."""
+    """Return a filter that selects a user's chats, given the special context that stores the facts
+    remembered about that user. Returns None if given any other context."""
     tenant = context_id[: -len(_PROFILE) - _DIGEST_CHARS]
     scopes = named_scopes(tenant, metadata) if is_profile(context_id) else []
     return next((scope for scope in scopes if scope.profile_id == context_id), None)
 
 
 def named_scopes(tenant: str, metadata: bytes) -> list[RecallScope]:
-    """Return the groups of chats with which a context could share memory, judging by its metadata.
+    """Return the groups of chats that a context belongs to according to its metadata. Recall can
+    search across such a group.
 
-    Each string or number field defines one group. For example, `"user": "ann"` stands for all of
-    the tenant's chats with that user.
+    Each string or number field names one group. For example, `"user": "ann"` names all of the
+    tenant's chats with that user.
     """
     fields = _fields(metadata).items()
     values = {key: scalar_text(value) for key, value in fields if type(value) in (str, int, float)}
@@ -84,25 +85,26 @@ def named_scopes(tenant: str, metadata: bytes) -> list[RecallScope]:
 
 
 class Sharing(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
-    """Tracks quoting between this chat and the same user's other chats, in both directions."""
+    """Records where recall may have copied text between this chat and the user's other chats, so
+    that erasing a message can remove the copies too."""
 
     shared_in: tuple[RecallScope, ...] = ()
-    """The groups of chats whose windows may contain text from this context. A group is usually all
-    chats of one user. Erasing a message here must remove it from those windows too."""
+    """The groups of chats that may have quoted this chat in their windows, such as "all chats of
+    user 42". When a message is erased, this says where to look for copies."""
     received_in: RecallScope | None = None
-    """Identifies the other chats from which this context's window may contain excerpts, usually all
-    chats of the same user. None if it has no such excerpts."""
+    """The group of chats from which recall has added text to this context's window, usually all
+    chats of the same user. None if the window has no text from other chats."""
     received_seq: int = 0
-    """The seq of the user message at which this chat first received quotes from other chats, or 0
-    if it never has."""
+    """The seq of the first user message for which recall added text from other chats to this chat's
+    window, or 0 if there is none."""
     has_no_profile: bool = False
     """Whether an earlier lookup found no remembered facts about this chat's user. If so, later
     appends can skip the lookup."""
     withheld_seq: int = 0
-    """Messages up to this seq are never quoted in the user's other chats.
+    """Recall never shows messages up to this seq in the user's other chats.
 
-    This is set when a remembered fact about the user is deleted or corrected, so that the model
-    cannot learn it again. It advances to cover any answer that was in progress at the time.
+    It is set when a fact learned from this chat is deleted or corrected, so that the model cannot
+    learn the old fact again.
     """
 
 
@@ -110,24 +112,28 @@ NOT_SHARING: Final = Sharing()
 
 
 def continues_withheld_turn(withheld_seq: int, tree: Tree, seq: int, info: Info) -> bool:
-    """Return whether the new message `seq` must be hidden from the user's other chats.
+    """Return whether the new message `seq` replies to a message that is hidden from recall in the
+    user's other chats. If so, the reply must be hidden too.
 
-    Messages up to `withheld_seq` are already hidden from them, because the user asked to forget a
-    fact. An answer or tool result that directly follows such a message is hidden too.
+    `withheld_seq` is the last hidden message. Messages are hidden in this way when the user asks to
+    forget a fact.
     """
     is_question = info.role == "user" and bool(info.parts) and info.parts[0].kind != RESULT
     return not is_question and tree.parent(info.precedes or seq) <= withheld_seq < seq
 
 
 class Withdrawal(msgspec.Struct, frozen=True, array_like=True):
-    """A pending task to remove quotes of the chat `context_id` from other chats, for example after
-    its text was erased. `scopes` selects the chats to check, such as all those of the same user."""
+    """A pending task to remove text that recall has copied from the chat `context_id` into other
+    chats, for example because the original was erased.
+
+    `scopes` selects the chats to clean, such as all those of the same user.
+    """
 
     context_id: str
     scopes: tuple[RecallScope, ...]
     erased: tuple[int, ...] = ()
-    """The seqs of the erased messages whose text must also be removed from other contexts, where it
-    may appear in tool results or remembered facts. The seq 0 stands for the whole chat."""
+    """The seqs of the erased messages, or 0 for the whole chat. Copies of their text must also be
+    removed from other chats' tool results, and from the facts remembered about the user."""
 
 
 class _Titled(msgspec.Struct):
@@ -139,10 +145,10 @@ _fields = msgspec.json.Decoder(dict[str, Any]).decode
 
 
 def scope_value(metadata: bytes, key: str) -> str | None:
-    """Return the value of the metadata field `key`, such as a user id, as text. Chats with the same
-    value can share memory.
+    """Return a chat's metadata field `key`, such as its user id, as text. Chats with the same value
+    can recall each other's messages.
 
-    Returns None if the chat has opted out of sharing, or if the value is neither a number nor a
+    Returns None if the chat has opted out of that, or if the value is neither a number nor a
     non-empty string.
     """
     fields = _fields(metadata)

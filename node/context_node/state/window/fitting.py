@@ -1,8 +1,8 @@
-"""Fits a copy of a context's window to a different budget or policy, when a read asks for one.
+"""Serves reads that ask for a window with a different budget or policy than the context's own.
 
-The copy is built by adding the window's messages one at a time, as if they were being appended
-under those settings. This way, successive reads begin with the same messages, and the provider's
-prompt cache stays valid (promise W4 in docs/promises.md).
+The stored window's messages are replayed one by one into a new window with the requested settings.
+Replaying keeps the start of the result stable as the chat grows, so the provider's prompt cache
+stays valid (promise W4 in docs/promises.md).
 """
 
 from collections.abc import Container, Sequence
@@ -25,24 +25,27 @@ from context_windows.window.window import Window
 
 # Each attempt scans the whole window: thousands of items with a tiny budget took 18 s.
 STUCK_MAX = 8
-"""How many times compaction may fail to free enough room while a window is being filled. After
-that, it runs only once more, at the end, instead of after each message. This bounds the work when
-the budget is far too small."""
+"""Limits wasted work when a window's budget is far too small.
+
+A window is built message by message, and compacted whenever it is full. After this many compactions
+have failed to make enough room, compaction is put off until all messages are added.
+"""
 
 
 class Fitting:
     """A copy of a context's window, fitted to another budget or policy.
 
-    Read the result from `window`, and call `follow` after new messages arrive. Compaction never
-    runs in the middle of a multi-message append. To mark those appends, `batched` holds the seqs of
-    all but the last message of each.
+    Read the result from `window`, and call `follow` after new messages arrive.
+
+    `batched` holds the seqs after which compaction must not run, because the next message belongs
+    to the same append. If messages 4 to 6 were appended together, it holds 4 and 5.
     """
 
     def __init__(self, stored: Window, plan: Plan, batched: Container[int] = ()) -> None:
         self.window = Window(rewritten_version=stored.rewritten_version, rewrites=stored.rewrites)
         self.items: list[Item] = []
-        """The entries of the stored window that have been processed so far. They are added one by
-        one to a copy of the window that has a different budget or policy."""
+        """The original window's messages and summaries that have been fed into this refitted copy
+        so far. `follow` uses them to tell which ones are new."""
         self.epoch = object()
         """Lets callers tell whether what they have cached about `window` is still valid. This
         object stays the same while messages are only appended, and is replaced when earlier content
@@ -60,11 +63,11 @@ class Fitting:
         self._join(stored.items)
 
     def follow(self, stored: Window, plan: Plan) -> bool:
-        """Bring this compacted copy of a window up to date, by adding the new messages of the
-        original (`stored`).
+        """Update `self.window` with the messages newly appended to `stored`. `self.window` is a
+        copy of `stored`, fitted to another budget or policy.
 
-        Returns False, and changes nothing, if the copy must be rebuilt instead. For example, the
-        original may have dropped messages, or the settings in `plan` may have changed.
+        Returns False, and changes nothing, if the copy must be rebuilt from scratch, for example
+        because the settings in `plan` have changed.
         """
         count = len(self.items)
         new = stored.items[count:]
@@ -89,8 +92,8 @@ class Fitting:
         return True
 
     def _may_repeat(self, new: Sequence[Item]) -> bool:
-        """Return whether the newly appended messages may contain a second result for the same tool
-        call. If so, the window has to be refitted from scratch."""
+        """Return whether the `new` messages may duplicate a tool result, giving one tool call two
+        results. In that case the window must be fitted from scratch, not just extended."""
         ids = {part.call_id for item in new for _, part in item.active_parts() if part.call_id}
         if not ids:
             return False

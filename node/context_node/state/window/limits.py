@@ -1,11 +1,8 @@
-"""Detects whether a context's settings have changed enough that its window should be rebuilt.
+"""Detects when messages that were dropped from a window may fit again, for example after a switch
+to a larger model.
 
-    then = limits_of(old_plan, window, "gpt-4", "cl100k_base")
-    now = limits_of(new_plan, window, "gpt-5.2", "o200k_base")
-    now.outgrows(then)    # True: messages that have left the window may fit again
-
-Small changes in the tokens available, as from a slightly shorter system prompt, are ignored.
-Rebuilding the window for them would needlessly invalidate the provider's prompt cache.
+The window is then rebuilt. Small gains, as from a slightly shorter system prompt, are ignored,
+because a rebuild invalidates the provider's prompt cache.
 """
 
 from zlib import crc32
@@ -16,15 +13,15 @@ from context_windows.compaction.plan import Plan
 from context_windows.window.window import Window
 
 SMALL_SHARE = 0.2
-"""A small change to a context's token budget does not rebuild its window, which preserves the
-provider's prompt cache. A change is small if it is at most this fraction of the room for
-messages."""
+"""How much a context's token budget may change without its window being rebuilt, as a fraction of
+the tokens available for messages. Not rebuilding keeps the provider's prompt cache warm."""
 
 ROOM_SHARE_MIN = 0.25
-"""Keeps small budget changes from rebuilding a window that is nearly full of pinned messages.
+"""A lower bound on a window's room for messages, as a fraction of its token budget.
 
-A budget change is ignored if it is small compared with the space left for unpinned messages. In
-that comparison, the space counts as at least this fraction of the budget.
+A window is rebuilt when its budget changes by more than `SMALL_SHARE` of that room. Messages that
+must always stay in the window can leave almost no room, so without this bound even a tiny change
+would cause a rebuild.
 """
 
 
@@ -39,8 +36,7 @@ class Limits(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The number of tokens in the window's budget that are available for messages, after
     instructions and tools."""
     margin: int = 0
-    """The tolerance, in tokens, for comparing budgets. A change of budget up to this size is too
-    small to rebuild the window for."""
+    """How many tokens the budget may change by before the window has to be rebuilt."""
 
     def outgrows(self, earlier: "Limits") -> bool:
         """Return whether these limits might leave room for messages that did not fit under
@@ -57,8 +53,8 @@ class Limits(msgspec.Struct, frozen=True, gc=False, array_like=True):
 def limits_of(plan: Plan, window: Window, model: str, tokenizer: str, corrected: int = 0) -> Limits:
     """Return a fingerprint of a window's settings, so that a later change to them can be detected.
 
-    `corrected` is the number of tokens taken off the budget because the provider counts more tokens
-    than we do. That adjustment is not a change of settings, so it is added back.
+    The node may have lowered `plan.budget` to allow for errors in its token estimates. Pass that
+    amount as `corrected`, so that it is not mistaken for a change of settings.
     """
     named = f"{model} {tokenizer} {plan.trigger_ratio} {plan.target_ratio} {plan.strategy.checksum}"
     room = max(plan.room(window), plan.budget * ROOM_SHARE_MIN)

@@ -23,19 +23,17 @@ GAIN_MIN = 0.1
 available for messages."""
 
 STARTS_MAX = 4
-"""How many starting points to try when choosing what to summarize from a series of consecutive
-messages. Starting at the oldest can fail, for example if a tool call there still awaits its
-result."""
+"""How many messages to try as the start of a range to summarize. The oldest message does not always
+work: it could be a tool call that still awaits its result."""
 
 TRIES_MAX = 8
-"""Limits the search for a range of messages to summarize. If the ideal range would separate
-messages that belong together, slightly longer and shorter ranges are tried, up to this many in
-all."""
+"""How many nearby ranges to try when choosing messages to summarize. The ideal range may be
+unusable, for example because it separates a tool call from its result."""
 
 
 class Choice(NamedTuple):
-    """The messages chosen for a summary: the seqs `first` to `last` (inclusive), their size in
-    `tokens`, and the maximum size of the summary."""
+    """A range of messages to summarize, from seq `first` through `last`. `tokens` is their total
+    size, and `result_tokens_max` limits the size of the summary."""
 
     first: int
     last: int
@@ -76,17 +74,18 @@ def choose_range(window: Window, plan: Plan, max_tokens: int, last_seq: int) -> 
 
 
 def result_tokens_max(window: Window, plan: Plan, max_tokens: int) -> int:
-    """Return the maximum size of a summary, in tokens."""
+    """Return how many tokens a new summary may have: `max_tokens`, but at most a third of the size
+    to which compaction shrinks the window."""
     # In a long turn a window has two summaries, before and after the user's message. If they took
     # the whole target, the next long message would evict both.
     return min(max_tokens, plan.target(window) // 3)
 
 
 def first_gap(items: Sequence[Item], evicted: Sequence[Range]) -> tuple[int, list[Range]]:
-    """Find the oldest gap in a window: messages that were dropped and that no summary covers.
+    """Find the oldest messages that were dropped from a window without being summarized.
 
-    Returns `(first, ranges)`, or `(0, [])` if there is no gap. `ranges` are the missing seqs, and
-    `first` is the seq at which a new summary should start.
+    Returns (seq at which their summary should start, their seq ranges), or `(0, [])` if there are
+    none. The start is moved back to take in a summary that directly precedes them.
     """
     missing = without(evicted, merged([(item.seq, item.to_seq) for item in items]))
     if not missing:
@@ -110,10 +109,10 @@ def items_in(items: Sequence[Item], first: int, last: int, last_seq: int) -> lis
 
 
 def _beginnings(analysis: Analysis) -> Iterator[list[list[Unit]]]:
-    """Yield the sections of a window to try summarizing, oldest first.
+    """Yield the sections of a window that are candidates for a summary, oldest first.
 
-    Each section is a list of turns (a user message and its answers). Several starting points are
-    offered: for turns A, B and C, first [A, B, C], then [B, C], and so on.
+    A section is a list of turns, each a user message with its replies. Candidates overlap, in case
+    the first turn cannot be summarized: [A, B, C] is followed by [B, C].
     """
     for stretch in _stretches(analysis):
         # The first turns may be tied to an unanswered tool call, which cannot be summarized, so
@@ -148,11 +147,11 @@ def _stretches(analysis: Analysis) -> Iterator[list[list[Unit]]]:
 def _prefix(
     turns: list[list[Unit]], items: Sequence[Item], spans: Spans, wanted: int, result: int
 ) -> Choice | None:
-    """Choose the oldest turns of a chat to summarize, aiming for a total of at least `wanted`
-    tokens.
+    """Choose the oldest turns of a chat to summarize, aiming to cover at least `wanted` tokens.
+    `result` is the summary's token limit.
 
-    `result` is the token limit for the summary. Returns None if no clean cut is found, for example
-    because a late tool result ties a turn to later ones.
+    Returns None if those turns cannot be separated from the rest, for example because a tool call's
+    result comes in a later turn.
     """
     count = tokens = 0
     while count < len(turns) and tokens < wanted:

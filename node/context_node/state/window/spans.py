@@ -1,11 +1,10 @@
-"""Checks whether a range of messages may be replaced by a summary.
+"""Checks whether a range of messages may be replaced by a summary. The range must not:
 
-Some messages must stay together, such as a tool call and its result. Such a group is called a
-*unit*. A valid range splits no unit and no earlier summary, and contains no tool call that still
-awaits its result.
+- split a *unit*: messages that belong together, such as a tool call and its result
+- partly overlap an earlier summary
+- contain a tool call that still awaits its result
 
-The error for an invalid range suggests a nearby valid one. Finding it takes a bounded number of
-passes over the window.
+The error for an invalid range suggests a nearby valid one.
 """
 
 from collections.abc import Sequence
@@ -18,8 +17,8 @@ from context_windows.window.ranges import Range
 from context_windows.window.units import Links, Unit
 
 _ROUNDS_MAX = 64
-"""The maximum number of attempts to find a valid range of messages to suggest, when a client asks
-to summarize an invalid one."""
+"""Limits the search for a range of messages that can be summarized. When a client asks to summarize
+an invalid range, this search finds a valid one to suggest."""
 
 _EDGES_MAX = 12
 """If a client asks to summarize an invalid range of messages, the error may suggest a smaller,
@@ -39,8 +38,8 @@ class _Span(msgspec.Struct, eq=False):
         return first <= self.first and self.last <= last
 
     def is_split(self, first: int, last: int) -> bool:
-        """Return whether the seq range [first, last] would split this group of related messages, by
-        containing some but not all of them."""
+        """Return whether the seq range [first, last] contains only some of this group's messages,
+        such as a tool call without its result."""
         if self.is_inside(first, last) or self.first > last or self.last < first:
             return False
         return any(low <= last and high >= first for low, high in self.members)
@@ -79,8 +78,8 @@ class Spans(msgspec.Struct, eq=False):
         }
 
     def check_bounds(self, first: int, last: int) -> None:
-        """Raise `Unprocessable` unless [first, last] is a range of seqs that exist in the chat. The
-        error suggests the nearest range that can be summarized."""
+        """Check that a request to summarize messages `first` to `last` stays within the chat's
+        history. Otherwise raise `Unprocessable`, suggesting the nearest valid range."""
         if 1 <= first <= last <= self.last_seq:
             return
         low, high = (min(max(1, seq), self.last_seq) for seq in sorted((first, last)))
@@ -214,9 +213,12 @@ class Spans(msgspec.Struct, eq=False):
         return low, high
 
     def _nearest_through(self, through: int) -> int:
-        """Choose the last seq for a summary that should cover messages 1 to about `through`. The
-        choice never separates related messages, such as a tool call and its result. A result of 0
-        means that nothing is summarized."""
+        """Return the seq closest to `through` at which a summary of the chat's oldest messages can
+        end.
+
+        A summary must not end between messages that belong together, such as a tool call and its
+        result. The result may be 0, which means "summarize nothing".
+        """
         low = high = through
         for _ in range(_ROUNDS_MAX):
             touched = [span for span in self.spans if span.is_split(1, low)]

@@ -24,8 +24,8 @@ kinds of content and token counts."""
 
 
 def drop_last(extents: list[Extent], count: int) -> None:
-    """Remove the last `count` items, such as messages or summaries, from a stored window, in place.
-    An extent that covers several messages is shortened one message at a time."""
+    """Remove the last `count` messages or summaries from a stored window, `extents`, in place. An
+    entry that stands for messages 5 to 9, for example, counts as five."""
     for _ in range(count):
         last = extents[-1]
         if type(last) is Unchanged and last.first < last.last:
@@ -35,10 +35,10 @@ def drop_last(extents: list[Extent], count: int) -> None:
 
 
 def extents_between(extents: Iterable[Extent], start: int, stop: int) -> list[Extent]:
-    """Return the slice `[start:stop]` of a window in its compact stored form.
+    """Return the slice `[start:stop]` of a window that is stored as ranges of messages (`extents`).
 
-    In that form, one element (an extent) can stand for many consecutive messages. `start` and
-    `stop` count individual messages, not extents.
+    The indexes count messages, not ranges. For example, `[0:3]` of the range 10-19 is the range
+    10-12.
     """
     found: list[Extent] = []
     position = 0
@@ -73,21 +73,21 @@ def extents_upto(extents: Iterable[Extent], last_seq: int) -> list[Extent]:
 
 
 def shared_blocks(extents: Iterable[Extent]) -> list[Recalled]:
-    """Return the entries of a stored window that quote messages from the user's other chats."""
+    """Return the entries of a stored window that recall copied from the user's other chats."""
     return [each for each in extents if type(each) is Recalled and each.sources]
 
 
 def without_shared(extents: Sequence[Extent], count: int) -> tuple[list[Extent], int]:
-    """Return a stored window without its quotes from the user's other chats.
+    """Remove the excerpts that recall took from other chats from a window's entries (`extents`).
 
-    Also returns how many of the window's first `count` items remain, so that the caller can adjust
-    a position in it.
+    `count` is a position in the window. Returns the remaining entries, and that position adjusted
+    for the removals.
     """
     kept = [each for each in extents if type(each) is not Recalled or not each.sources]
     return kept, count - len(shared_blocks(extents_between(extents, 0, count)))
 
 
 def stored_tokens(info: bytes) -> int:
-    """Return a message's token count, read from the encoded description (`Info`) that is stored
-    with the message."""
+    """Return a message's token count. `info` is the encoded `Info` record that the database keeps
+    next to the message's JSON."""
     return info_decoder.decode(info).tokens

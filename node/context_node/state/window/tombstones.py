@@ -42,8 +42,8 @@ def without_messages(items: Sequence[Item], is_gone: Callable[[int], bool]) -> l
 
 
 def without_tombstones(items: list[Item]) -> list[Item]:
-    """Remove erased messages, and the model's reasoning that led to them, from an earlier version
-    of a window."""
+    """Return the messages of a past window, without those that have since been erased. Any model
+    reasoning that directly precedes an erased message is dropped too."""
     blank = [position for position, item in enumerate(items) if item.is_blank()]
     if not blank:
         return items
@@ -52,10 +52,10 @@ def without_tombstones(items: list[Item]) -> list[Item]:
 
 
 def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
-    """Give a window's unanswered tool calls a placeholder result if a later message was erased.
+    """Add placeholder results for tool calls whose real results may have been erased. Otherwise the
+    calls would look unanswered, and the app might run the tools again.
 
-    The erased message may have held their results, and the app must not run the tools again.
-    `messages` are those from which the window was built.
+    `messages` are those from which the window was built, including erased ones.
     """
     calls = waiting_calls(window.open_calls)
     newest = max([call.item.seq for call in calls], default=0)
@@ -96,9 +96,11 @@ def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
 
 
 def without_entries(items: Sequence[Item], gone: Range) -> list[Item]:
-    """Return a window's `items` without the notes taken from the messages in the seq range `gone`.
+    """Return a window's `items` without the details saved from the messages in the seq range
+    `gone`.
 
-    A window can keep such notes, for example an order id, after it has dropped the message itself.
+    When compaction drops a message, it can save details such as order ids in a list that stays in
+    the window. This removes entries from those lists.
     """
     new = []
     for item in items:
@@ -131,8 +133,8 @@ def _is_before(returned: Item, item: Item) -> bool:
 
 
 def _blocks(items: Sequence[Item]) -> list[list[Item]]:
-    """Split a window into as many consecutive groups as possible, without separating messages that
-    belong together, such as a tool call and its result."""
+    """Split a window into groups of consecutive messages. Each message is a group of its own,
+    except that linked messages, such as a tool call and its result, stay together."""
     blocks: list[list[Item]] = []
     reach = -1
     for position, unit in enumerate(link(items).unit_of):

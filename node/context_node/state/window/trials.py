@@ -16,16 +16,15 @@ SUMMARY = b""""role":"user","parts":[{"type":"text","text":"[A summary of these 
 
 
 class Stopped(Exception):
-    """Raised to abort the simulation of a policy, because the HTTP request that asked for it has
-    ended."""
+    """Aborts a preview of how a policy would compact a chat. Raised when the HTTP request for the
+    preview has already ended."""
 
 
 class Trial:
-    """Replays a conversation under a policy, to measure compactions and prompt cache hits.
+    """Simulates a policy on a stored chat, to estimate its compactions and prompt cache hits.
 
-    A model call is assumed before each assistant message and at the end. No summarizer is called:
-    each summary is assumed to have its maximum size and to be ready at once. Raises `Stopped` once
-    `is_stopped` returns true.
+    It counts one model call per assistant message, plus one at the end. Summaries are assumed to be
+    instant and of maximum size. To cancel with `Stopped`, make `is_stopped` return true.
     """
 
     def __init__(
@@ -34,20 +33,21 @@ class Trial:
         self.rewrites = 0
         self.calls = 0
         self.sent_tokens = 0
-        """The total input tokens of all simulated model calls."""
+        """The total input tokens that the conversation would have sent to the model under the
+        policy being tested."""
         self.cached_tokens = 0
-        """The total input tokens of the simulated model calls that would have been prompt cache
-        hits."""
+        """How many input tokens the provider's prompt cache would serve, if the whole chat ran
+        under the policy being tried out."""
         self._plan = plan
         self._replay = Replay(plan)
         self.window = self._replay.window
-        """The simulated window. Once all messages are replayed, it holds what the policy would keep
-        of the conversation."""
+        """The window that the conversation would have under the policy being tested, after the
+        messages processed so far."""
         self._sent: list[Item] = []
         self._is_rewritten = False
         self._tokens_min = 0
-        """The size, in tokens, that the simulated window must reach before the next attempt to
-        summarize it. It is raised when an attempt finds nothing worth summarizing."""
+        """No summary is attempted until the window has this many tokens. The threshold is raised
+        after a fruitless attempt, to avoid trying again at every message."""
         for position, item in enumerate(items, 1):
             if is_stopped():
                 raise Stopped

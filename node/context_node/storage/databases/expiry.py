@@ -13,10 +13,10 @@ milliseconds, context id)."""
 
 
 class KeySlice(NamedTuple):
-    """A batch of idempotency keys to check for expiry, taken from consecutive contexts.
+    """Describes one batch of a scan for expired idempotency keys. The scan goes through contexts in
+    order of their database ids.
 
-    `last` is the database id of the final context. `oldest_at_ms` is when the oldest key was
-    stored.
+    `last` is the id at which this batch ends. `oldest_at_ms` is when its oldest key was stored.
     """
 
     last: int
@@ -30,11 +30,11 @@ def has_own_retention(store: StateStore) -> bool:
 
 
 def expired_by_own(store: StateStore, now_ms: int, held_at_ms: int, limit: int) -> list[ContextRow]:
-    """Return up to `limit` contexts that have their own retention period and have been idle for
-    longer than it.
+    """Return up to `limit` contexts that have been idle for longer than their own `retention`
+    setting.
 
-    Nothing expires during a grace period after a restore, an outage or a clock jump. `held_at_ms`
-    is when the latest grace period began.
+    Expiry pauses for a while after a restore, an outage or a clock jump. `held_at_ms` is when the
+    latest pause began.
     """
     # The grace period after `held_at_ms` is HOLD_MS or the context's retention period, whichever is
     # shorter.

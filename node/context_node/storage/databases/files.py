@@ -96,11 +96,11 @@ class Swept(NamedTuple):
 
 
 def write(connection: apsw.Connection, changes: FileChanges, purged: Sequence[int]) -> list[str]:
-    """Save changes to message attachments in the database.
+    """Save changes to message attachments in the database. Returns the names of obsolete files,
+    which the caller should delete from object storage.
 
-    `purged` holds the database keys of deleted contexts, whose references to files are removed.
-    Returns the names of the files in object storage that are now obsolete, for the caller to
-    delete.
+    `purged` lists the primary keys of permanently deleted contexts. Their references to attachments
+    are removed.
     """
     many, replaced = connection.executemany, []
     many(

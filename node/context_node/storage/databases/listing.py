@@ -1,14 +1,10 @@
 """Lists and counts the contexts in a shard's database.
 
-The table `listings` is an index from filters, such as `user=42`, to the matching contexts. Each
-filter is stored as an integer, called a *term*. Matches are ordered by the time of their last
-message, so a page in that order is cheap even in a large shard.
+The table `listings` maps the hash of a filter such as `user=42` (a *term*) to the matching
+contexts, ordered by the time of their last message. Lists use keyset pagination, so a context is
+neither repeated nor skipped unless its sort key changes.
 
-Pages use keyset pagination, so a context is neither repeated nor skipped unless its sort key
-changes.
-
-The number and size of the contexts under an id prefix are cached, and updated with each write. The
-cache is never saved, so it cannot be stale after a crash.
+Counts and sizes per id prefix are cached in memory, and updated with each write.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -77,16 +73,17 @@ class Listings:
     def streams(
         self, wanted: ListFilter, terms: Sequence[int], after: Position | None, batch: int
     ) -> list[Iterator[Position]]:
-        """Find the contexts that match a list request.
+        """Find the contexts that match a filter, and return them as sorted iterators for the caller
+        to merge.
 
-        This can take several database scans. Each is returned as a sorted iterator of (sort key,
-        context id), and the caller merges them. The scans are lazy, so they may see later writes.
+        Each iterator yields (sort key, context id). It reads the database lazily, so it may see
+        later writes.
 
         Args:
             wanted: The id prefix, statuses and sort order.
-            terms: The index keys of further filters, such as `user=42`. All must match.
+            terms: Hashes of further conditions, such as `user=42`. All must match.
             after: Where the previous page ended, if there was one.
-            batch: How many rows each scan fetches at first.
+            batch: How many rows each iterator fetches in its first query.
         """
         if wanted.order == "-last_message_at":
             found = [self._by_message(wanted, terms, one, after, batch) for one in wanted.statuses]
@@ -103,8 +100,8 @@ class Listings:
         after: Position | None,
         batch: int,
     ) -> _Scan | None:
-        """Plan the SQL query for listing contexts in order of their last message's time, using the
-        most selective filter. Returns None if nothing can match."""
+        """Choose the cheapest SQL query for listing the contexts that match `wanted`, ordered by
+        the time of their last message. Returns None if none can match."""
         prefixes = indexed_prefixes(wanted.prefix)[-1:]
         choices = [*terms, *map(prefix_term, prefixes)] or [EVERY]
         has_own_term = not wanted.prefix or prefixes == [wanted.prefix]
@@ -131,10 +128,10 @@ class Listings:
     def _rarest(
         self, terms: Sequence[int], statuses: Sequence[int], latest_ms: int, limit: int
     ) -> tuple[int, int]:
-        """Pick the filter that matches the fewest contexts, so that a listing scans as few rows as
-        possible. Returns (the filter, its number of matches up to `limit`).
+        """Pick the most selective of `terms`, so that listing contexts scans as few rows as
+        possible. A term is the hash of a filter such as `user=42`.
 
-        `terms` holds the filters, such as `user=42`, encoded as integers.
+        Returns the term and its number of matches, capped at `limit`.
         """
         densities = []
         for term in terms:
@@ -183,8 +180,9 @@ class PrefixTotals:
         self._query = query
         self._sums: dict[str, Totals] = {}
         self._lengths: set[int] = set()
-        """The lengths of the context id prefixes whose storage usage is cached. With these, finding
-        the prefixes that match an id takes one lookup per length."""
+        """The distinct lengths of the keys of `_sums`, which caches storage usage by context id
+        prefix. They make it quick to find every cached prefix of an id: just look up `id[:length]`
+        for each."""
 
     def stored(self, prefixes: Sequence[str]) -> list[Totals]:
         """Return, for each id prefix, the number of contexts, messages and bytes that the database
@@ -200,11 +198,11 @@ class PrefixTotals:
         return [self._sums[prefix] for prefix in prefixes]
 
     def growth(self, written: Iterable[Size], deleted: Sequence[int]) -> dict[str, Totals]:
-        """Compute how a write will change the storage used under each tracked context id prefix,
-        such as `acme:`.
+        """Compute how a write will change the storage totals that are kept for context id prefixes,
+        such as `acme:`. Call this before the write, while the database still has the old sizes.
 
         `written` has the new sizes of the changed contexts. `deleted` has the primary keys of the
-        removed ones. Call this before the write, while the database still has the old sizes.
+        removed ones.
         """
         if not self._sums:
             return {}
@@ -232,12 +230,14 @@ class PrefixTotals:
 
 
 def _term_scan(term: int, status: int, terms: Sequence[int], *, has_row: bool = False) -> _Scan:
-    """Build the FROM and WHERE clauses that find contexts in the index table `listings`.
+    """Build the FROM and WHERE clauses for a filtered list of contexts.
+
+    Each filter, such as `user=42`, is given as its integer key in the index table `listings`.
 
     Args:
-        term: The integer code of the filter to look up first, such as that of `user=42`.
+        term: The filter to look up first.
         status: The status that the contexts must have.
-        terms: The codes of further filters that they must match.
+        terms: Further filters that the contexts must match.
         has_row: Whether to join the `contexts` table too.
     """
     others = [other for other in terms if other != term]

@@ -20,16 +20,17 @@ from context_node.state.shard.changes import Changes
 from context_node.storage.databases.packing import pack, unpack, unpacked_bytes
 
 UNPREPARED_BYTES_MAX = 64 << 10
-"""How many bytes of new messages a database write may compress and index by itself. This much
-blocks the event loop for about 4 ms, so larger amounts are processed beforehand, in small steps."""
+"""The most bytes of new messages that are compressed and indexed during a database write, which
+blocks the event loop for about 4 ms. Larger amounts are processed before the write, in small
+steps."""
 
 PART_BYTES = 200
 """The bytes added to a message's size for each of its parts (a text, a tool call and so on) when
 estimating how long it will take to index."""
 
 CHECKED_BYTES_MIN = 16 << 10
-"""The size in bytes from which pending messages are compressed ahead of their database write, to
-keep that write short."""
+"""Once this many bytes of new messages are waiting to be written to the database, they are
+compressed in advance, so that the write itself is quick."""
 
 Words = tuple[int, bytes]
 """What the search index stores for a message: its word count, and the sorted 32-bit hashes of its
@@ -70,10 +71,10 @@ class PreparedRows:
         return (self._words and self._words.get(packed)) or words_of(unpack(packed)[0])
 
     def steps_for(self, changes: Changes) -> list[Step]:
-        """Return jobs that compress and index the new messages in `changes` ahead of the database
-        write, one job per message.
+        """Return one job per new message in `changes`, to compress and index it in advance. This
+        keeps a large database write short.
 
-        Returns an empty list for a small batch, which is processed during the write instead.
+        Returns `[]` if there is so little work that the write can do it itself.
         """
         if changes.pending_bytes < CHECKED_BYTES_MIN and not changes.loaded:
             return []

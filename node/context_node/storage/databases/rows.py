@@ -1,7 +1,7 @@
-"""Converts a shard's in-memory state to database rows and back.
+"""Converts a shard's in-memory state to database rows and back, without loss.
 
-The rows always reflect exactly the Raft log entries up to the applied index that is stored with
-them. A context that is read back equals the one that was written (promise W5 in docs/promises.md).
+The index of the last applied Raft log entry is stored with the rows. They always reflect exactly
+the entries up to that index.
 """
 
 from collections.abc import Callable, Iterable
@@ -80,8 +80,8 @@ class ContextRow(NamedTuple):
     """1 if the context's window exceeds its token budget, otherwise 0."""
     last_message_at: int
     terms: str
-    """The keys under which this context is indexed, as a JSON array of integers. Each stands for a
-    filter that the context matches, such as `user=42` or an id prefix."""
+    """Hashes of the filters that this context matches, such as `user=42`, as a JSON array of
+    integers. They are indexed to speed up filtered lists of contexts."""
     expires_at: int | None = None
     """When the context expires, in Unix milliseconds. None unless a retention period is set
     directly on the context."""
@@ -127,11 +127,11 @@ class PolicyRow(NamedTuple):
 
 @dataclass(slots=True)
 class StateChanges:
-    """A batch of changes to write to a shard's database in one transaction, together with the Raft
-    log position that they bring it to.
+    """A batch of changes to write to a shard's database in one transaction. `applied` identifies
+    the last Raft log entry that the batch covers.
 
-    Old contexts and messages are deleted before new ones are written. A new row replaces any
-    existing row with the same primary key.
+    Contexts and messages are deleted first, and inserted afterwards. A new row replaces any row
+    with the same primary key.
     """
 
     applied: Applied
@@ -292,9 +292,11 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
 
 
 def _add_loaded(rows: StateChanges, loaded: LoadedBatch) -> None:
-    """Finish restoring or forking a context by adding its settings, instructions and tools to the
-    pending database writes, `rows`. Does nothing unless `loaded` is the context's last batch of
-    data."""
+    """Add a restored or copied context's settings, instructions and tools to the pending database
+    writes, `rows`.
+
+    Such a context arrives in batches. This does nothing unless `loaded` is the last one.
+    """
     ordinal, batch, meta = loaded
     if (end := batch.end) is None or meta is None:
         return

@@ -53,8 +53,9 @@ ROWS_PER_STEP: Final = 4 * BLOCK_ROWS
 """Maximum number of messages that a search examines before it lets other work run."""
 
 _STAGGER: Final = 32
-"""The most messages by which a context delays merging its new search index rows into one. The delay
-varies by context, so that chats that grow at the same pace do not all merge at once."""
+"""The search index periodically packs a chat's recent messages into one row. Each chat delays this
+by its own number of messages, below this limit, so that chats growing at the same pace do not all
+pack at once."""
 
 _IS_SHORT: Final = f"length(hashes)<={4 * BLOCK_WORDS_MAX}"
 _SHORT_ROWS: Final = f"FROM search_words WHERE row_id BETWEEN ? AND ? AND {_IS_SHORT}"
@@ -73,12 +74,11 @@ class SearchIndex:
         self._query = query
 
     def search(self, found: WordMatches, spans: Sequence[Range]) -> Iterator[None]:
-        """Search messages for the words of the query `found`, and record the matches in that
-        object.
+        """Search the index. `found` supplies the words to look for, and collects the matches.
 
-        `spans` selects the messages by ranges of row ids, at most `ROWS_PER_STEP` messages in all.
-        Iterate to the end to finish the search. Other work, including database writes, may run
-        between iterations.
+        `spans` gives the messages to search as ranges of row ids, at most `ROWS_PER_STEP` rows in
+        all. This generator yields only to let other work run, including database writes, so iterate
+        it to the end.
         """
         numbers = {
             number
@@ -170,11 +170,11 @@ class _Block(NamedTuple):
     """The sorted 32-bit hashes of the distinct words in this block, a run of consecutive messages
     that are indexed together."""
     ends: bytes = b""
-    """The position in `offsets` at which each word's list of messages ends, as packed 16-bit
-    integers. (`offsets` stores the lists of all indexed words back to back.)"""
+    """Packed 16-bit integers that split the field `offsets` into one posting list per word. Integer
+    i is where the list for word i ends."""
     offsets: bytes = b""
-    """The posting lists of this search index block, concatenated. Each list names the messages that
-    contain one word, by their one-byte positions in the block."""
+    """For each indexed word, the list of messages that contain it, with all lists concatenated. A
+    message takes one byte: its position among the messages that this block of the index covers."""
 
     def changed(self, removed: bytes, added: Sequence[tuple[int, int, bytes]]) -> "_Block":
         """Return a copy of this block of the search index with some messages removed and others
@@ -209,11 +209,11 @@ def _put(connection: apsw.Connection, words: dict[int, Words]) -> None:
 def _update_blocks(
     connection: apsw.Connection, replaced: Collection[int], due: Iterable[int] = ()
 ) -> None:
-    """Merge the search index's entries for short messages into blocks, which hold many messages in
-    one database row.
+    """Create or update the search index's blocks. A block is one database row that indexes many
+    short messages.
 
     Args:
-        replaced: The row ids of changed or erased messages. Their old words are removed.
+        replaced: The row ids of changed or erased messages, whose old words to remove.
         due: The numbers of the blocks to create.
     """
     execute = connection.execute

@@ -148,8 +148,8 @@ class IncomingSnapshot:
         self.manifest = manifest
         self.path = path
         self.is_named = False
-        """Whether a restarted node might open this snapshot as the shard's database. If so,
-        cleaning up after an error must not delete the file."""
+        """True once this received snapshot may have become the shard's database. From then on,
+        error cleanup must keep the file, because a restart could need it."""
         self._options = options
         self._partial = path + ".partial"
         self._missing = set(range(len(manifest.checksums)))

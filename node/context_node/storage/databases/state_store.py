@@ -262,8 +262,8 @@ class StateStore:
     ) -> dict[int, PatchedRow]:
         """Return the edits to the metadata of messages `first` through `last`, keyed by seq.
 
-        `ordinal` is the context's primary key. Edits made up to the context's revision
-        `after_revision` are skipped.
+        `ordinal` is the context's primary key. To get only recent edits, pass an earlier value of
+        the context's change counter as `after_revision`.
         """
         rows = self.query(sql.PATCHED, (ordinal, first, last, after_revision))
         return {row[0]: PatchedRow(*row) for row in rows}
@@ -290,9 +290,12 @@ class StateStore:
         return [RewriteRow(*row) for row in rows]
 
     def last_rewrite(self, ordinal: int, version: int) -> RewriteRow | None:
-        """Return the newest snapshot of a context's window at or before `version`, or None. A
-        snapshot is saved whenever the window is compacted or replaced. `ordinal` is the context's
-        primary key."""
+        """Return the last snapshot of a context's window that was saved up to a given point, or
+        None.
+
+        `ordinal` is the context's primary key. `version` gives the point, as a value of the
+        context's change counter. A snapshot is saved whenever the window is compacted or replaced.
+        """
         row = self._one(_REWRITES + " DESC LIMIT 1", (ordinal, 0, version))
         return RewriteRow(*row) if row is not None else None
 
@@ -403,8 +406,8 @@ class StateStore:
             return (pages_written(connection) - before) * WAL_FRAME_BYTES
 
     def fill_index(self, bytes_max: int) -> None:
-        """Add messages to the search index that were stored while search was turned off, stopping
-        after about `bytes_max` bytes. Nothing else may write to the database during the call."""
+        """Index the messages that were stored while search was turned off, about `bytes_max` bytes
+        of them per call. Nothing else may write to the database during the call."""
         with self._worker_connection("index") as connection:
             with self._transaction(connection):
                 is_complete = search_index.add_missing(connection, bytes_max)
@@ -444,11 +447,11 @@ class StateStore:
             connection.execute(f"PRAGMA incremental_vacuum({pages})").fetchall()
 
     def scrub(self, first: int, count: int) -> int | None:
-        """Look for disk corruption by verifying the checksums of `count` database pages, starting
-        at the zero-based page `first`. Raises `StorageError` if a page is damaged.
+        """Verify the checksums of `count` database pages, starting at page `first` (zero-based).
+        Raises `StorageError` if one is damaged.
 
-        Return the total number of pages in the file. Return None, without checking, if a WAL
-        checkpoint has to finish first.
+        Returns the total number of pages in the file, or None if the check was skipped because a
+        WAL checkpoint is unfinished.
         """
         with self._worker_connection("scrub", poisons=False) as connection:
             return (

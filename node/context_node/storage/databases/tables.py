@@ -158,8 +158,8 @@ SWEPT_ROW_BYTES: Final = 64
 context's rows are removed."""
 
 _SWEPT_CONTEXT_BYTES: Final = 8 << 10
-"""Deleted contexts are cleaned up in batches that may write only so many bytes. Each context counts
-as this much on top of its rows, for the shared database pages that must be rewritten."""
+"""The estimated bytes that SQLite writes to delete one context, in addition to the size of its
+rows. Used to limit how many contexts are deleted in one batch."""
 
 _GONE: Final = "(SELECT ordinal FROM pending_deletions)"
 _HELD: Final = "(SELECT digest FROM file_holders)"
@@ -208,11 +208,10 @@ def read_applied(connection: apsw.Connection) -> Applied:
 
 
 def sweep(connection: apsw.Connection, bytes_max: int, *, must_advance: bool = False) -> bool:
-    """Remove a batch of the rows that deleted contexts have left behind, and return whether any
-    remain.
+    """Delete some of the leftover rows of deleted contexts, and return whether any remain.
 
-    The batch is limited to `bytes_max`, because the WAL grows by as much as is deleted. With
-    `must_advance`, at least one row is removed even if it exceeds the limit.
+    One call deletes at most `bytes_max` bytes, to keep SQLite's write-ahead log small. With
+    `must_advance`, it deletes at least one row, however large.
     """
     execute, left = connection.execute, bytes_max
     while (ordinal := execute(FIRST_PENDING_DELETION).get) is not None:

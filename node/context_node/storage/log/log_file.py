@@ -157,8 +157,10 @@ class LogFile:
             raise self.fail("commit", failure) from failure
 
     def sync(self, file: int) -> None:
-        """Block until the last commit is on disk, by fsyncing SQLite's write-ahead log. `file` is
-        the handle of that log, from `seal()`. Raises `StorageError`."""
+        """Block until the Raft log's last commit is on disk. Raises `StorageError`.
+
+        `file` is the handle of the SQLite WAL file to fsync, as returned by `seal()`.
+        """
         if self._options.synchronous == "FULL":
             try:
                 _native.sync_file(file)

@@ -1,16 +1,14 @@
 """Stores the Raft logs of all of a node's shards in one SQLite database.
 
 Writes from several shards are combined into a *batch*, which takes one row and one fsync. The store
-makes these guarantees, whose numbers refer to docs/internals/rules.md:
+guarantees that:
 
-- Once `commit` or `synced` succeeds, all earlier writes survive a power failure (P1, P2, P12).
-- Data that is recovered at startup is made durable before it is used, even if the previous run
-  ended with a failed fsync (P9, P10).
-- A batch is kept as long as any shard needs its entries, or the term and vote in it (P7).
-- A damaged batch is never skipped. It stops the node's startup with `StorageCorrupt`.
+- Once `commit` or `synced` succeeds, all earlier writes survive a power failure.
+- Data read at startup is made durable before use, in case the last fsync failed.
+- A batch is kept as long as any shard needs its entries, term or vote.
+- A damaged batch is never skipped. Startup fails with `StorageCorrupt` instead.
 
-At startup, `recover` reads the whole log. It ignores only obsolete entries: those that were
-truncated, overwritten or replaced by a snapshot, and those of removed replicas.
+For details, see rules P1, P2, P7, P9, P10 and P12 in docs/internals/rules.md.
 
 Writes and commits run on the event loop, because another thread would wait for the GIL at every
 row. Only the fsync and slow maintenance (`checkpoint`, `scrub`, `vacuum`, `close`) may run in other
@@ -84,8 +82,8 @@ class LogStore:
         self._counts = BatchCounts()
         self._dead: deque[int] = deque()
         self._large: dict[int, int] = {}
-        """The size in bytes of each large row written since the Raft log was opened, by row number.
-        When old rows are cleaned up, this limits how much one commit deletes."""
+        """The sizes of the large rows written since startup, as `{row number: bytes}`. Log cleanup
+        uses them to avoid deleting too many bytes in one transaction."""
         self._next_batch = 0
 
     # --- start --------------------------------------------------------------------------------
@@ -217,14 +215,12 @@ class LogStore:
         index: int,
         term: int,
     ) -> None:
-        """Reset a shard's Raft log, for a new replica or after receiving a snapshot. This takes
-        effect atomically with the next commit.
+        """Replace a shard's Raft log with an empty one that continues after the entry at `index`
+        and `term`. Use it for a new replica, or after receiving a snapshot.
 
-        The new log continues after the entry with this `index` and `term`. Everything up to that
-        entry must already be synced to the shard's new database file. `generation` is the id in
-        that file's name.
-
-        See rule P6 in docs/internals/rules.md.
+        `generation` identifies the shard's new database file. That file must already hold
+        everything up to `index`, and be fsynced (rule P6 in docs/internals/rules.md). The change
+        takes effect atomically with the next commit.
         """
         self._file.check_usable()
         newest = self._next_batch - 1
@@ -272,7 +268,8 @@ class LogStore:
     # --- reading ------------------------------------------------------------------------------
 
     def last_index(self, shard: int) -> int:
-        """Return the index of a shard's newest log entry, even if that entry has been truncated."""
+        """Return the index of the last entry in a shard's Raft log. Deleting old entries to save
+        space does not change it, even if none remain."""
         return self._spans[shard].last_index
 
     # --- maintenance --------------------------------------------------------------------------
@@ -290,8 +287,8 @@ class LogStore:
     def scrub(self) -> None:
         """Check the Raft log for corruption, and raise `StorageError` if there is any.
 
-        Also repairs the spare copy of the node's ids, which is kept in a separate file. May be
-        called from any thread, but only between commits.
+        Also refreshes the separate file from which the node can recover its identity if the log is
+        damaged. May be called from any thread, but only between commits.
         """
         self._file.scrub()
         self.notes.copy_identity()
@@ -446,8 +443,11 @@ def read_log(database: apsw.Connection, path: str, codec: RecordCodec) -> FoundL
 
 @dataclass(slots=True)
 class _FoundRecord:
-    """A record read from the Raft log at startup, holding one write by one shard. Its entries with
-    indexes from `first` to `last` are still needed. Both are 0 if none is."""
+    """One shard's write to the Raft log, as read back from disk at startup.
+
+    A write can hold several log entries. `first` and `last` give the index range of those that are
+    still needed, or are both 0 if none are.
+    """
 
     batch: int
     slot: int
@@ -486,9 +486,12 @@ def _read_batch(
 
 
 def _mark_needed(stored: list[_FoundRecord], rows: dict[int, ShardRow]) -> None:
-    """Mark, in place, which of the Raft log writes read at startup are still needed. A write is
-    needed if it has entries that were neither truncated nor overwritten, or if it has its shard's
-    newest term and vote."""
+    """Mark which of the Raft log records read at startup are still needed. Modifies `stored` in
+    place.
+
+    A record is needed if it holds its shard's latest term and vote, or any log entry that has not
+    been truncated or overwritten.
+    """
     first_valid: dict[int, int] = {}
     has_newest: set[int] = set()
     for record in reversed(stored):

@@ -74,9 +74,11 @@ class LogIdentity:
 
 @dataclass(frozen=True, slots=True)
 class RecordCodec:
-    """The functions with which the log store inspects an encoded write to the Raft log. `bounds`
-    returns the range of its entries. `hard_state` returns its term, vote and commit index, or None
-    if it has none."""
+    """Functions that inspect an encoded record of the Raft log.
+
+    `bounds` returns the range of log entries in the record. `hard_state` returns the term, vote and
+    commit index, or None if the record has none.
+    """
 
     bounds: Callable[[bytes], RecordBounds]
     hard_state: Callable[[bytes], HardState | None]
@@ -98,16 +100,16 @@ class RecoveredShard:
     generation: str
     """The random id in the name of the replica's database file, `state/SHARD-GENERATION.db`."""
     hard_state: HardState
-    """The replica's latest Raft term, vote and commit index. The copies of these values in
-    `records` may be outdated."""
+    """The replica's latest Raft term, vote and commit index. These take precedence over the values
+    found in its log records."""
     truncated_index: int
     truncated_term: int
     """The term of entry `truncated_index`, the last entry that was dropped from the start of the
     Raft log."""
     records: list[bytes]
-    """The encoded Raft log writes that were recovered from disk, in the order in which to replay
-    them. A write that starts at index i overwrites the log from i on. The first write may include
-    old entries that the log has since dropped."""
+    """The shard's Raft log as read from disk: encoded batches of entries, to be replayed in order.
+    A batch that starts at index i replaces all entries from i on. The first batch may begin with
+    entries that have since been truncated."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,8 +201,8 @@ class BatchCounts:
         self._oldest = 0
 
     def add(self, batch: int, records: int = 1) -> None:
-        """Record that row number `batch` of the Raft log's table holds `records` more writes that
-        are still needed. Rows must be added in ascending order."""
+        """Add `records` to the reference count of row number `batch` in the Raft log's table. A row
+        can be deleted only when its count is 0. Rows must be added in ascending order."""
         if not self._counts:
             self._base = self._oldest = batch
         missing = batch + 1 - self._base - len(self._counts)
@@ -209,8 +211,11 @@ class BatchCounts:
         self._counts[batch - self._base] += records
 
     def release(self, batch: int) -> bool:
-        """Record that one of the writes in the Raft log's database row `batch` is no longer needed.
-        Returns True if it was the last one, so that the row can be deleted."""
+        """Mark one write to the Raft log as no longer needed.
+
+        Several writes can share a database row, and `batch` is the number of that row. Returns True
+        if the whole row can now be deleted.
+        """
         location = batch - self._base
         self._counts[location] -= 1
         if self._counts[location]:
@@ -250,14 +255,14 @@ class ShardSpans:
         return len(self._locations) - self._start
 
     def append(self, batch: int, slot: int, bounds: RecordBounds) -> Sequence[int]:
-        """Remember where a new Raft log record is stored.
+        """Remember where a new record of Raft log entries is stored in the database.
 
-        If it supersedes earlier records, returns the numbers of their database rows.
+        A record can overwrite earlier ones. Returns the row numbers of the overwritten records.
 
         Args:
             batch: The number of the database row that holds the record.
             slot: The record's position within that row.
-            bounds: Its range of log entries, already validated by `check_follows`.
+            bounds: The record's range of log indexes, already validated by `check_follows`.
         """
         first, last, has_hard_state = bounds
         # A record replaces all earlier entries from its first index on (P5).
@@ -270,11 +275,11 @@ class ShardSpans:
         return freed
 
     def truncate(self, index: int) -> list[int]:
-        """Stop tracking the shard's Raft log records up to entry `index`. Returns the numbers of
+        """Forget where the shard's Raft log entries up to `index` are stored. Return the numbers of
         the database rows that hold them.
 
-        The caller must save the current term and vote separately, because their only copy may be in
-        a dropped record.
+        The caller must save Raft's current term and vote elsewhere, because those rows may have the
+        only copy.
         """
         freed: list[int] = []
         start, end = self._start, len(self._locations)
@@ -296,9 +301,11 @@ class ShardSpans:
         return [location >> 16 for location in self._locations[self._start :]]
 
     def with_entries(self) -> Iterator[tuple[int, int]]:
-        """Yield the location of each write that holds some of the shard's current Raft log entries,
-        oldest first. One database row can hold several writes, so a location is (row number,
-        position in the row)."""
+        """Yield where this shard's Raft log entries are stored, oldest first.
+
+        Each database row of the log holds several records, so a location is `(row number, index of
+        the record in that row)`.
+        """
         for at in range(self._start, len(self._locations)):
             if self._lasts[at]:
                 yield self._locations[at] >> 16, (self._locations[at] & 0xFFFF) >> 1
@@ -307,7 +314,8 @@ class ShardSpans:
         """Forget the shard's Raft log entries from index `first` on, because a new leader is
         overwriting them.
 
-        Returns the numbers of the database rows whose reference counts the caller should decrement.
+        Returns the numbers of the SQLite rows that held the dropped records. Rows are shared, so
+        the caller must decrement their reference counts.
         """
         freed: list[int] = []
         kept: list[tuple[int, int, int]] = []

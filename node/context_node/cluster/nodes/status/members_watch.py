@@ -36,9 +36,8 @@ PARTITIONED_S = 10.0
 after this many seconds. The delay gives a restarted member time to connect to everyone."""
 
 CHECK_GAP_S_MAX = 5.0
-"""A node measures how long another node has been down by adding up the time between its periodic
-checks. Each interval is capped at this many seconds, so that a stall of the measuring process is
-not counted as downtime."""
+"""The most seconds that one periodic health check can add to another node's measured downtime. If
+this process stalls between two checks, the stall is thus not blamed on the other node."""
 
 
 class MemberCondition(NamedTuple):
@@ -103,7 +102,8 @@ class MembersWatch:
                 yield MemberCondition(node, condition)
 
     def absence(self, node: NodeRecord) -> MemberAbsence:
-        """Why a member does not respond, as far as this node knows."""
+        """Return the likely reason why another node is not responding, such as a restart or a
+        network failure."""
         why, is_silent, has_secret_mismatch = self.connections.absence(node.number)
         if why.startswith("cannot"):
             why = f"{self.members.name} {why}"
@@ -149,11 +149,11 @@ class MembersWatch:
         }
 
     def unreachable_s(self) -> dict[int, float]:
-        """Return `{node number: seconds unreachable}` for the nodes that no other node can reach.
-        This determines when a dead node is replaced.
+        """Return how many seconds each lost node has been unreachable, by node number. A node
+        counts as lost only if no other node can reach it.
 
-        The count pauses while the Raft group for cluster metadata has no leader, since that
-        indicates a wider outage.
+        These times decide when a node is replaced. They stand still during a wider outage, that is,
+        while the cluster's metadata has no Raft leader.
         """
         return self._unreachable_s
 
@@ -178,9 +178,8 @@ class MembersWatch:
         return found
 
     def _machine_majority(self) -> str:
-        """Several nodes may run on one machine. Return a warning if this node's machine hosts so
-        many of a shard's replicas that its failure would cost the shard its quorum. Otherwise
-        return an empty string."""
+        """Return a warning if a failure of this node's machine would leave a shard without a
+        quorum, or else an empty string. That can happen when several nodes share the machine."""
         machine = self.connections.options.machine
         if not machine:
             return ""

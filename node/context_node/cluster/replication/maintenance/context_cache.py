@@ -14,9 +14,8 @@ from context_node.cluster.replication.replica import Replica
 from context_node.state.shard.context import Context
 
 CONTEXT_BYTES, ITEM_BYTES, EXTENT_BYTES = 3_000, 550, 200
-"""Measured sizes of Python objects in bytes, for estimating a cached context's memory use. They are
-the overhead of a context, of a message in its window, and of an `Extent` (a reference to stored
-messages)."""
+"""The measured memory overhead, in bytes, of a cached context, of each message loaded in its
+window, and of each reference to stored messages. Used to estimate the cache's size."""
 
 Key = tuple[int, str]
 """Identifies a context in the cache, as (shard number, context id)."""
@@ -49,10 +48,10 @@ class _Queue:
 
 
 class ContextCache:
-    """Limits the memory of a node's loaded contexts to about `bytes_max`.
+    """An LRU cache that keeps a node's in-memory contexts within about `bytes_max`.
 
-    The least recently used contexts first have their older messages dropped from memory, and are
-    later dropped entirely. `unloaded` and `evicted` count these two steps for the metrics.
+    Memory is freed in two steps. First, an idle context's older messages are unloaded. If it stays
+    idle, the whole context is evicted. The counters `unloaded` and `evicted` feed the metrics.
     """
 
     def __init__(self, replicas: Mapping[int, Replica], bytes_max: int) -> None:
@@ -63,8 +62,8 @@ class ContextCache:
         self._known: dict[int, Replica] = {}
         self._used = _Queue()
         self._unloaded = _Queue()
-        """The contexts that are halfway out of the cache. Eviction first frees a context's older
-        messages and queues the context here. If it stays unused, it is later evicted completely."""
+        """The cached contexts whose older messages have been freed to save memory. A context that
+        stays unused is later evicted completely."""
 
     @property
     def contexts(self) -> int:

@@ -38,8 +38,8 @@ from context_node.storage.errors import StorageError
 
 # After a power cut, damage to commits that the file has not counted looks like a torn write.
 MARK_SYNC_S = 0.5
-"""The minimum number of seconds between fsyncs of the file that counts the Raft log's commits. At
-startup, that count reveals whether the log has lost any."""
+"""The minimum number of seconds between fsyncs of the Raft log's commit counter. The counter is
+kept in a separate file, so that a restarting node can tell whether its log has lost commits."""
 
 SPARE_SHARE = 1 / 32
 """A database file is shrunk once this fraction of it consists of free pages. When disk space is
@@ -118,8 +118,8 @@ class Maintenance:
                 self._on_error(error)
 
     async def round(self) -> None:
-        """Do one pass of whatever maintenance is due: write the replicas' changes to their
-        databases, checkpoint those, truncate the Raft log, and free memory and disk space."""
+        """Do one pass of the maintenance that is due. This saves the replicas' changes to SQLite,
+        runs checkpoints, truncates the Raft log, and frees memory and disk space."""
         progress = self._progress()
         # On a node with many idle shards, checking each of them would be the largest cost.
         self._is_idle = progress == self._progress_seen and not self._has_changes

@@ -28,8 +28,8 @@ WAL_SHARE = 0.25
 of the average size of the node's databases."""
 
 KEPT_ENTRIES = 256
-"""Number of applied entries that a replica keeps when it truncates its Raft log, so that as a
-leader it can update slightly lagging followers without a snapshot."""
+"""How many applied entries a replica keeps when it truncates its Raft log. They let a follower that
+is slightly behind catch up without a full snapshot."""
 
 KEPT_BYTES = 1 << 20
 """When a replica truncates its Raft log, it keeps some recent entries for followers that lag
@@ -45,8 +45,8 @@ class FlushSchedule:
     def __init__(self, age_s: float, bytes_max: int) -> None:
         self._age_s, self._bytes_max = age_s, bytes_max
         self._share = 0.0
-        """How many shards may now flush their changes to the database ahead of their deadline. The
-        number grows steadily with time, so that the shards do not all flush at once."""
+        """A token bucket that spreads out the shards' database flushes. It fills steadily over
+        time, and each whole unit lets one shard flush before its deadline."""
         self._looked_at = 0.0
 
     def due(self, waiting: Sequence[tuple[float, int]], now: float) -> list[int]:
@@ -91,8 +91,9 @@ class CheckpointSchedule:
         self._phase = phase
         self._seen: dict[int, int] = {}
         self._share = 0.0
-        """Credit towards the next early SQLite checkpoint, in bytes. Writes to any shard earn
-        credit and each checkpoint spends some, so that the shards do not all checkpoint at once."""
+        """A byte counter that spaces out the shards' SQLite checkpoints. It rises as data is
+        written to any shard. When it reaches a threshold, one shard may checkpoint ahead of time,
+        which lowers the counter again."""
         self._has_begun = False
 
     def due(self, sizes: Mapping[int, int], bytes_max: int) -> list[int]:
@@ -146,11 +147,11 @@ def truncation_index(replica: Replica, log_bytes_max: int, durable_index: int) -
 
 
 def would_shrink(replica: Replica, log_bytes_max: int, durable_index: int) -> bool:
-    """Return whether truncating a replica's Raft log would remove at least a quarter of its
-    entries.
+    """Return whether a replica's Raft log is worth truncating: at least a quarter of its entries
+    would go.
 
-    Truncation never goes past `durable_index`. It also keeps what followers still need, unless the
-    log exceeds `log_bytes_max`.
+    Entries after `durable_index` stay, because they are not safely in the database yet. So do those
+    that followers still need, unless the log exceeds `log_bytes_max`.
     """
     status = replica.group.status()
     entries = status.last_index - status.first_index + 1

@@ -19,21 +19,23 @@ from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
 
 STEP_S = 0.01
-"""Deleted data is wiped from the disk a few shards at a time, so that other writes can run in
-between. This is the time budget for one such step, in seconds. A step always cleans at least one
-shard."""
+"""The time budget, in seconds, for one round of wiping deleted data from the disk. Short rounds let
+other writes run in between. A round always cleans at least one shard."""
 
 STEPS_MAX = 32
-"""To wipe deleted data from disk, a node works through its shards in batches, pausing in between.
-This is the approximate maximum number of batches."""
+"""Roughly the most batches into which a node divides its shards when it wipes deleted data from
+disk. A node with many shards uses larger batches instead of more."""
 
 
 class Vacuum:
-    """Wipes the remains of permanently deleted contexts from the node's files, in small steps.
+    """Wipes permanently deleted contexts from the node's files, where their bytes would otherwise
+    linger.
 
-    - `checkpoint` saves a replica's state and truncates its Raft log. It returns True on success.
-    - `delay_s` is how long after a deletion the wiping starts.
-    - `step_bytes` returns how many bytes may be deleted from a database at a time.
+    Args:
+        checkpoint: Saves a replica's state, truncates its Raft log, and returns True
+            on success.
+        delay_s: How long to wait after a deletion.
+        step_bytes: Returns how many bytes to delete from a database at a time.
     """
 
     def __init__(
@@ -91,7 +93,8 @@ class Vacuum:
         return not (self.is_due or self._has_skipped or self._engine.is_failed)
 
     async def run(self) -> None:
-        """Wipe purged data from all of the node's files now, without the usual delay."""
+        """Wipe the remains of permanently deleted data from the node's files now, instead of
+        waiting for the background cleanup."""
         async with self._lock:
             self._begin()
             while self.is_under_way:

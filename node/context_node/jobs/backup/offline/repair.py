@@ -116,8 +116,8 @@ class Replay:
     def run(self, entries: Iterable[LoggedEntry], *, rebuilt: Collection[str] = ()) -> None:
         """Replay Raft log entries on the shard's database.
 
-        `rebuilt` has the ids of the contexts whose windows were repaired. Writes to them are
-        applied even if they expected a different window.
+        Some writes apply only if the window has not changed since they were prepared. That check is
+        skipped for the context ids in `rebuilt`, whose windows the repair itself has changed.
 
         Raises `BackupRefused` for an entry that needs another release, and `msgspec.DecodeError`
         for an unknown command.
@@ -369,10 +369,11 @@ async def find_lost(connection: apsw.Connection, bucket: Destination | None) -> 
 
 
 def _copy_load(source: apsw.Connection, target: apsw.Connection, ordinal: int) -> bool:
-    """Copy an incomplete context into the repaired database. Returns False if any row is damaged.
+    """Salvage a context whose fork or restore was unfinished when the node stopped. Replaying the
+    Raft log may still complete it.
 
-    The context, whose numeric id is `ordinal`, was being copied or restored when the node stopped.
-    It is worth keeping because replaying the Raft log may complete it.
+    Copies its rows from `source` to `target`, and returns False if any is damaged. `ordinal` is the
+    context's database key.
     """
     span = f"row_id BETWEEN {rowid(ordinal, 0)} AND {rowid(ordinal, SEQ_MASK)}"
     return _copy_rows(source, target, "messages", span) and all(
@@ -459,10 +460,11 @@ def _loss(context_id: str, lost: set[int], meta: ContextMeta, result: object) ->
 
 
 def _for_any_window(command: PreparedCommand) -> PreparedCommand:
-    """Return a Raft command without its precondition that the window is unchanged.
+    """Return a copy of a Raft command that is accepted even if the context's window has changed
+    since the command was prepared.
 
-    Repairing a context can change its window, which would otherwise make acknowledged writes fail
-    when the log is replayed.
+    Repairing a context can change its window. Acknowledged writes must still succeed when the log
+    is replayed afterwards.
     """
     if command.basis is None:
         return command

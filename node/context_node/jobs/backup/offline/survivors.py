@@ -61,8 +61,8 @@ class Directory:
     def state_files(self) -> Iterator[tuple[int, Path]]:
         """Yield (shard number, path) for each shard database in a node's data directory.
 
-        Outdated databases are skipped. If the Raft log is damaged, they cannot be identified, so
-        all are yielded.
+        The Raft log records which file is current for each shard, and other files are skipped. If
+        the log is damaged, nothing is skipped.
         """
         for path in sorted(self.path.glob("state/*")):
             if name := STATE_NAME.fullmatch(path.name):
@@ -77,13 +77,17 @@ class StateCopy:
 
     store: StateStore
     is_whole: bool
-    """Whether the database opened with all its commits. False if damaged ones had to be dropped."""
+    """Whether this copy of a stopped node's database is complete. False if damaged transactions had
+    to be discarded to open it."""
 
 
 @contextmanager
 def open_directory(path: Path, scratch: Path) -> Iterator[Directory]:
-    """Read the Raft log in a data directory, and lock the directory so that no node starts on it.
-    Raises `BackupRefused` and `OSError`."""
+    """Open a stopped node's data directory for recovery, and lock it so that no node can start on
+    it. Its Raft log is read from a copy made in `scratch`.
+
+    Raises `OSError`, or `BackupRefused` if the directory is in use or unsuitable.
+    """
     with ExitStack() as stack:
         # Not `DiskAccess.lock`, which creates the file. A failing disk is often mounted read-only.
         with suppress(FileNotFoundError):
@@ -102,8 +106,12 @@ def open_directory(path: Path, scratch: Path) -> Iterator[Directory]:
 
 
 def open_state(original: Path, shard: int, copy: Path) -> StateCopy | None:
-    """Copy a shard's database to the path `copy`, and open it there. Returns None if it is too
-    damaged. Raises `StorageError` for an unsupported format or a full disk, and `OSError`."""
+    """Copy a shard's database to the path `copy`, and open the copy. Returns None if the database
+    is missing or too damaged to open.
+
+    Raises `StorageError` for an unsupported format or a full disk. File operations may also raise
+    `OSError`.
+    """
     for suffixes in _ATTEMPTS:
         if _copy(original, copy, suffixes):
             with suppress(StorageCorrupt):
@@ -113,16 +121,16 @@ def open_state(original: Path, shard: int, copy: Path) -> StateCopy | None:
 
 @dataclass(frozen=True, slots=True)
 class _Choice:
-    """A candidate for recovering a shard from stopped nodes: one replica's database, plus the Raft
-    log entries to replay on it. The entries may come from another replica."""
+    """One possible way to recover a shard from the disks of stopped nodes: a database to start
+    from, and the Raft log entries to replay on it. The two may come from different nodes."""
 
     state: StateCopy
     entries: list[LoggedEntry]
 
     @property
     def end(self) -> tuple[int, int]:
-        """The (term, index) of the last Raft log entry that this recovery candidate includes. Used
-        to pick the most up-to-date candidate."""
+        """The (term, index) of the last Raft log entry in this copy of a shard. When several copies
+        survive, recovery uses this to pick the newest."""
         applied = self.state.store.applied()
         index, term = self.entries[-1][:2] if self.entries else (applied.index, applied.term)
         return term, index
@@ -151,8 +159,8 @@ class Survivors:
         self._absent: list[int] = []
         self._damaged: list[int] = []
         self._uncertain: dict[int, int] = {}
-        """The recovered shards that may be missing acknowledged writes. Maps each to the time (Unix
-        ms) of the last write that it does have."""
+        """The recovered shards that may have lost acknowledged writes, as {shard: Unix time in ms
+        of its last surviving write}."""
         self._losses: list[str] = []
 
     async def recover(
@@ -170,8 +178,11 @@ class Survivors:
         return Path(await self._without_lost_files(str(path), shard, bucket))
 
     async def recover_state(self, shard: int, archive: ReadArchive | None = None) -> Path:
-        """Rebuild a shard's database from the disks of stopped nodes, and return the new database's
-        path. Attachments are not checked for damage."""
+        """Rebuild a shard's database from the disks of stopped nodes, and return its path.
+
+        `archive` reads messages from Postgres, to replace damaged ones. Attached files are not
+        checked for damage.
+        """
         copies = [
             copy
             for number, path in enumerate(self._files.get(shard, ()))
@@ -201,8 +212,8 @@ class Survivors:
 
     @property
     def may_lack_erasures(self) -> bool:
-        """Whether recently erased data might reappear in the recovered shards, because one of them
-        was missing, damaged or possibly out of date."""
+        """Whether recovering from these data directories might bring back erased data. True if any
+        shard's copy is missing, damaged or possibly out of date."""
         return bool(self._absent or self._uncertain or self._damaged)
 
     def warnings(self) -> list[str]:
