@@ -20,6 +20,26 @@ def test_w15_w16_w17_w18_hold_in_generated_chats(seed: int) -> None:
     assert set(faults_in(*generated(seed))) == {("calls", "")}
 
 
+@pytest.mark.parametrize("complaints", [1, 2])
+@pytest.mark.parametrize("long_step_lines", [300, 450, 600])
+def test_a_long_step_does_not_displace_an_agents_task(
+    complaints: int, long_step_lines: int
+) -> None:
+    """mini-swe-agent answers a malformed step with a complaint, which looks like a new request."""
+
+    def step(lines: int, reply: str = "<returncode>0</returncode>") -> list[dict[str, str]]:
+        thought = "I should check that.\n" * lines
+        return [{"role": "assistant", "content": thought}, {"role": "user", "content": reply}]
+
+    task = {"role": "user", "content": "The parser drops the last row. " * 150}
+    run = [task, *step(20), *step(20)]
+    for _ in range(complaints):
+        run += [*step(20), *step(long_step_lines, "Send only one command.")]
+    run += step(20) * 30
+    for end in range(1, len(run) + 1, 2):
+        assert fit(run[:end], model="gpt-5", budget=4_000).messages[0] == task
+
+
 @pytest.mark.slow
 @pytest.mark.full
 def test_the_checker_finds_each_fault_in_release_0_2() -> None:

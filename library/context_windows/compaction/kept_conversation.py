@@ -78,7 +78,14 @@ class KeptConversation(KeptUnits):
         exchanges = self._exchanges(turns, start)
         for unit in settings_in_force(items, analysis):
             self._take([unit], self._whole_share(unit), TASK_SHARE)
-        self._keep_newest(exchanges[-1])
+        self._reserve(NOTE_TOKENS_MIN)
+        self._keep_if_free(exchanges[-1].requests[-1:])
+        # Without tool calls, a step looks like a final answer, and an app's complaint about it like
+        # a new request. One long step must not cost the agent its task for the rest of the run.
+        if self._has_plain_outputs(turns):
+            self._keep_task(exchanges)
+        self._keep_if_free(exchanges[-1].answer)
+        self._reserve_newest_step()
         self._keep_open(exchanges[-1])
         if len(exchanges) > 1:
             self._keep_previous(exchanges[-2])
@@ -110,15 +117,23 @@ class KeptConversation(KeptUnits):
                 exchanges[-1].answer = [answer[0], *earlier]
         return exchanges
 
-    def _keep_newest(self, exchange: Exchange) -> None:
-        """Keep the newest request and its answer whole if they fit, and leave room for the newest
-        step."""
-        self._reserve(NOTE_TOKENS_MIN)
-        for unit in (*exchange.requests[-1:], *exchange.answer):
+    def _keep_if_free(self, units: Sequence[Unit]) -> None:
+        """Keep each of these whole if it fits, however much of the window it takes."""
+        for unit in units:
             if (share := self._whole_share(unit)) <= self._free_share:
                 self._free_share -= share
                 self.analysis.keep(unit)
                 self.analysis.whole.append(unit)
+
+    def _keep_task(self, exchanges: Sequence[Exchange]) -> None:
+        """Keep the conversation's first request, if need be truncated."""
+        first = next((unit for each in exchanges for unit in each.requests), None)
+        if first is None or not self._is_first_request(first):
+            return
+        if not self._keep_whole(first, [], DOCUMENT_SHARE):
+            self._take([first], self._least_share(first), TASK_SHARE, NOTE_TOKENS_MIN)
+
+    def _reserve_newest_step(self) -> None:
         others = [at for at in self.analysis.units if at.floor and at not in self.analysis.whole]
         least, whole = (sum(map(size, others)) for size in (self._least_share, self._whole_share))
         self._free_share -= max(least, min(whole, OUTPUT_SHARE))
@@ -167,11 +182,9 @@ class KeptConversation(KeptUnits):
         for request, answer in asked:
             if request in self.analysis.first:  # Without its answer, it would look open.
                 self._keep(answer, TASK_SHARE)
-        if not asked or (first := self._first(asked[0][0])).seq > OPENING_MAX:
+        if not asked or not self._is_first_request(asked[0][0]):
             return
-        if self.analysis.gaps and self.analysis.gaps[0] < first.seq:
-            return
-        name = speaker_name(first)
+        name = speaker_name(self._first(asked[0][0]))
         own = next(each for each in asked[::-1] if speaker_name(self._first(each[0])) == name)
         self._keep_whole(*own, DOCUMENT_SHARE)
         if self._keep_whole(*asked[0], TASK_SHARE) and not exchanges[0].requests:
@@ -272,6 +285,17 @@ class KeptConversation(KeptUnits):
         typed = [*typed_texts([item], self.analysis.has_calls, reads_authors=True)]
         tokens = sum([min(item.parts[each.part].tokens, len(each.text.encode())) for each in typed])
         return tokens <= longest_quote(self.room) and all(each.is_quotable for each in typed)
+
+    def _is_first_request(self, oldest: Unit) -> bool:
+        """Whether the window's oldest request is also the conversation's first."""
+        seq, gaps = self._first(oldest).seq, self.analysis.gaps
+        return seq <= OPENING_MAX and not (gaps and gaps[0] < seq)
+
+    def _has_plain_outputs(self, turns: Sequence[Turn]) -> bool:
+        """Whether this is an agent that gets the output of its commands as user messages."""
+        outputs = (unit for turn in turns for step in turn.steps for unit in step[1:])
+        # A picture without words has no typed text either, but may come from a person.
+        return not self.analysis.has_calls and not all(map(self._has_media, outputs))
 
     def _is_from_user(self, unit: Unit) -> bool:
         item = self._first(unit)
