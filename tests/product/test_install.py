@@ -102,7 +102,10 @@ def test_the_library_installs_alone_without_a_compiler(tmp_path: Path, program: 
     shutil.rmtree(tmp_path / "library")
     of_extra = "--ignore=tests/library/test_replay.py"  # `make demo` installs that extra.
     options = "-Werror", "-Wignore::pytest.PytestUnknownMarkWarning", "-opythonpath=tests"
-    run(python, "-m", "pytest", "-q", "--rootdir=.", *options, of_extra, "tests/library")
+    of_release = "-knot in_release_0_2"  # It builds that release from the repository's history.
+    run(
+        python, "-m", "pytest", "-q", "--rootdir=.", *options, of_extra, of_release, "tests/library"
+    )
     sdks = r"(?m)^(?:openai|anthropic|google-genai|langchain-core)==\S+"
     run(*install, *re.findall(sdks, (ROOT / PYTHON_SDKS.lock).read_text()))
     run(python, "tests/library/real_sdks.py", ROOT / "docs/using/library.md")
