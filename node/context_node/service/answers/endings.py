@@ -17,23 +17,18 @@ from context_node.state.api.answers import (
     LEASE,
     UNFINISHED,
     Interruption,
-    is_empty_answer,
     with_piece,
 )
 from context_node.state.api.errors import IdempotencyConflict, VersionConflict
 from context_node.state.api.requests import Append, ChooseBranch, PatchMetadata
+from context_node.state.messages.interrupted import ended_part, is_empty_answer
 from context_node.state.shard.shard_state import not_found
 from context_windows import formats
-from context_windows.messages.parts import CALL_AND_RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
 
 ALTERNATIVES_MAX = 16
 """When regenerating an answer fails, the node looks through the chat's other branches for an
 earlier answer to show instead. It checks at most this many branches."""
-
-CANCELLED = "It was cancelled."
-"""The error text for a tool call that was pending when its answer was interrupted. The TypeScript
-client writes the same text."""
 
 
 @dataclass(eq=False)
@@ -118,7 +113,7 @@ def _sealed(stored: dict[str, Any], ending: Interruption) -> NewMessage:
     (`ending`) in its metadata."""
     marks = UNFINISHED, LEASE
     metadata = {name: value for name, value in stored["metadata"].items() if name not in marks}
-    message = {**stored, "parts": [_ended(part) for part in stored["parts"]]}
+    message = {**stored, "parts": [ended_part(part) for part in stored["parts"]]}
     last = formats.with_metadata(message, {**metadata, ENDING: ending})
     return NewMessage(
         last["role"],
@@ -128,15 +123,3 @@ def _sealed(stored: dict[str, Any], ending: Interruption) -> NewMessage:
         source=last["source"] if "source" in last and formats.has_source(last) else None,
         file_key=last.get("file_key", ""),
     )
-
-
-def _ended(part: dict[str, Any]) -> dict[str, Any]:
-    """Mark one content block of an interrupted answer as finished, and return it. The block is in
-    the format of Vercel's AI SDK. Streaming text becomes `done`, and a tool call without a result
-    is cancelled."""
-    state = str(part.get("state"))
-    # A message counts as unfinished for as long as one of its tool calls lacks a result.
-    if part_kind(part) == CALL_AND_RESULT and not state.startswith("output-"):
-        kept = {name: value for name, value in part.items() if name != "approval"}
-        return {**kept, "state": "output-error", "errorText": CANCELLED}
-    return {**part, "state": "done"} if state == "streaming" else part

@@ -8,7 +8,6 @@ Between saves, the app can send new text straight to readers. It also renews a l
 is still alive. Leases and unsaved text exist only in memory.
 """
 
-from collections.abc import Mapping
 from typing import Annotated, Any, Final, Literal
 
 import msgspec
@@ -117,12 +116,3 @@ def with_piece(message: dict[str, Any], piece: Piece) -> dict[str, Any] | None:
         return None  # The writer has replaced the text since.
     grown = {**parts[piece.part], "text": text[: piece.offset] + piece.text}
     return {**message, "parts": [*parts[: piece.part], grown, *parts[piece.part + 1 :]]}
-
-
-def is_empty_answer(message: Mapping[str, Any]) -> bool:
-    """Whether a stored message is an answer that was interrupted before its first word."""
-    beside_answer = "step-start", "data-", "source-", "reasoning"
-    return message["metadata"].get(ENDING, "completed") != "completed" and all(
-        part["type"].startswith(beside_answer) or part.get("text") == ""
-        for part in message["parts"]
-    )
