@@ -3,10 +3,8 @@
     await load(tokenizer)
     count = tokens.count_text(tokenizer, text)
 
-Use `needs_thread` to check whether a count is too slow for the event loop.
-
-OpenAI's tokenizers run on tiktoken, and all others on our native extension (`TokenTable`).
-Importing this module makes the `context_windows` library count the same way throughout the process.
+OpenAI's tokenizers run on tiktoken, and all others on our native extension. As a side effect,
+importing this module makes the `context_windows` library use these tokenizers too.
 """
 
 import codecs

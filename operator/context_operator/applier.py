@@ -1,9 +1,9 @@
 """Creates, updates and deletes the Kubernetes objects of one cluster.
 
-An unchanged object is not sent again within `APPLY_AGAIN_S`. A deleted Service, however, is
-recreated by the next reconcile, because clients and nodes connect through it. If Kubernetes rejects
-one object, the others are still applied. Objects of other owners are never changed or deleted, even
-if they have a name that the cluster needs.
+- To save API calls, unchanged objects are reapplied only every `APPLY_AGAIN_S` seconds.
+- A deleted Service is recreated without that delay, because connections depend on it.
+- If Kubernetes rejects one object, the rest are still applied.
+- Objects that belong to someone else are never changed or deleted.
 """
 
 import json

@@ -28,9 +28,11 @@ FENCED = (
     steps.RequestReplace,
     steps.TransferLeaders,
 )
-"""The actions that an operator must not take once a newer operator process has taken over.
-Kubernetes would not reject them, so the operator first asks the nodes whether it is still in
-charge."""
+"""The actions that an operator process must not take once another has replaced it.
+
+The nodes reject requests from a replaced operator, but Kubernetes does not. So before these
+actions, the operator sends the nodes a harmless request as a test.
+"""
 
 HAND_OVER_S = 20.0
 """How long the operator tries to move shard leaders off a pod before deleting it anyway. The node

@@ -24,11 +24,11 @@ class Inheritance:
         self._due = 0.0
 
     async def keep(self, cluster: Cluster, pods: list[Object]) -> None:
-        """Sync the labels and annotations in `spec.inheritedMetadata` to the cluster's Kubernetes
-        objects. Raises `KubeError`.
+        """Copy the labels and annotations in `spec.inheritedMetadata` to the cluster's Kubernetes
+        objects, and remove those that are no longer listed. Raises `KubeError`.
 
-        Each object lists the keys that it was given, so that obsolete ones can be removed. The
-        operator's other updates overwrite that list, so call this first.
+        Call this before any other update to the objects. An update overwrites the annotation that
+        records what was copied last time.
         """
         # Skip the work if it was done recently for the same spec and pods. The pods matter because
         # a new one may have a new volume claim, made from an outdated template.

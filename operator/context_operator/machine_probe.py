@@ -1,9 +1,8 @@
 """Finds out whether Kubernetes has a spare machine for a node, by creating a test pod and seeing
 whether it gets scheduled.
 
-This leaves taints, selectors and free resources to the scheduler, so the operator needs no
-permission to read machines. A test pod that stays pending also prompts a cluster autoscaler to add
-a machine.
+Unlike inspecting the machines, this needs no permission to read them. A pending test pod also
+prompts a cluster autoscaler to add a machine.
 """
 
 from context_operator.kube_client import KubeClient

@@ -230,8 +230,8 @@ class PolicyKeeper:
         """Update a ContextPolicy's status to show whether the cluster accepted it, and which nodes
         have loaded it.
 
-        Returns True if there is nothing left to wait for: either all nodes have the policy, or it
-        was not accepted. `first` is the name of the cluster's default ContextPolicy.
+        Returns False while an accepted policy has yet to reach some node. Several policies may ask
+        to be the default, and `first` names the one that won.
         """
         status = policy_status(policy, response, reports, first, self._now())
         await self._write(policy, status)
@@ -266,10 +266,11 @@ class AcceptedPolicy:
 
 
 def newest(reports: list[NodePolicies]) -> list[NodePolicies]:
-    """Keep one policy report per pod, the one with the highest node number.
+    """Drop the outdated duplicates from `reports`, in which each node lists the policies that it
+    has.
 
-    A pod whose volume is replaced rejoins the cluster under a new node number, so it can appear
-    twice.
+    A pod can appear twice, because it rejoins the cluster as a new node when its volume is
+    replaced. The newer node's report is kept.
     """
     by_name = {one.name: one for one in sorted(reports, key=lambda one: one.node)}
     return list(by_name.values())
@@ -374,8 +375,9 @@ def _node_status(report: NodePolicies, policy: str, stored: int, accepted: int) 
     """Build the entry of a ContextPolicy's status that shows whether one node has loaded the
     policy.
 
-    The nodes and Kubernetes number a policy's versions separately. The version to check for is
-    `stored` on the nodes, and `accepted` in Kubernetes (`metadata.generation`).
+    Args:
+        stored: The policy's current version, as the nodes number it.
+        accepted: The same version, as Kubernetes numbers it (`metadata.generation`).
     """
     # Policies are stored in the shards, so a node without replicas has nothing to load.
     is_current = report.policies.get(policy, 0) >= stored or not report.replicas

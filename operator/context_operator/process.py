@@ -35,9 +35,11 @@ STALE_S = 300.0
 liveness probe."""
 
 CRASHES = "CONTEXTSTORE_OPERATOR_CRASHES"
-"""The environment variable that makes the operator simulate crashes, for tests. The operator then
-restarts once at each of several points in its code. The value is a directory in which to record the
-points already tested."""
+"""The environment variable with which tests make the operator crash and restart.
+
+Its value is a directory. Each simulated crash leaves a file there, so that the operator does not
+crash twice at the same place in its code.
+"""
 
 HANGS = "CONTEXTSTORE_OPERATOR_HANGS"
 """The name of an environment variable with which tests make the operator hang. Its value is a

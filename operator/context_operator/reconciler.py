@@ -488,8 +488,11 @@ class ClusterReconciler:
     async def _identity(
         self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
     ) -> Object:
-        """Return the ConfigMap that holds the cluster's id, and create it if it is missing. Raises
-        `Unusable` if the volumes may hold data of a cluster whose id is unknown."""
+        """Return the ConfigMap that holds the cluster's id, creating it if it is missing.
+
+        If the nodes may already have data, their existing id must be reused. Raises `Unusable` if
+        that id cannot be determined.
+        """
         kube, name = self._kube, names.identity(self._name)
         identity_map = await kube.get("ConfigMap", self._namespace, name)
         if identity_map is not None:
@@ -620,8 +623,8 @@ class ClusterReconciler:
 
 
 def _plan(state: _ClusterState, errors: list[str]) -> ReconcileOutcome:
-    """Choose the action that this reconcile will take, such as adding pods. Returns it in a new
-    `ReconcileOutcome`, to which the later phases add their results."""
+    """Choose the operator's next action for a cluster, such as adding pods, without carrying it
+    out. `errors` lists what has gone wrong so far in this reconcile."""
     if state.credentials is not None or state.desired.paused:
         decision = plan.plan(state.desired, state.observed)
     else:

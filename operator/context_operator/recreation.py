@@ -14,8 +14,8 @@ from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Meta
 
 WAIT_S = 300.0
-"""When a tool such as Velero restores a namespace, how long the operator waits for the saved
-Secrets and ConfigMaps before it goes on without them."""
+"""How long the operator waits for a backup tool, such as Velero, to restore a cluster's Secrets and
+ConfigMaps. After that, it continues without them."""
 
 
 def is_recreated(cluster: Cluster, now: str) -> bool:

@@ -42,7 +42,7 @@ class StallTimer:
             outcome: The result of the current reconcile.
             cause: Why a pod is not running, if that is known.
             errors: The reconcile's error messages.
-            lack: The cluster's worst health problem. It is ignored unless it is a full disk.
+            lack: The cluster's worst health problem, used to detect a full disk.
         """
         lasted_s = _lasted_s(self._cause, cluster, cause.reason if cause else "")
         if cause is not None and lasted_s >= cause.report_s:
@@ -61,10 +61,10 @@ class StallTimer:
 
 def _lasted_s(stopwatch: Stopwatch, cluster: Cluster, reason: str) -> float:
     """Return how many seconds the cluster has had the problem `reason`. Editing the cluster's spec
-    restarts the count.
+    resets the timer.
 
-    If the cluster's `Stalled` condition already reports this problem, the result is effectively
-    infinite. Otherwise an operator restart would reset the count and clear the condition.
+    Returns a huge number if the cluster's status already reports the problem as `Stalled`. This
+    keeps the report in place when the operator restarts and loses its timer.
     """
     generation, stalled = cluster.metadata.generation, find_condition(cluster, "Stalled")
     lasted_s = stopwatch.read(reason and f"{reason} {generation}")

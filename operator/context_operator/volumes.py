@@ -24,11 +24,10 @@ StatefulSet."""
 async def keep_template(
     kube: KubeClient, applier: Applier, cluster: Cluster, seen: Object, image: str
 ) -> bool:
-    """Recreate the StatefulSet `seen` if the cluster's storage size or class has changed, keeping
-    its pods and volumes.
+    """Update the storage size and class of the StatefulSet `seen` to match the cluster's spec.
 
-    Kubernetes does not allow editing these settings in place. Returns whether they are now up to
-    date. Raises `KubeError`.
+    Kubernetes forbids editing these fields, so the StatefulSet is recreated. Its pods and volumes
+    are kept. Returns whether the StatefulSet is now up to date. Raises `KubeError`.
     """
     if not storage.has_outdated_template(seen, cluster.spec.storage):
         return True

@@ -362,14 +362,17 @@ class AsyncStore:
     async def export(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None
     ) -> AsyncGenerator[dict[str, Any], None]:
-        """Export a user's data: iterate over contexts, each with all its `messages` (`GET
-        /export`). Select the contexts by an id `prefix`, by `metadata`, or by both.
+        """Export a user's contexts, each with all its `messages` (`GET /export`).
 
-        Saved as JSON Lines, the result is valid input for `contextstore import`. Unlike other
-        methods, this one therefore returns full ids, including a tenant's prefix such as `acme:`.
+        Select the contexts by an id `prefix`, by `metadata`, or by both. Saved as JSON Lines, the
+        result is valid input for `contextstore import`.
+
+        If this client adds a tenant's prefix such as `acme:` to ids, the exported ids include it.
+        Other methods strip it.
 
         Raises:
-            ValueError: Neither `prefix` nor `metadata` is given, or a metadata value is empty.
+            ValueError: Neither `prefix` nor `metadata` is given, or a metadata value is
+                empty.
         """
         check_selector(prefix, metadata)
         export = Export(self._shared.exchange, self._shared.prefix + prefix, metadata)
@@ -1341,14 +1344,16 @@ class AsyncTurn:
     async def write(
         self, text: str | None, *, window: Window | None = None, finish_reason: object = None
     ) -> None:
-        """Add the next piece of the text that the model is streaming. Readers of the chat see it
-        live, and it is kept if the answer is interrupted. This never waits for the network.
+        """Add the next piece of the model's streaming answer. Readers of the chat see it live, and
+        it is kept if the answer is interrupted. This never waits for the network.
+
+        Call it inside a `with chat.turn(...)` block, which handles one question and its answer:
 
             async for chunk in stream:
                 await turn.write(chunk.choices[0].delta.content)
 
-        When the turn's `with` block ends, the streamed text becomes the answer. To store the
-        model's whole response in its place, call `append` or `step` before then.
+        When the block ends, the streamed text is stored as the answer. To store the model's whole
+        response instead, call `append` or `step` inside the block.
 
         Args:
             text: The new text. It is saved in the background, about every two seconds.
@@ -1356,7 +1361,7 @@ class AsyncTurn:
             finish_reason: The provider's finish reason, such as `length`, if this chunk has one.
 
         Raises:
-            Stopped: Someone has stopped the answer. The turn's `with` block catches this error.
+            Stopped: Someone has stopped the answer. The `with` block catches this error.
             ContextStoreError: An earlier save was refused, or the answer was erased.
         """
         await self._store._run(self._calls.write(text or "", window, finish_reason))
@@ -1410,9 +1415,11 @@ class AsyncTurn:
         budget: int | None = None,
         cache_marks: bool = True,
     ) -> Window:
-        """Store the model's output or tool results as part of the answer, and return the window for
-        the next model call. See `AsyncContext.step` for the arguments, and `append` for the
-        errors."""
+        """Store model output or tool results while answering a user's message, and return the
+        window for the next model call.
+
+        See `AsyncContext.step` for the arguments, and `append` for the errors.
+        """
         read = WindowRead(format, model, model_family, budget, cache_marks=cache_marks)
         return await self._store._run(self._calls.step(messages, read, window))
 

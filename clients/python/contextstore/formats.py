@@ -1,9 +1,9 @@
-"""The types of `Window.request`: the arguments of each SDK's call.
+"""Types for `Window.request`, the keyword arguments to pass to a model provider's SDK.
 
     def ask(window: Window[OpenAIRequest]) -> ChatCompletion:
         return openai.chat.completions.create(model="gpt-5.2", **window.request)
 
-The lists hold `Any`, so they fit the SDK's own types without importing it.
+Fields such as `messages` are lists of `Any`, so that this module need not import the SDKs.
 """
 
 import sys

@@ -61,8 +61,9 @@ class StrategyConfig(TypedDict, total=False):
     """The number of messages at the start of the chat that always stay, not counting system
     messages; 0 (the default) to 100."""
     keep_question: bool
-    """Whether to make room for a long new user message by truncating the chat's opening messages
-    (see `keep_first`). By default, the new message is truncated first."""
+    """Which text to truncate first when a new user message is too long for the window. By default
+    it is the new message. If true, it is the chat's opening messages, which `keep_first` otherwise
+    preserves."""
     identifiers: bool
     """Whether the model still sees a list of the ids, file paths and similar values from messages
     that were dropped from the window."""
@@ -193,11 +194,11 @@ class Recall(TypedDict, total=False):
     """The maximum tokens of earlier messages that recall adds to the window for one question, 64 to
     32,000. The default depends on the window's budget."""
     ratio: float
-    """With `when="auto"`, how much better an old message must match the user's question than
-    anything in the window, in order to be recalled.
+    """How much better than the window an old message must match the user's question to be recalled.
+    Applies only with `when="auto"`.
 
-    At 1.5, its search score must exceed 1.5 times the best score in the window. The default is 1.5,
-    or 1 for budgets of 8,000 tokens and more.
+    At 1.5, the message's search score must exceed 1.5 times the best score in the window. The
+    default is 1.5 for budgets under 8,000 tokens, and 1 otherwise.
     """
     scope: str
     """The metadata field that identifies a chat's user, such as `user`. Setting it turns on memory

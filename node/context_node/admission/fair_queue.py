@@ -1,14 +1,13 @@
 """Decides which client requests run next on a busy node, and which are refused.
 
-Each client has a separate queue for each kind of request, such as reads. The code calls such a
-queue a *flow*, and one iteration of the event loop a *turn*. In each iteration, requests may run
-for about a millisecond.
+Each client has one queue (a *flow*) for each kind of request, such as reads.
 
-The queue whose requests have used the least time goes first (start-time fair queueing: Goyal et
-al., 1996). Within a queue, requests start in order of arrival. If a queue stays long, its oldest
-requests are refused (CoDel, as in Maurer: Fail at Scale, 2015).
+- The queue that has used the least time goes first. This is start-time fair
+  queueing (Goyal et al., 1996).
+- If a queue stays long, its oldest requests are refused. This is CoDel (Maurer,
+  "Fail at Scale", 2015).
 
-This module does no I/O, and the caller passes in the time.
+Requests get about a millisecond in each iteration (*turn*) of the event loop.
 """
 
 import math
@@ -25,20 +24,17 @@ SLICE_S = 0.001
 not run by then wait for a later iteration."""
 # Below the log writer's `QUIET_TURNS`, so that writes before and after the break share one fsync.
 REST_TURNS = 2
-"""The length of a pause under heavy load, in event loop iterations. During the pause, queued
-requests of busy clients wait, so that requests already running can make progress."""
+"""Under heavy load, the node regularly stops starting busy clients' requests, so that running
+requests can make progress. Each such pause lasts this many event loop iterations."""
 LONG_REST_TURNS = 10
 """How many event loop iterations high-traffic clients must wait while a request from a low-traffic
 client is running. The pause gives that request time to reach the Raft log."""
 LONG_TURN_S, OVERTAKERS_MAX = 0.02, 4
-"""When the event loop is slow, up to `OVERTAKERS_MAX` small requests may skip the queue, to keep
-their latency low. Slow means that an iteration takes more than `LONG_TURN_S` seconds."""
+"""If an event loop iteration takes more than `LONG_TURN_S` seconds, up to `OVERTAKERS_MAX` small
+requests may skip the queue. This keeps them fast on a busy node."""
 BUSY_TURN_S = 0.004
-"""The node counts as busy if an event loop iteration takes more than this many seconds.
-
-A busy node does not throttle clients that have only one request, because most of the time measured
-for that request is unrelated work.
-"""
+"""The node counts as busy if an event loop iteration takes more than this many seconds. The time
+that a single request uses can then no longer be measured reliably."""
 BURST_FACTOR, OVERLOAD_FACTOR, WAIT_MAX_FACTOR = 4, 0.2, 10
 """Multipliers of the setting `queue_wait_s` that decide when a queued request is refused.
 
@@ -54,13 +50,11 @@ JOBS_MAX = 8
 further requests of that kind wait in the queue."""
 REJECTIONS_PER_TURN_MAX = 8
 REJECTIONS_PER_S, REJECTED_BYTES_PER_S = 20, 4 * MIB
-"""The rates, in requests and in body bytes per second, at which an overloaded node asks a rejected
-client to retry. `Retry-After` values are staggered to match, because even rejecting a request costs
-CPU time."""
+"""How fast a client should resend the requests that an overloaded node has rejected, in requests
+and in bytes per second. The node staggers its `Retry-After` values to get this pace."""
 REJECTED_SHARE = 0.1
-"""An overloaded node slows a client down with a longer `Retry-After` if the client's ratio of
-rejected to accepted requests exceeds this. Up to `REJECTIONS_PER_S` rejections a second are always
-tolerated."""
+"""The target ratio of rejected to accepted requests for a busy client during overload. The node
+chooses `Retry-After` values that slow the client's retries to this rate."""
 RETRY_AFTER_S_MAX = 10
 REQUEST_BYTES = 32 * KIB
 """Estimated memory of a request in progress, excluding its body."""
@@ -69,11 +63,10 @@ BUFFERED_BYTES_MAX = 256 * KIB
 queued."""
 IDLE_FLOWS_MAX = 1024
 PEAK_FACTOR, PEAK_BYTES_MAX, SETTLE_S = 16, 144 * MIB, 1.5
-"""When memory is short, large requests are started `SETTLE_S` seconds apart, so that a burst cannot
-exhaust it.
+"""Limits that keep a burst of large requests from exhausting memory.
 
-Memory counts as short if less than `min(PEAK_FACTOR * request size, PEAK_BYTES_MAX)` bytes are
-free.
+A request is assumed to need `PEAK_FACTOR` times its size in memory, up to `PEAK_BYTES_MAX`. If less
+is free, large requests start `SETTLE_S` seconds apart.
 """
 FREE_BYTES_MIN = 40 * MIB
 """The free memory required before a request with a very large body may start. It is enough for two
@@ -184,18 +177,18 @@ class FairQueue:
         self.free_bytes: Callable[[], float] = lambda: math.inf
         """A function that returns how many more bytes of memory the process may use."""
         self._large_at_s: float | None = None
-        """When the last request with a large body started, or None if none has in the past
-        `SETTLE_S` seconds. Used to space out such requests when memory is low."""
+        """When the latest large request started, so that such requests can be spaced out if memory
+        is low. Reset to None after `SETTLE_S` seconds."""
         self._limits = limits
         self._flows: dict[FlowId, Flow] = {}
         self._flows_max = IDLE_FLOWS_MAX
         self._backlogged: dict[Flow, None] = {}
         self._buffered_bytes = 0
         self._floor_s = 0.0
-        """Keeps an idle client from saving up priority.
+        """The minimum usage that is assumed for every client, in seconds of event loop time.
 
-        The client that has used the least event loop time is served first. Every client counts as
-        having used at least this many seconds, and the value rises as requests are served.
+        The client with the lowest usage is served first. This minimum rises over time, so that a
+        client cannot monopolize the node after being idle.
         """
         self._is_contended = False
         """Whether queued requests are ready to run, so that new arrivals must queue too."""
@@ -211,8 +204,9 @@ class FairQueue:
         above the number that recent iterations had time for."""
         self._rest_turns = 0
         self._light: Ticket | None = None
-        """The latest request from a low-traffic client that was allowed to skip the queue. Busy
-        clients are slowed down while it runs. None once it has ended."""
+        """The latest request that skipped the queue because its client sends little traffic, or
+        None once it has ended. Busy clients pause for longer meanwhile, so that it finishes
+        quickly."""
         self._turn_ended_s = math.inf
         """When the previous event loop iteration ended, for measuring how long iterations take. It
         is infinity if the queue was empty, so that idle time is not counted."""

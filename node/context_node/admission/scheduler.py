@@ -61,9 +61,8 @@ class Admission:
         """The future that each queued request is waiting on. Its result is True if the request may
         try to run, or False if the request has been refused."""
         self._siblings: dict[Ticket, asyncio.Event] = {}
-        """The event on which a request's other asyncio tasks wait while one of them is in the
-        scheduler's queue. This way, a request takes only one place in the queue, however many tasks
-        it has."""
+        """Ensures that a request with several asyncio tasks takes only one place in the scheduler's
+        queue. One task joins the queue, and the others wait on the request's event in this dict."""
         self._threads: WeakValueDictionary[FlowId, asyncio.Semaphore] = WeakValueDictionary()
         self._is_turn_due = False
         self._poll: asyncio.TimerHandle | None = None
@@ -209,8 +208,11 @@ class Admitted:
     flow: FlowId
     ticket: Ticket
     may_be_refused: bool = True
-    """Whether an overloaded node may reject work that this request forwards to it. This turns false
-    after the first forwarded call, because the request may have written data by then."""
+    """Whether other nodes may still refuse this request because they are overloaded.
+
+    A request can make several calls to other nodes. Only the first may be refused, because after
+    that, data may already have been written.
+    """
     has_ended: bool = False
     """Whether the request has finished. From then on, the scheduler ignores any background tasks
     that the request started."""
@@ -361,11 +363,11 @@ def grow_body(size: int) -> None:
 
 
 def next_caller() -> Caller | None:
-    """Return the client's identity and limits, to send along with a call to another node. Returns
+    """Return the current client's identity and limits, to send with a call to another node. Returns
     None outside a request.
 
-    Get a fresh result for each call. Only a request's first result lets the other node refuse the
-    call for overload, because a refusal tells the client that nothing was written.
+    Do not reuse the result. It also says whether an overloaded node may refuse the call. That is
+    safe only for a request's first call, when nothing has been written yet.
     """
     if (request := _current()) is None:
         return None

@@ -1,11 +1,10 @@
 """Enforces the storage quotas of API keys.
 
-Each node regularly measures the total size of a key's contexts. Between measurements, it adds up
-the writes that it accepts. It measures again before it rejects a request body, so space that was
-just freed can be used at once.
+Each node estimates a key's usage as the last measured size plus the writes accepted since. Before
+rejecting a request, the node measures again, in case space has been freed.
 
-The shard's leader makes the final check, in `Replica.propose`, because only it knows how many bytes
-a write really adds.
+The shard's leader makes the final check, because only the leader knows how many bytes a write
+really adds.
 """
 
 import asyncio
@@ -75,14 +74,13 @@ class StorageLimits:
     async def write(
         self, request: Admitted, prefix: str, limit: int, body_bytes: int
     ) -> AsyncIterator[Reserve]:
-        """Reserve `body_bytes` of an API key's storage quota during a write, so that concurrent
-        writes cannot claim the same space.
+        """Reserve `body_bytes` of an API key's storage quota while a write runs. Raises
+        `StorageLimitExceeded` if the write does not fit.
 
-        The quota is `limit` bytes for all contexts whose ids start with `prefix`. The `async with`
-        block raises `StorageLimitExceeded` if the write does not fit.
+        The quota is `limit` bytes, shared by all contexts whose ids start with `prefix`.
 
-        Yields a function that resizes the reservation. Call it once the body's decompressed size is
-        known.
+        This context manager yields a function that resizes the reservation, for use after a
+        request's body is decompressed.
         """
         usage, reserved = self._usages[prefix], 0
 

@@ -1,20 +1,16 @@
 """Limits the memory used by the event streams that send a chat's messages to clients.
 
-Each stream reports what it buffers, and this counts towards its client's share of the node's
-memory. When memory is short, a stream is paused rather than refused.
+A stream reserves memory before it reads messages. If memory is short, the stream waits instead of
+failing.
 
     memory = StreamMemory(budget, "key-1")
-    await memory.reserve(largest_read_bytes)    # wait for memory to read messages
+    await memory.reserve(largest_read_bytes)    # wait for memory
     with await memory.turn():                   # wait for CPU time
         ...                                     # read the messages
     memory.hold(size)                           # report their actual size
-    async with memory.sending_file():
-        ...                                     # send an attached file
-    memory.keep(size)                           # ask to cache data while idle
     memory.close()
 
-A client may use only as much memory as it leaves free for others. Files and cached data have lower
-limits, so that there is room left for messages.
+Each client is limited to a share of the memory, so that it cannot starve the others.
 """
 
 import asyncio
@@ -35,11 +31,8 @@ file, and the copies made while encoding it."""
 
 @dataclass(slots=True, eq=False)
 class StreamBudget:
-    """Tracks the memory used by a node's event streams.
-
-    Streams count against the same memory limit as ordinary requests. Pass that limit, the setting
-    `in_flight_bytes_max`, as `bytes_max`.
-    """
+    """Tracks the memory used by a node's event streams. `bytes_max` is the memory limit that the
+    streams share with ordinary requests."""
 
     admission: Admission
     bytes_max: int
@@ -58,8 +51,10 @@ class StreamBudget:
 
 
 class StreamMemory:
-    """Accounts for the memory that one event stream uses. The stream is paused while its client
-    uses too much of the node's memory. Call `close` when the stream ends."""
+    """Counts an event stream's buffered data against its client's share of the node's memory.
+
+    The stream is paused while that share is exceeded. Call `close` when the stream ends.
+    """
 
     def __init__(self, budget: StreamBudget, client: str) -> None:
         self._budget, admission = budget, budget.admission
@@ -101,11 +96,10 @@ class StreamMemory:
         self.hold(self._held_bytes + size)
 
     async def turn(self) -> Admitted:
-        """Wait until it is this stream's turn to run, and return a context manager in which to do
-        its work.
+        """Wait until the node can spare CPU time for this event stream. Returns a context manager
+        in which to do the work.
 
-        CPU time is shared out per client, so opening more streams does not give a client more of
-        it.
+        CPU time is divided among clients, so a client gains nothing by opening more streams.
         """
         admitted = await self._budget.admission.admit(self._turns, is_new=False)
         admitted.may_be_refused = False
@@ -138,10 +132,10 @@ class StreamMemory:
         self._budget.admission.leave(self._ticket)
 
     async def _wait(self, queue: str, fits: Callable[[], bool]) -> None:
-        """Wait until there is enough memory for this event stream, as reported by `fits()`.
+        """Wait until `fits()` reports that there is enough memory for this event stream.
 
-        A client's streams wait in order of arrival. `queue` selects one of two separate waiting
-        lines: "read" or "file".
+        `queue` says what the memory is for: "read" for reading messages, or "file" for sending an
+        attachment. A client's streams that wait for the same purpose are served in order.
         """
         budget = self._budget
         self.flow.waiting_streams += 1

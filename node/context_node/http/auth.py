@@ -1,15 +1,13 @@
 """Authentication and authorization of HTTP requests.
 
-Clients send an API key in the `Authorization` header or as a WebSocket subprotocol. A browser may
-open an event stream with a short-lived signed token instead (see `tickets`). Only public routes,
-such as health checks, need no credentials. Keys are never logged, and are sent back only when a
-WebSocket handshake has to echo the subprotocol.
+Clients send an API key in the `Authorization` header or as a WebSocket subprotocol. Browsers can
+use a short-lived token for event streams instead (see `tickets`). Keys must never be logged.
 
-A tenant's access depends only on the context's id or the policy's name. No stored data is read, so
-a refusal cannot reveal whether another tenant's data exists (promise S6 in docs/promises.md).
+Access is checked without reading stored data, so that a refusal cannot reveal whether another
+tenant's context exists.
 
-A node can also run without keys. It then checks the `Host` and `Origin` headers to keep malicious
-web pages out.
+If authentication is off, the node checks the `Host` and `Origin` headers to keep malicious web
+pages out.
 """
 
 from collections.abc import Iterable, Mapping

@@ -510,9 +510,11 @@ async def _record(call: Call, route: Route, details: CallDetails) -> None:
 
 
 def _is_repeat(environment: Environment, call: tuple[str, ...]) -> bool:
-    """Return whether an identical request was written to the audit trail in the last day, so that
-    this one can be left out. If not, remember this one. `call` is (API key id, route name, target,
-    outcome)."""
+    """Return whether an identical request was already recorded in the audit trail within the last
+    day. If not, remember `call` for next time.
+
+    `call` identifies the request as (API key id, route name, target, outcome).
+    """
     recorded, now_s = environment.recorded_calls, environment.clock()
     if call in recorded and now_s - recorded[call] < REPEAT_S:
         return True

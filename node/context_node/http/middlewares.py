@@ -220,11 +220,11 @@ class Middlewares:
         route: Route,
         admitted: Admitted,
     ) -> Admitted | None:
-        """Make the connection's unsent bytes count towards the client's memory limit.
+        """Count the connection's send buffer towards the client's memory limit.
 
-        The node also limits concurrent requests, and `admitted` is this request's permit to run. It
-        is returned for the caller to release. For streams and long polls, which are mostly idle, it
-        is released at once and None is returned.
+        Returns `admitted`, the request's permit to run, which the caller must release. Streams and
+        long polls are mostly idle and need no permit, so for them this releases it and returns
+        None.
         """
         if not route.is_waiting:
             if connection is not None:

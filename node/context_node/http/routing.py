@@ -154,9 +154,10 @@ class Routes(list[Route]):
     ) -> Callable[[RouteHandler], None]:
         """Return a decorator that registers a handler for `method` and `path`.
 
-        `scope` is the permission required, or None for a public route. `confinement` says how
-        tenants are kept from each other's data. `options` can set any other field of `Route`,
-        including those normally derived from the handler's signature.
+        Args:
+            scope: The permission required, or None for a public route.
+            confinement: How the route isolates tenants. By default, they may not call it.
+            options: Any other fields of `Route`.
         """
         is_admin_write = scope is ADMIN and options.get("is_write", method != "GET")
         is_write = scope is WRITE or is_admin_write

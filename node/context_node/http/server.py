@@ -269,9 +269,11 @@ class ClientConnections:
 
 
 class ClientConnection(asyncio.Protocol, asyncio.Transport):
-    """Sits between one client's socket and aiohttp, and enforces the limits on slow or oversized
-    headers and on unread responses. `create_handler` creates the aiohttp protocol to which it
-    passes the bytes."""
+    """Wraps a client's connection to protect the node from misbehaving clients, such as those that
+    send slow or oversized headers or never read their responses.
+
+    Incoming bytes are passed on to an aiohttp protocol, which `create_handler` creates.
+    """
 
     _socket: asyncio.Transport
 
@@ -285,16 +287,16 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
         """Whether the connection was upgraded to a WebSocket. Its incoming bytes then no longer
         count against the limits on HTTP headers."""
         self.flow: Flow | None = None
-        """The account of how much of the node's memory this client is using, including unsent
-        responses. None for requests without a memory limit, such as health probes."""
+        """Tracks how much memory this connection's client is using, including unsent responses.
+        None if the current request is exempt from memory limits, as health probes are."""
         self.response_bytes = 0
         """The size of the response being sent, or 0 if unknown. A slow client keeps the whole
         response in memory, so this size counts towards that client's memory limit."""
         self._connections = connections
         self._handler = create_handler()
         self._timer: asyncio.TimerHandle | None = None
-        """The timer that will close this connection, or None. It runs while the first request's
-        headers are awaited, and after a malformed request has been rejected."""
+        """The timer that will close this connection, or None. For example, it disconnects a client
+        that is too slow to send its first request's headers."""
         self._is_admitted = False
         self._is_rejected = False
         self._body: StreamReader | None = None
@@ -304,9 +306,9 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
         """The number of bytes received for upcoming requests, whose handlers have not started
         yet."""
         self._pending_requests = 0
-        """The number of requests on this connection that are waiting for their handler to start. It
-        can be too high, because any blank line received is taken for the end of a request's
-        headers."""
+        """An estimate of how many requests on this connection are waiting for their handler to
+        start. Requests are counted by the blank line that ends their headers, so the estimate can
+        be too high."""
         self._last_bytes = b""
         """The last three bytes received from the socket. They are kept to detect the blank line
         that ends the HTTP headers, even if it is split across two reads."""

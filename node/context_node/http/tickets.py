@@ -1,14 +1,14 @@
 """Stream tickets: signed tokens with which a browser can follow one context without an API key.
 
-A browser's `EventSource` cannot set headers, so the ticket goes in the URL. URLs end up in logs, so
-this first ticket expires quickly.
+There are two kinds:
 
-To let the browser reconnect later, the server puts a longer-lived ticket in each event's id, after
-the seq: `17~TICKET`. `EventSource` sends that id back in the `Last-Event-ID` header.
+- A ticket for connecting. It goes in the URL, because `EventSource` cannot set
+  headers. It expires quickly, because URLs end up in logs.
+- A longer-lived ticket for reconnecting. The server puts it in each event's id,
+  which the browser sends back as `Last-Event-ID`.
 
-Access ends one hour (`ACCESS_S`) after the first ticket was issued. It ends sooner if the context
-is permanently deleted, or if the API key that created the ticket is revoked. Nodes do not store
-tickets.
+Access lasts at most one hour in total. It ends sooner if the context is permanently deleted, or if
+the API key that created the ticket is revoked.
 """
 
 import base64
@@ -57,8 +57,11 @@ class Ticket:
 
     @property
     def origin(self) -> tuple[str, str, float]:
-        """An identifier for this access token that stays the same when the token is renewed. It
-        keeps a client from bypassing the limit on streams per token by renewing."""
+        """An identifier that this access token shares with all its renewals.
+
+        Open streams are counted by this identifier, so a client cannot exceed its limit by renewing
+        the token.
+        """
         return self.context_id, self.key_id, self.ends_at
 
 
@@ -158,18 +161,19 @@ def ticket_in(last_event_id: str) -> str:
 class EventIds:
     """Generates the `id:` field of the server-sent events in one stream.
 
-    A browser sends the last id back when it reconnects, so the id is the seq at which to resume.
-    For a browser with a short-lived access token, the id is `SEQ~TOKEN`, which gives it a fresh
-    token to reconnect with.
+    A browser sends the last id back when it reconnects, so the id holds the seq at which to resume.
+    If the browser uses a short-lived access token, a renewed token is appended (`SEQ~TOKEN`),
+    because the original may have expired by then.
     """
 
     def __init__(self, renew: Callable[[], str] | None, last_seq: str) -> None:
-        """Set up the ids for one stream of server-sent events.
+        """Prepare to generate the `id` fields for a stream of server-sent events. A browser sends
+        the last id back when it reconnects.
 
         Args:
-            renew: Returns a fresh access token, which is embedded in each id so that a browser can
-                reconnect. None if the client uses an API key.
-            last_seq: The seq from the client's `Last-Event-ID` header, or "" for a new stream.
+            renew: Returns a fresh access token to embed in an id, which authenticates the
+                reconnection. None if the client uses an API key.
+            last_seq: The seq from the client's `Last-Event-ID` header, or "" if it has none.
         """
         self._renew = renew
         self._last = last_seq.encode()
@@ -178,9 +182,9 @@ class EventIds:
     def for_seq(self, seq: int, is_branch: bool = False) -> bytes:
         """Return the `id` field for a server-sent event about message `seq`.
 
-        Clients resume from this id when they reconnect, so it normally never decreases. Pass
-        `is_branch=True` to rewind it to `seq` when the user switches to another version of an
-        edited chat.
+        The id holds the highest seq sent so far, so that a client can resume there after
+        reconnecting. Pass `is_branch=True` to reset it to `seq` when the chat is rewound, as after
+        an edit.
         """
         # An update to an old message must not make a reconnecting client replay the later ones.
         self._highest = seq if is_branch else max(self._highest, seq)

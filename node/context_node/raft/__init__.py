@@ -222,13 +222,9 @@ def unpack_log_record(record: bytes) -> LogRecord:
 class ConfState:
     """The membership of a Raft group: the ids of its voters and of its non-voting learners.
 
-    Equal memberships always encode to the same bytes. `encode` and `decode` check these rules:
-
-    - Ids are in `[1, 2**64)`.
-    - A group with any members has at least one voter.
-    - No replica is both a voter and a learner.
-    - Only voters can be demoted to learners.
-    - `auto_leave` is false unless a membership change is in progress.
+    Ids are in `[1, 2**64)`. Equal memberships always encode to the same bytes. `encode` and
+    `decode` reject an inconsistent membership, such as one in which a replica is both a voter and a
+    learner.
     """
 
     voters: tuple[int, ...] = ()

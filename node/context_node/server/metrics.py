@@ -424,11 +424,8 @@ def _compactor_metrics(compactors: Compactors, due: DueContexts) -> Iterator[Met
 
 
 def _key_metrics(keyring: KeyRing, rates: KeyRates, shards: ShardDirectory) -> Iterator[Metric]:
-    """Yield request and storage metrics for each API key that has a quota or is limited to a
-    context id prefix.
-
-    Keys with the same metric label are reported as one, with the lowest of their storage limits.
-    """
+    """Yield request and storage metrics for each restricted API key. A key is restricted if it has
+    a quota, or may use only contexts with a certain id prefix."""
     # The last key with a label wins below, so the lowest limit must sort last.
     known = sorted(keyring.identities(), key=lambda key: -(key.storage_bytes or math.inf))
     keys = {keyring.label(key.key_id): key for key in known if key.is_restricted}

@@ -1,7 +1,7 @@
 """The `Node` class, which creates a node's components, connects them, and starts and stops them.
 
-If the Raft log fails because the disk is full or the file is corrupt, the node discards its
-in-memory state and reloads it from disk (rule P10 in docs/internals/rules.md).
+It also recovers from a full disk or a corrupt Raft log, by discarding its in-memory state and
+reloading from disk.
 """
 
 import asyncio
@@ -473,10 +473,10 @@ class Node:
             await self.cluster.connections.stop()
 
     def _log_failed(self, error: BaseException) -> None:
-        """Handle a storage error in the Raft log.
+        """Stop serving requests after a storage error in the Raft log.
 
-        If the disk is full or the log is corrupt, the node reloads its state from disk. Any other
-        error ends the process (see docs/internals/rules.md, P10).
+        If the disk is full or the log is corrupt, the node tries to recover by reloading its state
+        from disk. Any other error ends the process.
         """
         is_full = isinstance(error, DiskFull)
         self.state.close(

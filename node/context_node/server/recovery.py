@@ -81,11 +81,10 @@ class Recovery:
 
     def replace_corrupt_log(self, error: StorageCorrupt) -> bool:
         """Replace a corrupt Raft log with an empty one, so that the node can rejoin its cluster.
-        Return whether the log was replaced.
+        The node loses its replicas, which cannot safely run without their Raft votes and entries.
 
-        The node gives up its replicas, because it has lost their Raft votes and entries (rule P14
-        in docs/internals/rules.md). The log is kept if no other node has the data, or if `error` is
-        about another file.
+        Returns False, and keeps the log, if no other node has the data or if `error` is about
+        another file.
         """
         directory = self.store.directory
         if error.path != directory.log_path:

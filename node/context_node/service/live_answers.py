@@ -1,12 +1,10 @@
-"""Tracks, in a node's memory, the answers that apps are currently streaming.
+"""Tracks, in a node's memory, the unfinished answers (*drafts*) that apps are streaming.
 
-Every replica tracks the saved part of each unfinished answer, called a *draft*.
+An app shows that it is still writing by renewing a *lease* with the shard's leader. After a
+failover, the new leader gives each draft a fresh lease, as etcd does.
 
-To show that it is still writing, the app keeps renewing a *lease*. Only the shard's leader tracks
-leases. After a failover, the new leader gives each draft a fresh lease, as etcd does.
-
-Leases expire by counting one-second ticks, not by the clock. Otherwise, a node that froze for a
-while would expire them before reading the renewals that arrived meanwhile.
+A lease's age is counted in timer ticks instead of clock time. That way, a node that freezes for a
+while does not expire the leases of healthy apps.
 """
 
 import asyncio
@@ -56,8 +54,8 @@ class Lease:
     """
     idle_ticks: int = 0
     seq: int = 0
-    """The seq of the last message that the app has saved while answering a question, such as a tool
-    call or partial text. Before the first save, it is the question's seq."""
+    """The seq of the newest message that the app has saved in reply to a user's question. Until the
+    first save, it is the seq of the question."""
     waiting: set[str] = field(default_factory=set)
     """The app's other workers that are waiting to take over this answer, identified by their lease
     ids. Only one worker may answer a question at a time."""
@@ -159,19 +157,18 @@ class LiveContext:
             del self._waiters[done]
 
     def notify(self) -> None:
-        """Wake the tasks that are waiting for a change in this context's streaming answers, if
-        their condition now holds. Call this after every such change."""
+        """Wake each waiting task whose wait condition has become true. Call this after every change
+        to the context's streaming answers."""
         for done, condition in self._waiters.items():
             if condition():
                 done.set()
 
     def tick(self, *, has_leases: bool) -> list[str]:
         """Advance the context's lease timers by one second, and return the ids of the expired
-        leases.
+        leases. An app keeps renewing a lease while it streams an answer.
 
-        An app keeps renewing a lease while it streams an answer, to show that it is alive.
-        `has_leases=False` selects a longer timeout, for when renewals may not get through, as after
-        a Raft election.
+        Pass `has_leases=False` just after a Raft election. Leases then last longer, which gives
+        apps time to find the new leader.
         """
         for draft in self.drafts.values():
             draft.watched_ticks = max(0, draft.watched_ticks - 1)
@@ -259,8 +256,8 @@ class LiveAnswers:
         """Start tracking a context's unfinished answers, for example after a restart. An untracked
         answer would never time out, so clients could wait for it forever.
 
-        Pass any messages that you have just read as `read`. Unfinished answers that were imported
-        or copied from another chat are found only that way.
+        `read` holds extra messages to check. The context's own list of unfinished answers omits
+        those that were imported or copied from another chat.
         """
         if context.meta.status != ACTIVE:
             return

@@ -61,8 +61,8 @@ async def find_context(
 ) -> tuple[Replica, Context]:
     """Look up a context on this node, and return it with the replica that holds it.
 
-    By default the result reflects every acknowledged write (promise H5 in docs/promises.md). Pass
-    `local=N` to accept a stale copy, provided that its change counter (`version`) has reached N.
+    By default the result reflects every acknowledged write. To allow a stale read, set `local` to
+    the oldest version of the context that is acceptable.
 
     Raises `ContextNotFound` if there is no such context, and `Unavailable` if the replica cannot
     catch up.
@@ -246,11 +246,11 @@ def context_view(
 def window_members(
     meta: ContextMeta, plan: Plan, model: str | None, needs_refill: bool
 ) -> dict[str, Any]:
-    """Return the JSON fields of a window response that describe the model and give warnings, such
-    as that summaries are failing.
+    """Build the `model`, `model_family` and `warnings` fields of a window response. A warning might
+    say that summaries are failing.
 
-    `needs_refill` adds a warning that the window lacks older messages for which there may now be
-    room.
+    With `needs_refill`, also warn that the window may have room for older messages but has not
+    loaded them.
     """
     members, run = model_members(meta.config, model), meta.window.run
     if needs_refill:
@@ -271,10 +271,10 @@ def window_members(
 
 
 def model_members(config: Config, model: str | None = None) -> dict[str, Any]:
-    """Return the fields of a window response that name the context's model and give warnings, such
-    as that the model is unknown.
+    """Build the `model`, `model_family` and `warnings` fields of a window response. A warning might
+    say that the model is unknown.
 
-    If the request asks for a different `model`, the warnings are about that one.
+    Pass `model` to get warnings about that model instead of the context's own.
     """
     names = {"model": config.alias, "model_family": config.model}
     if not config.alias:
@@ -286,11 +286,10 @@ def model_members(config: Config, model: str | None = None) -> dict[str, Any]:
 
 
 def about_model(name: str, token_budget: int, has_own_budget: bool = False) -> dict[str, Any]:
-    """Build the response fields `model_known` and `warnings` for the model `name`. Returns {} if
-    `name` is empty.
+    """Build the response fields `model_known` and `warnings` for the model `name`.
 
-    Warns if `token_budget` exceeds the model's token limit, or if that limit is only a guess. The
-    second warning is skipped if the client chose the budget (`has_own_budget`).
+    The warnings tell the client that `token_budget` may be too large for the model.
+    `has_own_budget` says whether the client chose that budget explicitly.
     """
     if not name:
         return {}

@@ -165,8 +165,10 @@ class NamedPolicies(Operations):
             await self._copy(record)
 
     async def keep_copying(self) -> None:
-        """Periodically copy new and changed policies to the shards that this node leads, until
-        cancelled. A shard could otherwise miss a change made while it had no leader."""
+        """Periodically update the policies in the shards that this node leads, until cancelled.
+
+        Every shard keeps its own copy of each policy, and can miss a change while it has no leader.
+        """
         while True:
             await asyncio.sleep(COPY_INTERVAL_S)
             system = self.shards.held(SYSTEM_SHARD)
@@ -278,8 +280,8 @@ def _check_key(compactor: Compactor | None, keys_dir: Path | None) -> None:
 
 
 def _with_retention_dates(system: Replica, record: PolicyRecord, now_ms: int) -> PolicyRecord:
-    """Return the policy `record`, stamped with when its retention period or its status as the
-    default last changed.
+    """Return the policy `record`, stamped with the current time if it changes how long chats are
+    kept.
 
     Deletion of idle chats is delayed after such a change, which leaves time to undo a mistake.
     """

@@ -91,11 +91,11 @@ def _matches(replica: Replica, wanted: ListFilter, context_id: str) -> bool:
 def _pending(
     replica: Replica, wanted: ListFilter, search: Search, after: Position | None
 ) -> Iterator[Position]:
-    """Yield `(sort value, context id)` for each context with unsaved changes that matches the
-    filter `wanted`, in no particular order.
+    """Find the contexts that match a listing's filter but have unsaved changes, so that a database
+    query could miss them.
 
-    A listing needs these because its database query could miss them. `after` is where the previous
-    page ended.
+    Yields `(sort value, context id)` in no particular order. `after` is where the listing's
+    previous page ended.
     """
     terms, prefix = frozenset(search.terms), wanted.prefix
     for context_id, context in replica.machine.changes.contexts.items():

@@ -1,8 +1,5 @@
-"""Prepares messages for the Raft log by counting their tokens and encoding them.
-
-System instructions and tool definitions are counted here too. Those of a policy need one count per
-tokenizer. To save memory, a shard counts only with the tokenizers that its own contexts use.
-"""
+"""Prepares messages for the Raft log by counting their tokens and encoding them. Also counts the
+tokens of system prompts and tool definitions."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -88,8 +85,7 @@ class MessagePreparer:
             has_key: Whether the request has an idempotency key. If so, the messages are
                 hashed so that a retry can be recognized.
             strategy: The policy's rules, which may ask to compress tool results.
-            tools: The context's tool definitions, as JSON. They are needed to count a
-                message that loads a tool on demand.
+            tools: The context's tool definitions, as JSON, which can affect the counts.
         """
         deferred = NO_COSTS
         if defers(tools) and any(referenced_tools(list(each.parts)) for each in messages):
@@ -207,10 +203,10 @@ async def _count_deferred(tools: bytes, tokenizer: str) -> Mapping[str, int]:
 async def preamble_change(
     old: Preamble, new: Preamble, tokenizer: str, *, recount: bool
 ) -> PreambleChange | None:
-    """Describe how a context's instructions and tools change from `old` to `new`, for use in a Raft
-    command. Returns None if there is nothing to update.
+    """Return the update that changes a context's instructions and tools from `old` to `new`, or
+    None if none is needed.
 
-    The result includes token counts. Those of unchanged text are reused, unless `recount` is true.
+    The update includes token counts. Set `recount` to count unchanged text again too.
     """
     instructions = None if new.instructions == old.instructions else new.instructions
     tools = None if new.tools == old.tools else new.tools
@@ -237,9 +233,8 @@ async def counted_copy(record: PolicyRecord, tokenizers: Iterable[str], at_ms: i
 
 
 async def count_policy(replica: Replica, ref: str | None, tokenizer: str, at_ms: int) -> None:
-    """Ensure that the shard knows how many tokens a policy's instructions and tools take with
-    `tokenizer`. Until then, contexts with that tokenizer cannot use the policy. `ref` is the
-    policy's name."""
+    """Count the tokens in the system prompt and tools of the policy named `ref`, and store the
+    counts in the shard. This must happen once per tokenizer before contexts can use the policy."""
     policy = None if ref is None else replica.machine.policies.get(ref)
     if policy is not None and policy.record.preamble and tokenizer not in policy.sizes:
         accepted(await replica.propose(await counted_copy(policy.record, [tokenizer], at_ms)))
@@ -253,11 +248,14 @@ async def count_open_cuts(
     rules: Rules,
     replaced_id: str | None = None,
 ) -> None:
-    """Replace estimated token counts with exact ones in an answer that is still streaming. Only
-    answers written by release 0.2 have such estimates.
+    """Recount the tokens of an unfinished answer that was written by release 0.2. That release
+    stored estimates where compaction needs exact counts.
 
-    If a message is about to be overwritten anyway, pass its id as `replaced_id` to skip it. Raises
-    `Stale` if the answer grows during the count, and any error of `Replica.propose`.
+    `replaced_id` is the id of a message that the caller is about to overwrite, which needs no
+    recount.
+
+    Raises `Stale` if the answer grows during the count. Errors from `Replica.propose` are passed
+    on.
     """
     context = replica.context(context_id)
     opened = context and context.meta.open_message(context.meta.open_seq)

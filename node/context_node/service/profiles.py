@@ -1,9 +1,8 @@
 """Keeps a user's profile: a short list of facts, such as "Lives in Oslo.", that the model sees at
 the start of each new chat.
 
-A profile is stored as an ordinary context, with one message per fact. Each fact records its
-sources, so that erasing a message also erases the facts learned from it (promise H8 in
-docs/promises.md). A fact that replaces another inherits its sources.
+A profile is stored as an ordinary context, with one message per fact. Erasing a chat message also
+erases the facts learned from it (promise H8 in docs/promises.md).
 """
 
 import asyncio
@@ -56,10 +55,8 @@ class Profiles(Operations):
 
     @read(On.SHARD_REPLICA)
     async def scope_of(self, context_id: str) -> tuple[RecallScope, Source]:
-        """Identify a chat's user and its newest message, as `(user, message reference)`.
-
-        A fact that is remembered from the chat, such as "Lives in Oslo", is saved for that user
-        with that message as its source.
+        """Return `(the chat's user, a reference to the chat's newest message)`. When a fact such as
+        "Lives in Oslo" is remembered, these record whom it is about and where it was learned.
 
         Raises `ContextNotFound` for an unknown chat, and `Unprocessable` if the chat has memory
         turned off.
@@ -75,9 +72,10 @@ class Profiles(Operations):
     @read(On.SHARD_REPLICA)
     async def has_new_erasure(self, context_id: str) -> bool:
         """Return whether a message of this chat has been erased since the user's latest question.
+        Raises `ContextNotFound`.
 
-        If so, the model may have read the erased text, and must not save it as a fact about the
-        user. Raises `ContextNotFound`.
+        While answering, a model can save facts about the user. This check keeps it from saving
+        something that has just been erased.
         """
         history = (await find_context(self.shards, context_id))[1].meta.history
         return any(history.erased_version > version for _, version in history.questions[-1:])
@@ -137,12 +135,14 @@ class Profiles(Operations):
     async def forget(
         self, profile_id: str, scope: RecallScope, id: int, asking: Sequence[Source], actor: Actor
     ) -> None:
-        """Erase a fact that is remembered about a user. Raises `MessageNotFound` if no fact has
-        this `id`.
+        """Erase the fact with this `id` from what is remembered about a user. Raises
+        `MessageNotFound` if there is no such fact.
 
-        To keep the fact from resurfacing, the messages that it was learned from are hidden from
-        searches in the user's other chats. The same goes for `asking`, the messages in which the
-        user asked to forget it.
+        To keep the fact from resurfacing, these messages are also hidden from the user's other
+        chats:
+
+        - those from which the fact was learned;
+        - those in which the user asked to forget it (`asking`).
         """
         async with self._turns.setdefault(profile_id, asyncio.Lock()):
             entries = await self.entries(profile_id)
@@ -169,12 +169,12 @@ class Profiles(Operations):
         asking: Sequence[Source],
         actor: Actor,
     ) -> None:
-        """Take back a newly saved fact about a user (`entry`) if its sources were erased while it
-        was being saved.
+        """Check that a newly saved fact about a user (`entry`) is not based on data that was erased
+        meanwhile. If it is, erase the fact too and raise `Unprocessable`.
 
-        The sources are the facts that it replaces (`old`) and the chat where it was learned
-        (`asking`). The new fact could repeat their text, so it is erased too and `Unprocessable` is
-        raised.
+        Args:
+            old: The facts that `entry` replaces.
+            asking: The chat in which the fact was learned.
         """
         kept = await self.entries(profile_id)
         is_lost = any(each not in kept for each in old)

@@ -159,10 +159,10 @@ class OperationRouter:
     async def run(
         self, operation: _Operation, group: Operations, arguments: tuple[Any, ...]
     ) -> Any:
-        """Call a service method on the node that must handle it: this node if possible, and
-        otherwise usually the shard's leader. `group` is the object that the method belongs to.
+        """Call the method `operation` of the service object `group`. If this node cannot handle the
+        call, forward it to one that can, usually the shard's leader.
 
-        Raises the method's errors and those of `Endpoint.call_leader`.
+        Raises the method's own errors, or those of `Endpoint.call_leader` if forwarding fails.
         """
         if operation.on is On.NODE:
             return await self.endpoint.call(arguments[0], operation.call, None, *arguments)
@@ -236,8 +236,8 @@ class Proposer:
 
     def __init__(self) -> None:
         self._retrying: dict[str, asyncio.Event] = {}
-        """A lock for each context id, released by setting the event. A write that keeps losing
-        races with other writes takes the lock, so that they wait until it is done."""
+        """The ids of the contexts on which a write is being retried after repeated conflicts. Other
+        writes to such a context wait for its event, so that the retry can succeed."""
 
     async def repeat(self, name: str, attempt: Callable[[], Awaitable[Result]]) -> Result:
         """Call `attempt` to write to the context `name`, and return its result.

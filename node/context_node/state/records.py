@@ -44,11 +44,11 @@ def record_encoder(kind: Any) -> Callable[[Any], bytes]:
 
 
 def _find_added_fields(kind: Any, added: dict[type, list[Any]]) -> bool:
-    """Return whether the type `kind`, or any struct nested in it, has fields that older releases do
-    not know.
+    """Find the struct fields that older releases do not know, so that the encoder can omit them
+    when unused.
 
-    Each such struct is entered in `added` with the defaults of its own new fields, if any. The
-    encoder uses this to omit new fields that are unused.
+    Searches the type `kind` recursively, and returns whether it found any. Fills `added` with
+    `{struct class: defaults of its new fields}`.
     """
     if not isinstance(kind, inspect.StructType | inspect.NamedTupleType):
         members = msgspec.structs.astuple(kind) if isinstance(kind, inspect.Type) else kind

@@ -108,13 +108,13 @@ def segments(extents: Sequence[Extent], last_seq: int) -> list[Segment]:
 def _fill(
     result: list[Segment], covers: list[tuple[int, int]], first: int, last: int
 ) -> list[tuple[int, int]]:
-    """Append segments to `result` that say what became of the messages `first` to `last`, which are
-    not in the window.
+    """Label the seqs `first` to `last`, which have left the window, as summarized or dropped.
+    Appends the labelled ranges to `result`.
 
-    `covers` lists the seq ranges that were summarized. For messages 1 to 9 and `covers=[(1, 5)]`,
-    this appends a `summary` for 1 to 5 and a `gap` for 6 to 9.
+    `covers` lists the summarized ranges. For example, seqs 1-9 with `covers=[(1, 5)]` give
+    `summary` 1-5 and `gap` 6-9.
 
-    Returns the ranges in `covers` that extend past `last`.
+    Returns the ranges in `covers` that extend past `last`, for the next call.
     """
     reached = first - 1
     used = 0

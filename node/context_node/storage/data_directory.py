@@ -1,14 +1,12 @@
 """Manages the files in a node's data directory.
 
-- `log.db` is the Raft log of all shards.
-- `state/SHARD-GENERATION.db` is one shard's database. GENERATION is a random id that changes
-  when a Raft snapshot replaces the database.
+- `log.db` is the Raft log of all shards. It also records each shard's database file.
+- `state/SHARD-GENERATION.db` is one shard's database. GENERATION is a random id that
+  changes when a Raft snapshot replaces the database.
 
-The log lists each shard's current database. A database must be fsynced before it is listed.
-Unlisted databases are leftovers from a crash, and are deleted at startup.
-
-If the log is corrupt, the databases may be the last copy of their data. They are then kept until
-the cluster has replaced this node's replicas.
+A database must be fsynced before `log.db` refers to it. At startup, databases that it does not
+refer to are deleted. This cleanup is put off if `log.db` is corrupt, because they may hold the last
+copy of their data.
 """
 
 import logging
@@ -173,8 +171,8 @@ class DataDirectory:
     def clear(self) -> None:
         """Delete all of the node's data.
 
-        The Raft log goes last. If the node crashes halfway, it therefore still finds the log at
-        startup, and finishes the deletion.
+        The Raft log is deleted last, because the node needs it to resume the deletion after a
+        crash.
         """
         disk, folder = self.disk, self.path
         for name in disk.names_in(self._state_dir):

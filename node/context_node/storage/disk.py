@@ -2,10 +2,9 @@
 
 - `DiskAccess` makes the file system calls that do not go through SQLite.
 - `Worker` runs blocking disk jobs in a thread, at a third of the overhead of
-  `run_in_executor`. Frequent fsyncs use a native thread to avoid the GIL.
-- `DiskSpace` tracks free space. Writes are refused before the disk is full, so that
-  the node can still checkpoint, wipe deleted data and restart.
-- `DiskWatch` detects a slow disk, which would delay every shard that the node leads.
+  `run_in_executor`.
+- `DiskSpace` tracks free space, so that writes are refused before the disk is full.
+- `DiskWatch` detects a slow disk.
 """
 
 import asyncio
@@ -32,10 +31,10 @@ logger = logging.getLogger("contextstore.node")
 
 _REWRITE_CHUNK_BYTES: Final = 1 << 20
 _DATA_NAMES: Final = ("log.db", "state", "ticket.", ".space-probe", "ballast", "lost+found")
-"""The prefixes of the file names that are expected in a node's data directory.
+"""The prefixes of the file names that belong in a node's data directory.
 
-The node makes the directory private only if all names match, to avoid locking out another program
-that uses it.
+Any other file suggests that another program shares the directory, so the node does not tighten the
+directory's permissions.
 """
 
 Outcome = Callable[[Any, BaseException | None], None]
@@ -400,9 +399,9 @@ class DiskSpace:
         reserve for maintenance and the space needed by writes in progress. It is negative if the
         disk is full."""
         self.overdraft_bytes = 0.0
-        """How many bytes of the disk's maintenance reserve may be used for small writes. On a
-        nearly full disk, this lets small writes succeed for a while after large ones are
-        refused."""
+        """How many bytes small writes may borrow from the disk space that is set aside for
+        maintenance. On a nearly full disk, they can then continue for a while after large writes
+        are refused."""
         self.charged_bytes = 0
         """A running estimate of the disk space, in bytes, taken by all writes since the node
         started."""

@@ -1,17 +1,16 @@
-"""The version of the on-disk data format, and the migrations between versions.
+"""The version of the stored data format, and the migrations between versions.
 
-One version number covers all SQLite tables, and the encoding of the values in them, in backups and
-in the archive. To change any of these, add a `Migration`, or `tests/releases` will fail.
+Add a `Migration` whenever you change a SQLite table or the encoding of a stored value.
 
-A database is migrated when it is opened. This takes one transaction, so a crash leaves either the
-old or the new format.
+A database is migrated when it is opened, in one transaction. It also stores the SQL that undoes the
+migration, so that an older release can still open it.
 
-Each database also stores the SQL that undoes its migrations. An older release can therefore still
-open it, whether to roll back an unfinished upgrade or to install a snapshot from an upgraded node.
+Backups and the archive are never migrated, so old values must stay readable:
 
-Backups and the archive are never migrated, so old values must stay readable. A stored struct may
-only gain fields at its end, with defaults. A new field must keep its default until all nodes
-support it (see `state/shard/commands.py`), and is not written until then (see `state/records.py`).
+- Add fields only at the end of a stored struct, and give them defaults.
+- Leave a new field at its default until all nodes support it.
+
+See also `state/shard/commands.py` and `state/records.py`.
 """
 
 import logging
@@ -63,8 +62,8 @@ DATA_FORMAT: Final = FIRST_FORMAT + len(MIGRATIONS)
 ROOTS_MAX: Final = 128
 """The maximum number of tables and indexes that one upgrade may add to a database.
 
-A spare page is written for each before migrating. SQLite reads a new table's first page before
-writing it, and a page that was never written would fail our checksum test.
+This many blank pages are written before migrating, so that each new table starts on a page with a
+valid checksum. That is needed because SQLite reads the page before it first writes to it.
 """
 
 LOG_SCRIPTS: Final = [migration.log for migration in MIGRATIONS]

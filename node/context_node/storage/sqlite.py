@@ -102,8 +102,9 @@ class CommitMark:
         self.check_file()
 
     def check_file(self) -> None:
-        """Raise `StorageCorrupt` if a database that had commits is missing or empty. SQLite would
-        silently create a new database, and delete the old WAL."""
+        """Raise `StorageCorrupt` if the database file is missing or empty although data was written
+        to it. Without this check, SQLite would silently start a new database and delete the old
+        WAL."""
         if self._commits and not self._disk.size(self._database):
             raise StorageCorrupt(self._database, "open", "the file is missing or empty")
 
@@ -159,8 +160,8 @@ class CommitMark:
         Returns False if a reader blocked the checkpoint. Raises `StorageCorrupt` if the database or
         its WAL is missing.
 
-        Call this only between transactions. The last transaction must have called `count()`,
-        because this also saves the number of commits to a separate file, to detect data loss.
+        Call this only between transactions. The last transaction must have called `count()`, which
+        updates the counter used to detect lost commits.
         """
         self.check_file()
         try:
@@ -209,8 +210,8 @@ def open_database(path: str, options: DatabaseOptions) -> tuple[apsw.Connection,
     """Open or create the SQLite database at `path`. The caller must hold `DiskAccess.lock` on the
     data directory.
 
-    Returns a connection, which the caller must close, and a `CommitMark`, which detects lost
-    commits. Always checkpoint through `CommitMark.checkpoint`.
+    Returns `(connection, mark)`. The caller must close the connection. The mark counts commits in a
+    separate file, to detect data loss. Always use `mark.checkpoint` for WAL checkpoints.
 
     Raises `RuntimeError` if SQLite is too old, and `StorageError` if the file cannot be opened, is
     not a database or is locked.
@@ -245,9 +246,10 @@ def connect(path: str, disk: DiskAccess, statements: int = 4) -> apsw.Connection
 
 
 def open_second_connection(path: str, disk: DiskAccess) -> apsw.Connection:
-    """Open an additional connection to an already open database, for use in a worker thread. The
-    database must not be in exclusive locking mode. The new connection has SQLite's `secure_delete`
-    on. Raises `apsw.Error`."""
+    """Open another connection to an already open database, for use in a worker thread.
+
+    The database must not be in exclusive locking mode. Raises `apsw.Error`.
+    """
     connection = connect(path, disk, statements=16)
     connection.set_busy_timeout(0)
     connection.wal_autocheckpoint(0)

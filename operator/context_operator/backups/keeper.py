@@ -206,8 +206,11 @@ class BackupKeeper:
     async def _follow_schedule(
         self, cluster: Cluster, found: Sequence[Object], backups: Sequence[Backup]
     ) -> None:
-        """Create a ContextBackup if the backup schedule says that one is due. The schedule's
-        CronJob signals this by creating a suspended Job, which is deleted here."""
+        """Start a scheduled backup if one is due, by creating a ContextBackup resource.
+
+        A CronJob serves as the timer: at each scheduled time, it creates a Job that never runs.
+        This method looks for that Job in `found`, and replaces it with the ContextBackup.
+        """
         # Leaving the Job in place makes the CronJob skip its next runs, so backups do not pile up.
         if any(_is_scheduled(one) and not backup_status.has_ended(one) for one in backups):
             return

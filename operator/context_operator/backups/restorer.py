@@ -140,8 +140,8 @@ class Restorer:
         """Request a restore from backup if a ContextCluster was recreated with empty volumes.
         Returns whether a restore was requested.
 
-        This happens when a tool such as Velero brings back the Kubernetes objects but not the data.
-        The restored cluster gets a new id.
+        For example, a tool such as Velero may have brought back the Kubernetes objects without the
+        data.
         """
         meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
         # If this same resource has served data before, its volumes may still exist somewhere. That

@@ -14,16 +14,14 @@ from context_operator.resources.spec import Cluster
 async def read_keys(
     kube: KubeClient, cluster: Cluster, issued: Collection[str], *, has_begun: bool, news: list[str]
 ) -> list[str]:
-    """Read the clients' API keys from their Secrets, and return them as lines for the nodes' key
-    file.
+    """Read the clients' API keys from Kubernetes Secrets, in the one-line format that nodes load.
 
-    The operator can generate one key, and the user can supply more. Raises `Unusable` if the keys
-    are invalid, and `KubeError` if a request fails.
+    Raises `Unusable` if the keys are invalid, and `KubeError` if a request fails.
 
     Args:
-        issued: The key ids already taken by ContextKey resources.
+        issued: The key ids that are already in use elsewhere.
         has_begun: Whether the cluster has run before.
-        news: Receives a warning if the generated key was lost and has been replaced.
+        news: A list to which warnings are appended, such as that a lost key was replaced.
     """
     auth = cluster.spec.auth
     generated: dict[str, str] = {}
@@ -84,7 +82,8 @@ def revocations(
     Args:
         before: The lines of the old key file.
         after: The lines of the new key file.
-        issued: The ids of the keys that the notice should label as a ContextKey.
+        issued: The ids of the keys that were requested through ContextKey resources.
+        operator_key: The operator's own API key, which is not reported.
     """
     valid = {(key.id, key.hash) for key in map(identity.parse_line, after) if key.active}
     return [

@@ -1,15 +1,11 @@
 """Issues API keys to apps. An app requests a key with a ContextKey resource, and receives it in a
-Secret.
+Secret. Deleting the ContextKey revokes the key.
 
 The operator first records the key's id in the ContextKey's status, then sends the key to the nodes,
 and finally writes the Secret.
 
-Deleting a ContextKey revokes its key. No deletion can be missed, because the nodes' list of keys is
-always rebuilt from the ContextKeys that exist.
-
-The operator never changes a Secret that someone else owns. A Secret can also have no owner, for
-example after a namespace is restored. The operator takes it over only if it matches a hash in the
-ContextKey's annotations.
+A Secret that belongs to someone else is never changed. An ownerless one, such as a Secret restored
+from a backup, is adopted only if it matches a hash saved on the ContextKey.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -110,10 +106,10 @@ class ContextKeyKeeper:
         self, cluster: Cluster, operator_key: str, before: Mapping[str, str], others: Sequence[str]
     ) -> list[str]:
         """Prepare the API keys that apps have requested with ContextKey resources. Returns one line
-        per key, in the format of the nodes' API key file.
+        per key, for the file from which the nodes load their keys.
 
         Args:
-            before: The lines that the file now has for ContextKeys, by key id.
+            before: The previous lines for these keys, by key id.
             others: The lines for all other client keys, whose ids must not be reused.
         """
         keys = await list_keys(self._kube, cluster.metadata.namespace, cluster.metadata.name)
@@ -162,8 +158,8 @@ class ContextKeyKeeper:
         """Create, reuse or rotate the API key that a ContextKey resource asks for, and update the
         resource's status.
 
-        `before` holds the current lines of the file that lists the cluster's accepted API keys, by
-        key id.
+        Nodes read their API keys from a file with one line per key. `before` holds the existing
+        lines, by key id. The result includes the API key and its new lines.
         """
         secret, now = await self._read_secret(key, key.secret_name), self._now()
         # A hash without a status means a restored resource, whose Secret may still be on its way.
@@ -202,11 +198,11 @@ class ContextKeyKeeper:
     async def _given(
         self, key: ContextKey, published: Mapping[str, str]
     ) -> tuple[str, Diagnosis | None]:
-        """Read a user-supplied API key from the Secret named in `spec.keySecretRef`. Returns `(API
-        key, None)`, or `("", problem)` if it is unusable.
+        """Read a user-supplied API key from the Secret named in `spec.keySecretRef`.
 
-        API keys have the form `cs_ID_SECRET`, and an id cannot be reused with a new secret. To
-        check that, `published` maps the ids already issued to their keys' hashes.
+        Returns `(API key, None)`, or `("", problem)` if the key is unusable. `published` maps the
+        ids of existing keys to their hashes, so that a different key with the same id can be
+        refused.
         """
         if (ref := key.spec.key_secret_ref) is None:
             return "", None
@@ -419,11 +415,14 @@ def _conflict(cluster: Cluster, key: ContextKey, secret: Object | None) -> Diagn
 def _published(
     key: ContextKey, secret: Object | None, held: str
 ) -> tuple[context_key.KeyStatus, dict[str, str]]:
-    """Read from an app's Secret which API keys the app has been given. `held` is the API key that
-    the Secret contains now.
+    """Find out which API keys an app has been given, by reading its Secret. `held` is the plaintext
+    key in that Secret.
 
-    Returns the ContextKey's status, and `{key id: key hash}` for the current and previous API keys.
-    The dict is empty if the Secret is missing or forged.
+    Returns a pair:
+
+    - the status of the ContextKey resource `key`, rebuilt from the Secret if it was lost;
+    - `{key id: key hash}` for the app's current and previous keys. This is empty if the
+      Secret is missing or was not written by the operator.
     """
     status, trusted = key.status, key.metadata.annotations.get(names.SECRET_HASH)
     if secret is None or (record := context_key.read_record(key, secret)) is None:

@@ -162,12 +162,12 @@ class CredentialKeeper:
     # --- secrets and keys ---------------------------------------------------------------------
 
     async def _secret(self, cluster: Cluster, has_begun: bool) -> str:
-        """Return the operator's API key from its Kubernetes Secret, generating the key if it is
-        missing.
+        """Return the operator's API key from its Kubernetes Secret, creating the key or the Secret
+        if needed.
 
-        The Secret also holds `cluster-secret`, with which nodes authenticate each other. That entry
-        is generated only for a new cluster. If it is missing once the cluster has started
-        (`has_begun`), `Unusable` is raised.
+        The same Secret holds the password that the nodes share. Running nodes would reject a new
+        password, so this raises `Unusable` if it is missing after the cluster has started
+        (`has_begun`).
         """
         meta = cluster.metadata
         name = names.secrets(meta.name)
@@ -206,12 +206,11 @@ class CredentialKeeper:
             await self._kube.patch("Secret", cluster.metadata.namespace, name, body)
 
     async def rotate_secret(self, cluster: Cluster, accepted: Collection[tuple[str, ...]]) -> str:
-        """Take the next step in rotating the secret with which nodes authenticate each other, if
-        the user has requested a rotation. Returns a description of the step, or "" if none was
-        taken.
+        """Take the next step in a requested rotation of the nodes' shared secret. Nodes first
+        accept both the old and the new secret, and then only the new one.
 
-        `accepted` has one tuple per node, with the fingerprints of the secrets that the node
-        accepts. The tuple is empty if the node does not respond.
+        `accepted` lists the fingerprints of each node's current secrets, or `()` for an unreachable
+        node. Returns a description of the step, or "" if none was taken.
         """
         wish = cluster.metadata.annotations.get(names.ROTATE_SECRET)
         if not accepted:

@@ -85,8 +85,8 @@ def stored_fields(result: Object) -> Object:
 def pruned(backups: Sequence[Backup], removed: Sequence[str]) -> list[Backup]:
     """Return the ContextBackup resources whose data has been deleted from storage.
 
-    These are the backups named in `removed`, plus all older ones with the same cluster and
-    destination. `backups` must be sorted oldest first.
+    `removed` names the backups that were just deleted. Older backups of the same cluster in the
+    same storage are assumed to be gone too. `backups` must be sorted oldest first.
     """
     gone: list[Backup] = []
     series: list[object] = []
@@ -112,11 +112,11 @@ def to_seconds(time: str) -> str:
 
 
 def erasure_fields(state: job_state.JobState, created_at: str, destination: str) -> Object:
-    """Convert the outcome of an erasure Job to fields of a ContextCluster's `status.backup`.
-    Returns {} while the Job is running.
+    """Return the `status.backup` fields that report the outcome of an erasure Job, or {} while it
+    is running.
 
-    An erasure Job writes a list of erased chats and messages to the backup storage, so that a
-    restore cannot bring them back.
+    That Job saves a list of erased chats and messages next to the backups, so that a restore cannot
+    bring the erased data back.
     """
     tried = {"erasuresTriedAt": created_at}
     match state:
@@ -138,8 +138,8 @@ def summarize(
     """Summarize a cluster's backups for its status: the last success, the last failure, and the
     `BackupHealthy` condition.
 
-    `erasures` holds further status fields to include. They come from the Job that backs up the list
-    of erased data.
+    The log of erased data is backed up separately. Its status fields are passed in `erasures`, and
+    copied into the result.
     """
     # A cluster that has started over under a new id must not claim its predecessor's backups.
     is_same = observed.cluster_id in ("", cluster.status.get("clusterId"))
@@ -203,10 +203,10 @@ def _condition(
 
 
 def _restores_another(cluster: Cluster, where: str) -> bool:
-    """Return whether a restored cluster's `spec.bootstrap.fromBackup` points to anything but its
-    own newest backup. If so, recreating the cluster would load outdated data.
+    """Return whether recreating this cluster from its spec would restore outdated data.
 
-    `where` is the location to which the cluster now backs up.
+    This happens after a restore if `spec.bootstrap.fromBackup` still names a specific backup, or an
+    old location. `where` is the location of the cluster's current backups.
     """
     wished, source = cluster.spec.bootstrap.from_backup, restore_source(cluster)
     if wished is None or "finishedAt" not in (cluster.status.get("restore") or {}):

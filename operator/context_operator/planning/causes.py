@@ -1,8 +1,7 @@
-"""Explains why a pod does not run, with Kubernetes' error message and advice for the user.
+"""Explains why a pod is not running, with Kubernetes' error message and advice for the user.
 
-Kubernetes retries forever, so only time shows whether a problem is permanent. Each kind of problem
-has a delay before it appears in the cluster's status, and a longer one before the user is asked to
-act.
+Many problems go away when Kubernetes retries. A problem is therefore reported only after it has
+lasted a while. If it lasts longer still, the user is asked to act.
 """
 
 import math

@@ -1,8 +1,8 @@
-"""Decides what to do about lost machines, and about machines that run too many of a cluster's pods.
+"""Decides what to do when a Kubernetes machine fails, or runs too many of a cluster's pods.
 
-A lost node's replicas are rebuilt on the remaining nodes if possible. Otherwise its pod restarts on
-a spare machine, with an empty volume. Until there is a spare machine, the old volume is kept in
-case the lost machine returns.
+If a pod's machine fails, the pod's data is rebuilt on the other pods where possible. Otherwise the
+pod restarts on a spare machine, with an empty volume. Its old volume is kept until a spare is
+found, in case the failed machine returns.
 """
 
 from collections import Counter
@@ -82,10 +82,10 @@ def needs_machine(desired: Desired, observed: Observed) -> int | None:
 
 
 def is_safe_without(shard: ShardView, number: int, *, is_alive: bool) -> bool:
-    """Return whether a shard would keep its quorum if the data of node `number` were deleted.
+    """Return whether it is safe for a shard to lose its data on node `number`.
 
-    For a dead node, a majority of up-to-date voters is enough. For a running node (`is_alive`), all
-    other voters must be up to date.
+    The up-to-date voting replicas on other nodes must form a quorum. If the node is still running
+    (`is_alive`), the rule is stricter: all other voting replicas must be up to date.
     """
     voters = [one for one in shard.replicas if one.is_voter]
     if all(one.node != number for one in voters):

@@ -85,11 +85,11 @@ class Pod:
     is_volume_stranded: bool = False
     """Whether the pod cannot be scheduled because no remaining machine can reach its volume."""
     staying: str = ""
-    """Marks a pod that was created during a scale-down. The value is the target number of pods,
-    such as "3". Empty for other pods.
+    """If this pod was created during a scale-down, the cluster's target size, such as "3".
+    Otherwise empty.
 
-    A scale-down may move pods to less crowded machines by recreating them. The mark keeps a pod
-    from being moved twice.
+    A scale-down may recreate pods to spread them over more machines. This field keeps the operator
+    from recreating the same pod twice.
     """
     image: str = ""
 

@@ -361,8 +361,8 @@ class RunningCluster:
     def _is_stuck(self, pod: Pod) -> bool:
         """Return whether a rolling update should restart an unready pod instead of waiting for it.
 
-        This lets a corrected configuration replace one with which no pod is ready. For safety, the
-        voting replicas on all other nodes must be up to date.
+        A pod with a broken configuration never becomes ready, so waiting would block the fix. For
+        safety, the voting replicas on all other nodes must be up to date.
         """
         member = self._current.get(pod.ordinal)
         # The settings are suspect if no pod that has them is ready.

@@ -196,8 +196,8 @@ def merged(
 def _worse(stall: Diagnosis | None, fault: Diagnosis | None) -> Diagnosis | None:
     """Choose which of two problems to show in the cluster's `Ready` condition.
 
-    `stall` is a problem that only the user can fix, and `fault` is a health problem. Prefer
-    `stall`, whose message says what to do, unless `fault` is a lost quorum.
+    `fault` is a health problem, and `stall` is a problem that only the user can fix. A lost quorum
+    ranks first, then `stall`, then any other fault.
     """
     return fault if fault is not None and fault.reason == "QuorumLost" else stall or fault
 

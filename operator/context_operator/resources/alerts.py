@@ -264,9 +264,11 @@ def gateway_faults(matchers: str) -> GatewayFaults:
 
 
 def operator_down(matchers: str) -> str:
-    """Build a PromQL query that returns a result when the operator has stopped reconciling the
-    cluster selected by `matchers`. The query stays empty unless Prometheus has seen the operator's
-    metrics within the last day."""
+    """Build the PromQL for an alert that fires when the operator stops reconciling a cluster.
+    `matchers` are the label matchers that select the cluster.
+
+    The alert fires only if Prometheus has scraped the operator within the last day.
+    """
     reconciled = f"contextstore_operator_cluster_reconciled{{{matchers}}}"
     return f"group(present_over_time({reconciled}[1d])) unless on () {reconciled} == 1"
 

@@ -137,11 +137,8 @@ def _schedule(cluster: Cluster, wished: BackupSpec, image: str, assigns_user: bo
 def _erasures(
     cluster: Cluster, wished: BackupSpec, image: str, is_tls: bool, assigns_user: bool
 ) -> Object:
-    """Build the spec of the CronJob that records erasures in the backup storage. A restore uses
-    these records to avoid bringing erased data back.
-
-    The CronJob also checks whether another cluster is backing up to the same location.
-    """
+    """Build the spec of the CronJob that saves a list of erased data next to the backups. A restore
+    uses the list to avoid bringing that data back."""
     meta, where = cluster.metadata, location(wished.destination)
     status = cluster.status.get("backup") or {}
     is_alone = status.get("checkedDestination") == where and not status.get("otherClusters")

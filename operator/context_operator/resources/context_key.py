@@ -1,11 +1,8 @@
 """The ContextKey resource, with which an app requests an API key and receives it in a Secret. This
 module also generates and rotates those keys.
 
-A new key goes to the nodes before the app, so that it works on arrival. Keys are derived from their
-id and the operator's own API key, so nothing secret has to be stored between the two steps.
-
-Restoring a namespace from a backup loses a ContextKey's status, so the Secret holds a copy. To
-detect a forged copy, its hash is kept in an annotation on the ContextKey.
+The nodes always get a new key first, so that it already works when the app receives it. The
+operator need not store the key meanwhile, because it can derive it again from its own API key.
 """
 
 import hashlib
@@ -95,10 +92,10 @@ UnixSeconds = Annotated[int, msgspec.Meta(ge=0, le=2**35)]
 
 
 class Record(msgspec.Struct, frozen=True):
-    """The rotation history of an app's API key, stored in an annotation on its Secret.
+    """The rotation history of an app's API key.
 
-    The ContextKey resource has the same data in its status, but a status does not survive restoring
-    the namespace from a backup.
+    It is stored in an annotation on the key's Secret. Unlike a resource's status, an annotation
+    survives when the namespace is restored from a backup.
     """
 
     name: str
@@ -127,19 +124,20 @@ class ContextKey(msgspec.Struct, frozen=True):
         return f"{identity.CONTEXT_KEY_ID}-{identity.short_hash(self.metadata.uid)}-"
 
     def valid_until(self, previous: PreviousKey, now: str) -> datetime:
-        """Return when an API key that was rotated out stops working: `spec.gracePeriod` after the
-        app's Secret got the new key. If the Secret does not have the new key yet, the period is
-        counted from `now`."""
+        """Return when the previous API key stops working after a rotation.
+
+        It stays valid for `spec.gracePeriod` after the new key is written to the app's Secret. If
+        that write is still pending, the period is counted from `now`.
+        """
         grace = timedelta(seconds=parse_duration_s(self.spec.grace_period))
         return datetime.fromisoformat(previous.replaced_at or now) + grace
 
 
 def rotated(key: ContextKey, given: str, now: str) -> KeyStatus:
-    """Compute which API keys are valid for a ContextKey resource, and return them as its new
-    status.
+    """Return a ContextKey's new status, which lists the ids of its valid API keys.
 
-    If the user has requested a rotation, a new key id becomes current, and the old one stays valid
-    for a grace period. `given` is a user-supplied key to use instead of a generated one, or "".
+    After a key rotation, the previous key stays in the list for a grace period. `given` is the API
+    key that the user has supplied, or "" if the operator generates one.
     """
     status, spec = key.status, key.spec
     key_id = id_and_hash(given)[0] or status.key_id
@@ -167,9 +165,12 @@ def id_and_hash(plain: str) -> tuple[str, str]:
 def plain(key_id: str, known_hash: str, held: str, operator_key: str) -> str:
     """Recover the plaintext of an app's API key, or return "" if that is impossible.
 
-    `held` is the value in the app's Kubernetes Secret. It is returned if it matches `key_id` and
-    `known_hash`. Otherwise, if the operator generated the key, it is recomputed from the operator's
-    own API key, `operator_key`.
+    Args:
+        key_id: The id of the key to recover.
+        known_hash: The hash of that key.
+        held: The key now in the app's Kubernetes Secret. Returned if it matches.
+        operator_key: The operator's own API key. Generated keys are derived from it, so
+            they can be computed again.
     """
     # Preferring the stored key keeps it valid even after the operator's key has changed.
     if key_id and id_and_hash(held) == (key_id, known_hash):
@@ -180,11 +181,11 @@ def plain(key_id: str, known_hash: str, held: str, operator_key: str) -> str:
 
 
 def record(key: ContextKey, hashes: dict[str, str]) -> Record:
-    """Build the history of an app's rotated API keys: each old key's hash, and when it was
+    """Build a ContextKey's rotation history: the hash of each old API key, and when that key was
     replaced.
 
-    The history is saved on the app's Secret, as a backup of the ContextKey resource's status.
-    `hashes` maps key ids to hashes. Every old key must have `replaced_at` set.
+    The history is saved on the app's Secret, in case the resource's status is lost. `hashes` maps
+    key ids to hashes. Every old key must have `replaced_at` set.
     """
     previous = {
         one.key_id: (hashes[one.key_id], int(datetime.fromisoformat(one.replaced_at).timestamp()))
@@ -208,11 +209,10 @@ def read_record(key: ContextKey, found: Object) -> Record | None:
 
 
 def secret_hash(kept: Record, held: str) -> str:
-    """Hash the contents of the Secret that gives an app its API key: the key (`held`) and its
-    rotation history (`kept`).
+    """Hash the contents of an app's API key Secret: the key (`held`) and its rotation history
+    (`kept`).
 
-    The operator saves this hash to tell its own Secret from a forged one, for example after a
-    namespace is restored from a backup.
+    The operator saves this hash so that it can later detect a forged Secret.
     """
     return hashlib.sha256(msgspec.json.encode((kept, held))).hexdigest()
 

@@ -35,8 +35,11 @@ a dashboard generated for one specific cluster, the operator replaces it with a 
 BACKUP_AGE_MAX = (
     f"(max({alerts.BACKUP_AGE_MAX}{{{CHOSEN}}}) or vector({alerts.BACKUP_AGE_S_DEFAULT}))"
 )
-"""The PromQL expression for the age at which a backup is overdue. The operator finds this text in
-the Grafana dashboard's template, and replaces it with the cluster's own limit."""
+"""The PromQL expression for the age at which a backup is overdue.
+
+It must match the Grafana dashboard's template exactly, because the operator replaces it there with
+each cluster's own limit.
+"""
 
 
 def config_map(cluster: Cluster) -> Object:

@@ -46,10 +46,10 @@ def identity(cluster: Cluster, cluster_id: str, is_bootstrapped: bool) -> Object
 
 
 def default_image(cluster: Cluster, known: Object) -> str:
-    """Return the container image for a cluster whose spec does not name one.
+    """Return the container image to use if the cluster's spec names none, or "" if no default has
+    been saved.
 
-    The operator has saved this default in the ConfigMap `known`, or else in the cluster's status.
-    Returns "" if neither has it.
+    The default is looked up in the ConfigMap `known`, and then in the cluster's status.
     """
     data = known.get("data") or {}
     return str(data.get(names.DEFAULT_IMAGE) or cluster.status.get(names.DEFAULT_IMAGE, ""))
@@ -164,8 +164,12 @@ class BadKeys(Exception):
 
 
 def key_line(name: str, plain: str) -> str:
-    """Convert a plaintext API key, `cs_ID_SECRET` or `cs_ID_SECRET=read+admin`, to the JSON line
-    with its hash and permissions that the nodes read. Raises `BadKeys` if the key is malformed."""
+    """Convert a plaintext API key to a line of the nodes' key file. The line is JSON, with the
+    key's hash and permissions.
+
+    `plain` looks like `cs_ID_SECRET`, or `cs_ID_SECRET=read+admin` to set permissions. Raises
+    `BadKeys` if it is malformed.
+    """
     secret, _, listed = plain.strip().partition("=")
     match = KEY.fullmatch(secret)
     if match is None:
@@ -198,8 +202,8 @@ def parse_line(line: str) -> StoredKey:
 
 
 def client_lines(file: str) -> list[str]:
-    """Find the API keys that the operator generated for clients by default. `file` is the text of
-    the nodes' key file, and the matching lines are returned."""
+    """Return the lines of the nodes' key file that hold a default API key, which the operator
+    generates for apps. `file` is the file's text."""
     return [
         line
         for line in file.splitlines()
@@ -209,10 +213,11 @@ def client_lines(file: str) -> list[str]:
 
 
 def with_operator(lines: Sequence[str], operator_key: str) -> list[str]:
-    """Add API keys for the operator and the backup Jobs to the `lines` of the nodes' key file.
+    """Return the `lines` of the nodes' API key file, plus keys for the operator and the backup
+    Jobs.
 
-    Also add a test key whose id contains a hash of `lines`. By trying that key on a node, the
-    operator can tell whether the node has loaded this version of the file.
+    One added key is unique to this version of the file. If a node accepts that key, the operator
+    knows that the node has loaded the file.
     """
     probe = f"{OPERATOR_KEY_ID}-{short_hash(*lines)}"
     return [
@@ -237,10 +242,10 @@ def is_generated(key_id: str) -> bool:
 
 
 def probe_key(operator_key: str, file: str) -> str:
-    """Return a test API key that a node accepts only if it has loaded this version of the API key
-    file. The operator uses it to see whether a change has reached the node.
+    """Return an API key that tests whether a node has loaded the latest list of accepted keys.
 
-    `file` is the file's text. Returns "" if it lists no test key.
+    `file` is the text of that list. Each version of it includes a different test key. Returns "" if
+    there is none.
     """
     ids = [_key_lines.decode(line).id for line in file.splitlines()]
     found = next((one for one in ids[::-1] if one.startswith(f"{OPERATOR_KEY_ID}-")), "")

@@ -32,8 +32,8 @@ FOR_KEYS = f"{GROUP}/for-keys"
 were required, anyone who may create a ContextKey could get a copy of any API key in the
 namespace."""
 KEY_RECORD = f"{GROUP}/key-record"
-"""The annotation on an app's Secret that holds the rotation history of its API key, as JSON. The
-ContextKey's status is rebuilt from it after the namespace is restored from a backup."""
+"""The name of the annotation that stores an API key's rotation history on its Secret, as JSON. It
+lets the operator recover that history after the namespace is restored from a backup."""
 SECRET_HASH = f"{GROUP}/secret-hash"
 """The annotation on a ContextKey resource that holds a hash of the Secret with its API key. It lets
 the operator recognize that Secret after both are restored from a backup."""
@@ -41,9 +41,9 @@ CONTEXT_KEYS = f"{GROUP}/context-keys"
 """An annotation on the Secret that holds a cluster's API keys. It says which keys were issued for
 ContextKey resources, as space-separated key ids."""
 SEEN_AS = f"{GROUP}/seen-as"
-"""The annotation in which the operator records a ContextCluster's name and uid, as NAME/UID. A copy
-restored from a backup keeps the annotation but gets a new uid, which is how the operator recognizes
-it."""
+"""The annotation in which the operator records a ContextCluster's name and uid, as NAME/UID. A
+mismatch with the actual uid reveals that the resource is a copy, such as one restored from a
+backup."""
 SINCE = f"{GROUP}/since"
 """The annotation on a TLS Secret that records when the operator last changed it. Used to space out
 the steps of a CA rotation."""
@@ -64,9 +64,9 @@ HIBERNATED = f"{GROUP}/hibernated-replicas"
 """The annotation that records how many pods a StatefulSet had before `spec.hibernate` scaled it to
 zero, so that the same number can be started again."""
 STORAGE_CLASS = f"{GROUP}/storage-class"
-"""The annotation on a PersistentVolumeClaim that records which storage class the user had asked
-for, or "" for the default. The claim's own field cannot tell these cases apart, because Kubernetes
-fills in the default class."""
+"""The annotation on a PersistentVolumeClaim that records the storage class that the user asked for,
+or "" for none. The claim's `storageClassName` does not show this, because Kubernetes fills in a
+default."""
 STAYING = f"{GROUP}/staying"
 """The annotation that marks a pod as created during a scale-down. Its value is the cluster's target
 size.
@@ -98,8 +98,11 @@ that each request restarts the pods only once."""
 SCHEDULED = f"{GROUP}/scheduled"
 """Label of the Jobs and ContextBackups that come from the backup schedule."""
 SCHEDULED_FOR = f"{GROUP}/scheduled-for"
-"""The annotation on a scheduled ContextBackup that holds its cluster's uid. The operator uses it to
-avoid rerunning backups that were scheduled for an earlier cluster of the same name."""
+"""The annotation that records which cluster a ContextBackup was scheduled for, by uid.
+
+If a cluster is recreated under the same name, this lets the operator discard the old cluster's
+pending backups.
+"""
 ERASURES_TO = f"{GROUP}/erasures-to"
 """An annotation whose value is a backup location. It marks the Job that writes a list of erased
 data to that location, so that restoring a backup cannot bring the data back."""
@@ -129,11 +132,10 @@ RESTORE, RESTORE_PENDING = "restore", "pending"
 """`RESTORE` is the ConfigMap key that tracks restoring a new cluster from a backup. Its value is
 `RESTORE_PENDING` until the restore ends, and then the result as JSON."""
 SERVED_UID = "servedUid"
-"""The ConfigMap key under which the operator saves a ContextCluster's uid once its nodes are
-running.
+"""The ConfigMap key that stores a ContextCluster's uid once its nodes are running.
 
-The saved uid reveals when a ContextCluster has been deleted and recreated. That is the only case in
-which empty volumes are restored from a backup automatically.
+A different uid later means that the resource was deleted and recreated. The operator checks this
+before it automatically restores a backup onto empty volumes.
 """
 
 
@@ -164,8 +166,11 @@ def keys(cluster: str) -> str:
 
 
 def tls(cluster: str) -> str:
-    """Return the name of the Secret with the certificate that pods present to clients. It is not
-    NAME-tls, because users often have a Secret of that name."""
+    """Return the name of the Secret that holds the nodes' TLS certificate for client connections.
+
+    For a cluster `demo`, this is `demo-node-tls`, because users often have their own Secret called
+    `demo-tls`.
+    """
     return f"{cluster}-node-tls"
 
 

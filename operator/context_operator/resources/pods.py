@@ -30,9 +30,11 @@ def template(
     mountable = {volume["name"] for volume in volumes}
 
     def fitting(containers: list[Object]) -> list[Object]:
-        """Filter the user's extra containers, dropping those that mount a volume that this pod
-        lacks. For example, gateway and backup pods have no `data` volume. A node's pod keeps all
-        containers."""
+        """Return the user's extra containers that can run in the pod being built.
+
+        For example, a backup pod has no `data` volume, so containers that mount `data` are left
+        out.
+        """
         return [
             one
             for one in containers

@@ -23,8 +23,10 @@ _NAMED = {
 }
 _UNITS_S = {"h": 3600, "m": 60, "s": 1}
 _START = datetime.fromisoformat("2024-01-01")
-"""The date from which a backup's cron schedule is simulated to find its longest gap. It is fixed,
-so that the same schedule always gives the same alert rules."""
+"""An arbitrary start date for simulating a cron schedule, to find the longest gap between backups.
+
+Alert rules are derived from that gap. A fixed date keeps them from changing over time.
+"""
 
 _DAY, _YEARS = timedelta(days=1), timedelta(days=5 * 365)
 

@@ -113,8 +113,8 @@ def pod_of(found: Object, ordinal: int) -> Object:
 
 
 def template_hash(found: Object) -> str:
-    """Return the hash of the pods' settings that an existing StatefulSet has in an annotation, or
-    "". The operator restarts pods when this hash changes."""
+    """Read the annotation that holds a hash of a StatefulSet's pod settings. Returns "" if there is
+    none. The operator restarts the pods when this hash changes."""
     meta = (found["spec"].get("template") or {}).get("metadata") or {}
     return str((meta.get("annotations") or {}).get(names.RESTART_HASH, ""))
 
@@ -296,11 +296,10 @@ def container(cluster: Cluster, image: str) -> Object:
 
 
 def during_scale_down(cluster: Cluster, template: Object, size: int) -> Object:
-    """Return the pod template to use while a cluster scales down. `size` is the number of pods
-    before the scale-down.
+    """Return the pod template to use while a cluster scales down from `size` pods.
 
-    Pods are normally spread over different machines. In this template, that rule ignores the pods
-    that are about to be removed.
+    Kubernetes normally keeps a cluster's pods on different machines. This template lets a pod share
+    a machine with one that is about to be removed.
     """
     name, staying = cluster.metadata.name, cluster.spec.replicas
     leaving = {

@@ -1,11 +1,8 @@
-"""A fallback lock for version 0.2 servers, which have none built in. It keeps two workers of an app
-from answering the same question.
+"""A lock that keeps two workers of an app from answering the same question. It is needed only for
+version 0.2 servers, which have no built-in locks.
 
 Each worker sends a no-op write with the same idempotency key. The server accepts only one, and its
-sender holds the lock. To signal that it is done, that worker sends a write with a second, agreed
-key.
-
-Remove this module when 0.2 is no longer supported.
+sender holds the lock. The holder later uses a second key to signal that it has finished.
 """
 
 from itertools import count
@@ -20,10 +17,10 @@ message, before assuming that it has died."""
 
 
 class Claim:
-    """A lock that keeps two workers of an app from answering the same user message. Used only with
-    old servers, which have no built-in locks.
+    """A lock that keeps two workers of an app from answering the same user message.
 
-    `lease_id` identifies the message and the worker, separated by a colon.
+    This is a fallback for old servers, which have no built-in locks. `lease_id` has the form
+    `MESSAGE:WORKER`.
     """
 
     def __init__(self, context: ContextCalls, lease_id: str) -> None:

@@ -130,11 +130,11 @@ def context_path(context_id: Any, prefix: str) -> str:
 
 
 class ContextCalls:
-    """The logic behind the client's methods for one context. It does no I/O: its generators yield
-    HTTP requests for the caller to send.
+    """Implements the Python client's methods for one context, without doing any I/O. Its generators
+    yield HTTP requests for the caller to send.
 
-    `settings` (model, budget and so on) are sent with every append and window read, in case another
-    client has changed them.
+    `settings` holds the context's options, such as its model and budget. They are sent with every
+    append and window read.
     """
 
     def __init__(
@@ -151,10 +151,11 @@ class ContextCalls:
         self._id = context_id
         self._windows = windows
         self._has_read = False
-        """Whether the app has read a window through this object.
+        """Whether the app has read a window through this object, which proves that the chat
+        existed.
 
-        The chat may be erased while the model is answering. This flag keeps the late answer from
-        creating the chat again.
+        If the chat is missing later, it must have been erased, and appending the model's answer
+        must not recreate it.
         """
         self._use(settings)
 
@@ -244,11 +245,11 @@ class ContextCalls:
     def _with_settings(
         self, send: Callable[..., Steps[Response]], body: Mapping[str, Any], *, is_needed: bool
     ) -> Steps[Response]:
-        """Call `send` with the client's settings for this context, such as the model and tools,
-        added to `body`.
+        """Add the client's settings, such as the model and tools, to `body`, and send it with
+        `send`.
 
-        With `is_needed`, the `settings` field is sent even if it is empty. That makes the server
-        use the context's stored settings rather than another client's.
+        Empty settings are sent only if `is_needed`. They tell the server to use the settings saved
+        with the context.
         """
         settings, name = dict(self.settings), _given({"settings_hash": self._hash})
         # Sending empty settings selects the context's stored ones, which a read of the window needs

@@ -209,10 +209,11 @@ class Draft:
         return is_new and self._lease.is_followed
 
     def _next_piece(self) -> Steps[bytes]:
-        """Wait for more of the model's answer, and return the next JSON line to stream to the node.
+        """Wait for more of the model's answer, and return the unsaved text as a line of JSON.
+        Returns `b""` when the stream should end.
 
-        The answer is saved only periodically. Each line carries the text that is not saved yet, so
-        that readers can see it sooner. Returns `b""` to end the HTTP request.
+        The client streams these lines to the node, so that readers see new text without waiting for
+        the next periodic save.
         """
         idle_at = self._clock() + UPLOAD_IDLE_S
         while not (self._is_closed or self._has_piece()) and self._clock() < idle_at:

@@ -180,8 +180,8 @@ class Nodes:
     def leave(self, node: int, busy_s: float) -> None:
         """Record that a request to `urls[node]` has failed, and switch to the next URL.
 
-        `busy_s` is the response's `Retry-After` in seconds. Pass 0 if there was none, which marks
-        the node as unreachable rather than busy.
+        If the node is busy, pass its `Retry-After` seconds as `busy_s`. If it is unreachable, pass
+        0.
         """
         self._busy_until[node] = self.clock() + busy_s
         self._unreachable_until[node] = 0.0 if busy_s else self.clock() + UNREACHABLE_S
@@ -261,9 +261,11 @@ class Exchange:
         return self._map.any_node() if self.nodes.is_unreachable else None
 
     def _needs_detour(self, node: Node, outcome: Response | Lost, *, is_leader: bool) -> bool:
-        """After a request was sent directly to `node`, decide whether to retry it through the
-        client's base URL, such as a load balancer's. This helps when the node is unreachable, for
-        example."""
+        """Return whether a request should be retried through the client's base URL.
+
+        The client can bypass that URL, often a load balancer, and call a `node` directly. This can
+        fail, for example if the node is unreachable.
+        """
         # The node is unreachable, or its URL now belongs to another host.
         if not self._map.confirm(node, _headers(outcome)) or isinstance(outcome, Lost):
             return True

@@ -12,8 +12,8 @@ from contextstore.core.exchange import Exchange, Lost, Response, RetryBudget, Se
 from contextstore.core.messages import JsonObject, with_bytes
 
 REVISIONS_MAX = 256
-"""The number of streamed answers for which the client remembers the last update, in order to ignore
-duplicates. Keep it at 100 or more, because a node may resend that many answers."""
+"""How many streaming answers the client keeps track of, in order to ignore updates that it receives
+twice. Must be at least 100, because a node may resend that many answers."""
 
 
 class Follower:
@@ -57,8 +57,8 @@ class Follower:
         answer gets a new revision each time it is saved, so this lets the client drop
         duplicates."""
         self._sealed_seq = 0
-        """If the app subscribed to new messages only, the seq at which the chat ended at that
-        moment; otherwise 0. Finished messages up to this seq are not delivered."""
+        """The chat's last seq when the app subscribed. Finished messages up to this seq are not
+        delivered. It is 0 if the app asked for earlier messages too."""
         self._newest: dict[str, Any] = {}
         """The last message received on the stream. While a message grows, the server may send only
         its changes, which are applied to this copy."""

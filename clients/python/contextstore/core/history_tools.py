@@ -33,10 +33,10 @@ Search = Callable[[str, Mapping[str, Any]], Steps[SearchResults]]
 
 
 class History(NamedTuple):
-    """What the client needs to carry out a model's search and memory tool calls for one chat.
+    """The API calls behind the tools with which a model searches a chat's history and remembers
+    facts.
 
-    `id` is the chat's id, and `prefix` is its tenant's id prefix, such as `acme:`. The other fields
-    make the API requests.
+    `id` is the chat's id, and `prefix` is the tenant's id prefix, such as `acme:`.
     """
 
     calls: ContextCalls

@@ -1,7 +1,7 @@
 """Leases: expiring locks that keep two workers of an app from answering the same question.
 
-The worker renews its lease in the background. While the answer streams, each renewal is a long
-poll, so the worker learns at once when someone starts reading the answer or stops it.
+The worker that holds a lease renews it in the background. The node's responses also tell the worker
+when a user stops the answer or starts watching it.
 """
 
 from collections.abc import Callable
@@ -19,9 +19,8 @@ LEASE_S = 12.0
 the lock is not renewed in time, the node assumes that the worker has died."""
 RENEW_S = LEASE_S / 2
 RETRY_S = 1.0
-"""The minimum interval, in seconds, between polls that bring no news. While an app streams an
-answer, it long-polls the node for news such as a request to stop. This prevents a busy loop if the
-polls return immediately."""
+"""The minimum seconds between two long polls for a streaming answer's status, unless the status has
+changed. This prevents a busy loop if the polls return immediately."""
 
 _UNSUPPORTED = "route_not_found", "unprocessable"
 """The error codes with which a cluster says that it is too old to support leases. A lease is a lock
@@ -47,16 +46,16 @@ class Lease:
     ) -> None:
         self.id = id
         self.seq = 0
-        """The seq of the message that the model is responding to. At first this is the user's
-        question. It advances as tool calls and their results are stored."""
+        """The seq of the message that the model is responding to, such as the user's question or
+        the latest tool result."""
         self.draft_seq = 0
         """The seq under which the node has stored the answer that this client is still streaming,
         or 0 if there is none."""
         self.is_followed = False
         self.is_stopped = False
         self.error: ContextStoreError | None = None
-        """The error from a background request that found the chat deleted, or None. It is kept to
-        be raised when the app next adds text to the answer that it is streaming."""
+        """Set if a background request finds that the chat has been deleted. The error is raised the
+        next time the app streams text to the chat."""
         self.on_change: Callable[[], None] = lambda: None
         """A callback for changes in the status of the answer being written, for example when the
         user presses stop or a second tab starts reading. It runs in the background."""
@@ -113,11 +112,9 @@ class Lease:
         self._touched_at = self._clock()
 
     def listen(self, is_listening: bool) -> None:
-        """Turn long polling on or off while this client streams an answer.
-
-        Long polling keeps one connection open, so that the client learns at once when someone stops
-        the answer or starts watching it.
-        """
+        """Start or stop long polling the node for news about the answer that this client is
+        writing. With long polling, the client learns at once when a user stops the answer or starts
+        watching it."""
         was_listening, self._is_listening = self._is_listening, is_listening
         if is_listening and not was_listening and (keeper := self._keeper):
             keeper.set()
@@ -166,9 +163,11 @@ class Lease:
     def _renew(self, keeper: Signal, wait_s: float) -> Steps[bool]:
         """Renew the lock that this process holds while it generates an answer.
 
-        The request also waits up to `wait_s` seconds for news, such as the user pressing stop.
-        Returns whether there was any. `keeper` identifies the background task that calls this. If
-        another task has taken over meanwhile, the response is ignored.
+        The request is a long poll of up to `wait_s` seconds. Returns True if the answer's status
+        has changed, for example because the user pressed stop.
+
+        `keeper` identifies the calling task, so that a task that has been replaced cannot update
+        the status.
         """
         known = {"followed": self.is_followed, "draft_seq": self.draft_seq}
         asked_at = self._clock()
@@ -194,11 +193,11 @@ class Lease:
         return True
 
     def _send(self, method: str, **options: Any) -> Steps[Any]:
-        """Send a request to acquire, renew or release this worker's lease: its exclusive right to
-        answer a question.
+        """Send a request to acquire, renew or release a lease. A lease is a lock that keeps two of
+        the app's processes from answering the same user message.
 
-        Returns the response's JSON. Returns None if the body is empty, or if the cluster is too old
-        to support leases.
+        Returns the response's JSON, or None if the body is empty or the cluster is too old to
+        support leases.
         """
         try:
             response = yield from self._context.send(method, self._path, **options)

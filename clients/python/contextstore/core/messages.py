@@ -184,10 +184,10 @@ def encode(value: Any) -> bytes:
 
 
 def is_list(message: Mapping[str, Any]) -> bool:
-    """Return whether a message in a window is a list of notes written by Context Store. Such notes
-    preserve ids, paths or key sentences from messages that no longer fit.
+    """Return whether this is a message that Context Store has added to the window to list details
+    from dropped messages, such as ids and paths.
 
-    `message` must be in the store's native format, as returned by `chat.window("parts")`.
+    `message` must be in Context Store's own format, not a provider's.
     """
     is_own = message["seq"] is None and "covers" not in message
     return is_own and not {"identifiers", "notes"}.isdisjoint(message["metadata"])

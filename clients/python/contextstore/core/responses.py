@@ -121,10 +121,10 @@ class ContextInfo:
     cleared_seq: int = 0
     """The seq up to which `Context.clear` has hidden the messages from the model, or 0."""
     withheld_seq: int = 0
-    """The seq up to which this chat is excluded from recall in the user's other chats.
+    """Messages up to this seq are not recalled in the user's other chats.
 
-    The store can remember facts about a user. Erasing or correcting a fact that came from this chat
-    sets this field, so that the model cannot learn the old fact again.
+    It is set when you erase or correct a fact that was learned from this chat, such as "Lives in
+    Oslo". This keeps the model from learning the old fact again.
     """
 
 
@@ -190,12 +190,12 @@ class Page:
 
 @dataclass(frozen=True)
 class PolicyPreview:
-    """A comparison of a chat's window under its current policy (`before`) and a proposed one
+    """The result of replaying a chat under its current policy (`before`) and a proposed one
     (`after`). Each is a dictionary that includes:
 
     - `used_tokens`: the size of the window.
-    - `leaves`: the seq ranges of the messages that are left out of the final window.
-    - `rewrites`: how often the window changed other than by growing at its end.
+    - `leaves`: the seq ranges that are left out of the window when the replay ends.
+    - `rewrites`: how often the window's existing content changed, as in a compaction.
     - `stable_share`: the fraction of input tokens that a prompt cache could serve.
     """
 

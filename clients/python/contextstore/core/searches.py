@@ -55,10 +55,10 @@ class SearchResults(list[SearchResult]):
 def in_context(
     exchange: Exchange, store_prefix: str, path: str, text: str, query: Mapping[str, Any]
 ) -> Steps[SearchResults]:
-    """Search one context for `text`. A missing context gives no results.
+    """Search the context at the URL path `path` for `text`. A missing context gives no results.
 
-    `path` is the context's URL path, and `query` holds further URL parameters. `store_prefix` is
-    stripped from the context ids in the results.
+    `query` holds further URL parameters. `store_prefix` is the prefix that this client adds to all
+    context ids. It is removed from the results.
     """
     try:
         return (yield from _search(exchange, store_prefix, path, text, query))

@@ -15,11 +15,11 @@ from hashlib import blake2b
 
 NODE_ID = "X-Context-Node-Id"
 DETOURS_MAX = 8
-"""After this many requests have gone to a node that is not their shard's leader, the client looks
-up the leaders so that it can call them directly. An earlier lookup would not be worth its cost."""
+"""How many requests may go to the wrong node before the client looks up which node leads each
+shard. For fewer requests, the lookup is not worth its cost."""
 VERIFIED_S = 60.0
-"""How long the client trusts a node's URL after the node's last response. The address could be
-reassigned, so after this time it is verified again before the API key is sent there."""
+"""For how many seconds after a node's last response the client keeps trusting that node's URL.
+Addresses can be reassigned, and the API key must not be sent to a stranger."""
 REFRESH_S, RETRY_S, RETRY_MAX_S = 1.0, 10.0, 600.0
 """The minimum seconds between two lookups of the shards' leaders.
 

@@ -1,11 +1,9 @@
 """Stores a question and its answer (a *turn*) exactly once, even if the app retries or runs several
 workers.
 
-One worker locks the question and answers it, while the others wait. If it fails, another takes
-over. Idempotency keys prevent duplicates even if two workers both believe that they hold the lock.
-
-An answer can span several messages, such as tool calls. Each is linked to the question by an id in
-its metadata.
+One worker locks the question and answers it, while the others wait. If that worker fails, another
+takes over. Idempotency keys prevent duplicates even if two workers both believe that they hold the
+lock.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -83,21 +81,19 @@ class TurnCalls:
         self._options = {"replaces": replaces, "recall": recall}
         self._regenerate = regenerate
         self._id = ""
-        """An id that links the stored answer to the user's question, through the answer's metadata.
-
-        It is the id of the user's message, plus a suffix when regenerating. Empty until `begin` is
-        called.
-        """
+        """The id of the question being answered, plus a suffix if the answer is being regenerated.
+        It is saved in the answer's metadata, so that the answer can be found again. Empty until
+        `begin` is called."""
         self._new_signal = new_signal
         self._new_lease = partial(
             Lease, context, new_signal=new_signal, idle_s=answer_s, timeout_s=timeout_s
         )
         self._lease = self._new_lease("")  # It gets its name with the turn.
         self._interrupted: Callable[[], Steps[object]] | None = None
-        """A function that resends the current write request, or None between writes.
+        """A function that retries the write in progress, or None between writes.
 
-        If the app's task is cancelled during a write, cleanup calls this function to learn whether
-        the write succeeded.
+        If the app's task is cancelled during a write, the response is lost. The cleanup code then
+        retries the write to get a response.
         """
         self._newest: dict[str, Any] = {}
         """The most recent finished message of this turn. It starts as the user's question, and is
@@ -125,8 +121,11 @@ class TurnCalls:
         """The unfinished answer that an earlier attempt left in the store, for example because its
         worker died. None if there is none."""
         self._has_moved_on = False
-        """Whether the chat has newer messages after an interrupted answer. If so, a retry must not
-        replace that answer, or the newer messages would drop out of the conversation."""
+        """Whether the chat has continued since an earlier attempt to answer was interrupted.
+
+        If so, a retry must not replace the partial answer, because replacing a message also removes
+        everything after it from the conversation.
+        """
 
     @property
     def _name(self) -> str:
@@ -273,9 +272,12 @@ class TurnCalls:
     def _extras(self, response: JsonObject) -> dict[str, Any]:
         """Return extra HTTP options for the request that stores a user's question.
 
-        They save two round trips. In the same request, the node grants this client the lock for
-        answering the question, and returns the stored messages. The node's reply will be copied
-        into the dict `response`.
+        To save round trips, the options ask the node to also:
+
+        - lock the question, so that only this client answers it;
+        - include the stored messages in its reply.
+
+        The reply will be copied into the dict `response`.
         """
         # These are headers, because a node of 0.2 would reject an unknown field in the body.
         headers = {"Context-Lease": self._lease.id, "Prefer": "return=representation"}
@@ -315,10 +317,9 @@ class TurnCalls:
         return result
 
     def _write(self, steps: Callable[[], Steps[T]]) -> Steps[T]:
-        """Call `steps`, which must perform an idempotent write, and return its result.
+        """Perform a write to the server, and remember it for a retry if it is cancelled midway.
 
-        If the call is cancelled, the write may not have reached the server. It is then kept in
-        `self._interrupted`, so that it can be sent again.
+        `steps` makes the request, and must be idempotent. Its result is returned.
         """
         self._interrupted = steps
         try:
@@ -400,10 +401,9 @@ class TurnCalls:
             self._lease.drop()
 
     def _poll(self, page: JsonObject | None = None) -> Steps[None]:
-        """Fetch the chat's new messages to see what has been stored so far in reply to the user's
-        question.
+        """Read the chat's new messages to find out whether the user's question has been answered.
 
-        Pass `page` if the first page of them has already been fetched.
+        `page` is the first page of those messages, if the caller already has it.
         """
         # A draft changes in place, so it must be read again.
         if self._stored_draft:

@@ -61,11 +61,11 @@ so that they can be restored on reading."""
 _TYPES = {kind: (type, names) for type, (kind, names) in _FIELDS.items()}
 _BREAKPOINT = {"cache_control": {"type": "ephemeral"}}
 _CONTEXT: ContextVar[AsyncCalledContext | None] = ContextVar("context", default=None)
-"""The stored chat that the current agent run uses. It is a context variable because the framework
-calls `get_messages` and `save_messages` itself, with no argument for it."""
+"""The stored chat that the current agent run uses. The framework calls our storage methods with
+fixed arguments, so the chat is passed to them through this variable."""
 _RESPONSE: ContextVar[Any] = ContextVar("response", default=None)
-"""The model response that is currently being saved. The framework passes only its messages to
-`save_messages`, which reads the token usage from here."""
+"""The model response that is currently being saved. `save_messages` needs the response's token
+usage, but the framework passes it only the messages."""
 _COUNTS = {
     "input_token_count": "input_tokens",
     "output_token_count": "output_tokens",
@@ -179,8 +179,11 @@ class ContextStoreHistoryProvider(HistoryProvider):
         state: dict[str, Any] | None = None,
         **kwargs: Any,
     ) -> None:
-        """Append messages to the session's context in one atomic write. If the app resends
-        questions that are already stored, those questions and their answers are skipped."""
+        """Append messages to the session's context in one atomic write.
+
+        If the list begins with questions and answers that are already stored, saving starts at the
+        first new user message.
+        """
         new = _with_response_usage([_stored(each) for each in messages], _RESPONSE.get())
         while new:
             chat = await self._context(session_id).latest()
@@ -315,8 +318,8 @@ def _with_breakpoints(options: Mapping[str, Any], messages: Sequence[Message]) -
 def _is_repeated(inputs: Sequence[Message], window: Sequence[Message]) -> bool:
     """Return whether `inputs` repeats a question that the model has already answered.
 
-    `window` must have been read after `inputs` was stored. It then ends with the question if that
-    is new, and with an answer otherwise.
+    Store `inputs` before reading `window`. A repeated question is not stored twice, so the window
+    will still end with an answer.
     """
     if not (inputs and window and inputs[-1].role == "user" and inputs[-1].message_id):
         return False

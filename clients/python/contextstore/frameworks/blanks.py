@@ -18,11 +18,10 @@ because the same tool call has a newer result."""
 
 
 def blank_seqs(window: Window) -> list[int]:
-    """Return the seqs of the messages that the window omits as useless to the model, but that agent
-    frameworks need.
+    """Return the seqs of recent empty messages and superseded tool results. The window omits these,
+    but agent frameworks need them.
 
-    These are empty messages and superseded tool results. Only the recent part of the chat that fits
-    the budget is checked. `window` must have been fetched with `explain=True`.
+    `window` must have been fetched with `explain=True`.
     """
     cut = _last_lost_seq(window)
     return [
@@ -42,11 +41,11 @@ def _last_lost_seq(window: Window) -> int:
 
 
 async def with_blanks(chat: AsyncContext, window: Window) -> list[JsonObject]:
-    """Return the window's messages, with the "blank" ones put back in.
+    """Return the window's messages, plus those that were left out for having nothing for the model
+    to read.
 
-    A blank message, such as a tool approval, has nothing for the model to read. Windows leave it
-    out, but agent frameworks need it. `window` must come from `chat.window("parts", explain=True)`,
-    which reports what was left out.
+    An example is a user's approval of a tool call, which the agent framework still needs. Read
+    `window` with `chat.window("parts", explain=True)`.
     """
     blanks = [each for each in await read(chat, blank_seqs(window)) if each["role"] != "tool"]
     messages = []
@@ -58,10 +57,10 @@ async def with_blanks(chat: AsyncContext, window: Window) -> list[JsonObject]:
 
 
 def with_notes(window: Window) -> list[JsonObject]:
-    """Return the window's messages, with placeholders where user messages were erased or hidden.
-    Claude and Gemini reject a prompt in which an answer has no user message before it.
+    """Return the window's messages, with a placeholder wherever an answer has lost its question,
+    for example to an erasure. Claude and Gemini reject an answer with no user message before it.
 
-    `window` must come from `chat.window("parts", explain=True)`.
+    Fetch `window` with `explain=True`, in Context Store's own message format ("parts").
     """
     erased = [
         each["from_seq"]

@@ -55,8 +55,8 @@ EVENT = "adk_event"
 """Each ADK event is stored as a message. This field of the message holds the event's attributes
 other than its content, such as the author and the timestamp."""
 SNAPSHOT = "adk_state"
-"""The name of the message field that holds a snapshot of an ADK session's key-value state, as it
-was before that message. Snapshots let a session load without replaying every change."""
+"""The message field that holds a snapshot of a Google ADK session's `state` dictionary, taken just
+before the message. With it, a session can load without replaying every earlier change."""
 RECALLED = "recalled"
 """The `invocation_id` of the Google ADK events that this adapter makes up, for example to show the
 model a summary. Such events are never stored."""
@@ -88,11 +88,11 @@ class ContextStoreSessionService(BaseSessionService):
     Add `ContextStorePlugin` to the app as well, so that the agent's instructions and tools count
     against the budget.
 
-    ADK also has state that is shared across sessions, per user and per app. Each such state is
-    stored as the metadata of a separate context, and so is limited to 16 KiB.
+    ADK's per-user state and app-wide state are stored as the metadata of separate contexts, so each
+    is limited to 16 KiB.
 
-    The settings below apply only to contexts that belong to a user, not to the one that holds the
-    app's state. Only a user's contexts get the metadata fields `adk_app` and `adk_user`.
+    The contexts for sessions and per-user state get the settings below, plus the metadata fields
+    `adk_app` and `adk_user`. The context for app-wide state gets neither.
 
     Args:
         store: The client.
@@ -481,10 +481,10 @@ def _shortened(events: list[Event], window: Window) -> list[Event]:
 
 
 def _event_ids(message: dict[str, Any]) -> list[str]:
-    """Return the candidate ids for finding a stored message among a session's Google ADK events.
+    """Return the ids that a stored message may have as a Google ADK event.
 
-    These are the message's own id, used if ADK wrote it, and an id such as `seq-7`, used if another
-    client did.
+    A message written by ADK keeps its own id. A message written by another client gets an id based
+    on its seq, such as `seq-7`.
     """
     return [id for id in (message.get("id"), message["seq"] and f"{FOREIGN}{message['seq']}") if id]
 
@@ -495,8 +495,11 @@ def _has_plain_results(message: dict[str, Any]) -> bool:
 
 
 def _with_blocks(events: list[Event], window: Window) -> list[Event]:
-    """Return a session's `events` with the window's summaries, recalled messages and other
-    generated texts inserted as user events. The order follows the window."""
+    """Return `events` plus the text that the store has added to the window, such as summaries and
+    recalled messages.
+
+    The added text becomes user events, placed where it appears in the window.
+    """
     blocks: dict[str, list[str]] = {}
     texts: list[str] = []
     ids = {event.id for event in events}
@@ -553,8 +556,8 @@ def _is_said(event: Event) -> bool:
 
 class _Stored(NamedTuple):
     events: dict[int, list[Event]]
-    """The session's ADK events, keyed by the seq of the message that stores them, oldest first.
-    Each list has one event, unless a message from another SDK had to be split."""
+    """A session's stored messages converted to Google ADK events, keyed by seq, oldest first. One
+    message usually gives one event, but can give several."""
     state: dict[str, Any]
     """The ADK session's own key-value state. It excludes the `app:` and `user:` keys, which are
     shared between sessions."""

@@ -61,12 +61,12 @@ The hash is used to find out how much of an agent's message list is already stor
 ERASED = "erased_digest"
 """The `response_metadata` key under which an erased message keeps the hash of its original content.
 
-An agent's messages are compared with the stored chat by their hashes. Keeping the old hash prevents
-an erasure from being mistaken for an edit.
+This integration detects edited messages by their hashes. Without the original hash, an erased
+message would look edited.
 """
 BATCH_BYTES = 2 << 20
-"""Messages are appended in batches of about this many bytes. A batch may exceed this by one
-message, and still fit the server's default limit on request size."""
+"""The approximate size of a batch of messages to append in one request. It is well below the
+server's default request limit, because the last message may overshoot it."""
 TRIES_MAX = 10
 """The maximum number of attempts to store an agent's messages and then read the window. An attempt
 can fail if another run writes to the same chat between the two steps."""
@@ -242,11 +242,11 @@ class ContextStoreWindow(AgentMiddleware):
         cache_marks: bool,
         skills: Container[str] = (),
     ) -> list[BaseMessage]:
-        """Save an agent's conversation, and return the messages for its next model call: the system
-        message, then the window.
+        """Save the new messages of an agent's conversation (`given`), and return the input for its
+        next model call: the system message, then the window.
 
-        `given` is the conversation so far, of which only the new messages are stored. `skills`
-        lists the paths of instruction files that the window should try to keep.
+        `skills` lists the paths of instruction files that the agent can read. Once it has read one,
+        compaction tries to keep that text in the window.
         """
         if not given:
             return [system] if system else []
@@ -358,8 +358,8 @@ def _output_tools(response_format: Any) -> list[JsonObject]:
 
 
 def _erased_ids(store: Store, thread_id: str) -> set[str]:
-    """Return the LangChain ids of a thread's messages that have been erased from Context Store.
-    Messages that an edit had already replaced are not included."""
+    """Return the LangChain ids of the messages that are missing from a thread's window because they
+    were erased."""
     chat = store.context(thread_id)
     try:
         # Unlike `chat.window`, a GET leaves the settings of the last call in place.
@@ -394,11 +394,11 @@ def _save(
     skills: Container[str],
     create: bool | None = None,
 ) -> tuple[int, int]:
-    """Update the stored chat to match the agent's `messages`. Returns the seq of the last message,
-    and the chat's version number.
+    """Update the stored chat to match the agent's `messages`. Returns `(seq of the last message,
+    version of the chat)`.
 
-    New messages are appended, and changed ones are stored as edits. `skills` holds the paths of
-    instruction files that the agent can load. A message that loads one is marked as such.
+    New messages are appended, and changed ones are stored as edits. `skills` lists the paths of the
+    agent's instruction files, so that messages which load one can be tagged.
     """
     stored = _stored(messages, skills)
     lengths = {_digest_in(each["data"]): count for count, each in enumerate(stored, 1)}
@@ -429,11 +429,9 @@ def _save(
 def _stored(messages: Sequence[BaseMessage], skills: Container[str]) -> list[JsonObject]:
     """Convert LangChain messages to JSON for storing.
 
-    Each gets a hash of the conversation so far, so that later calls can tell what is already
-    stored.
-
-    `skills` lists the paths of instruction files that the agent reads on demand. A message that
-    loads such a file is flagged, so that compaction can keep it.
+    Each message gets a hash of the conversation up to it, used later to recognize what is already
+    stored. `skills` lists the paths of the agent's instruction files, whose text compaction should
+    keep.
     """
     stored, ids, digest = [], set(), blake2b(digest_size=16)
     calls: dict[str, JsonObject] = {}
@@ -498,12 +496,12 @@ def _typed(block: Any) -> Any:
 def _origin(
     message: BaseMessage, calls: Mapping[str, JsonObject], skills: Container[str]
 ) -> JsonObject:
-    """Return metadata that tells the policy where a LangChain message came from, which helps it
-    decide what to keep.
+    """Return metadata that helps compaction decide whether to keep a LangChain message. For
+    example, `{"denied": True}` marks a tool call that a person rejected.
 
-    For example, it marks a person's rejection of a tool call, or the text of a skill (an
-    instruction file). `skills` holds those files' paths, and `calls` holds the earlier tool calls
-    by id.
+    Args:
+        calls: The earlier tool calls, by id.
+        skills: The paths of the agent's instruction files, whose text should be kept.
     """
     extra = message.additional_kwargs
     source = extra.get("lc_source")
@@ -563,12 +561,9 @@ def _longest_prefix(
 
     `lengths` maps the hash of the agent's first N messages to N.
 
-    Returns a tuple of:
-
-    - The seq of the last matching message, or 0 if none matches.
-    - The number of matching messages.
-    - The later messages that have been erased from the store, as
-      `{(seq of the preceding message, message id): seq}`.
+    Returns `(seq, count, erased)`. The first `count` messages are stored, ending at `seq`; both are
+    0 if none is. `erased` lists the chat's erased messages after that point, as `{(previous
+    message's seq, message id): seq}`.
     """
     # A message is newer than its parent, so the newest match is the longest. Usually that is the
     # last message, so the first page has only one.
@@ -590,10 +585,10 @@ def _longest_prefix(
 def _batches(
     messages: Sequence[JsonObject], erased_ids: Container[str]
 ) -> Iterator[list[JsonObject] | str]:
-    """Split messages into lists that each fit one append request.
+    """Yield the messages in batches that each fit one append request.
 
-    The content of an erased message must not be stored again. For such a message, only its id is
-    yielded, so that the caller can store a placeholder.
+    A message listed in `erased_ids` must not be stored again. Its id is yielded on its own, between
+    batches, so that the caller can store a placeholder.
     """
     batch: list[JsonObject] = []
     size = 0
@@ -612,10 +607,10 @@ def _batches(
 
 
 def _branch(window: Window) -> list[int]:
-    """Return the seqs of all the chat's messages, even those that do not fit in the window.
-    Messages that an edit or a regenerated answer has superseded are skipped.
+    """Return the seqs of the whole current conversation, without the old versions of edited or
+    regenerated messages.
 
-    `window` must have been fetched with `explain=True`.
+    Fetch `window` with `explain=True`, so that it also lists the messages that did not fit.
     """
     return _seqs(each for each in window.explanation if each["state"] != "other_branch")
 

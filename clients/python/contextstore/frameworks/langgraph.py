@@ -2,12 +2,11 @@
 
     graph = builder.compile(checkpointer=ContextStoreSaver(Store()))
 
-A checkpoint is stored as several messages: the snapshot, and the output of each task that started
-from it. LangGraph saves in the background, so the messages of different checkpoints can be
-interleaved in any order.
+Each checkpoint is stored as several messages: one for the state, and others for the outputs of the
+graph's tasks. Messages of different checkpoints may be interleaved.
 
-To load a checkpoint, we read backwards until we reach its oldest message. That message is
-recognizable because it alone has a message id.
+Only a checkpoint's first message is given an id. When a checkpoint is loaded by reading backwards,
+that id shows where to stop.
 """
 
 import asyncio
@@ -51,8 +50,7 @@ MARK = {"langgraph": "checkpoints", "memory": False}
 """The metadata of a context that holds LangGraph checkpoints rather than a chat. `memory: False`
 keeps its content from being quoted in the user's chats."""
 THREAD_ID_START = re.compile(r"[A-Za-z0-9._:~@-]{0,100}")
-"""Matches as much of the start of a LangGraph thread id as is valid in a context id. The match
-becomes part of the ids of the contexts that store the thread's checkpoints."""
+"""Matches the leading characters of a LangGraph thread id that are safe to use in a context id."""
 FIRST_PAGE = 10
 """How many stored messages to fetch in the first request when looking for a LangGraph checkpoint.
 It is small, because each of them can be a megabyte."""
@@ -67,15 +65,16 @@ VALUE = "data-langgraph-value"
 """The type of the content block that stores a large value from a graph's state, such as an image.
 Such a value is stored once, instead of in every checkpoint."""
 _OF_FORKS = {"forked_from", "forked_at_seq"}
-"""The metadata keys that record which chat a chat was copied from. They are skipped when a chat's
-metadata is passed on to its LangGraph checkpoints."""
+"""The metadata keys that link a copied chat to its original. LangGraph checkpoints inherit their
+chat's metadata, but not these keys."""
 
 Record: TypeAlias = dict[str, Any]
 Packed: TypeAlias = list[Any]
-"""A LangGraph value serialized for storage, as `[encoding name, data, references]`.
+"""A LangGraph value serialized for storage, as `[encoding name, compressed data in base64,
+references]`.
 
-The data is compressed and in base64. Large strings, such as images, are stored separately. Each
-reference is an `[offset, id]` pair that says where to insert which string.
+Large strings, such as images, are cut out of the data and stored separately. `references` lists the
+`[offset, id]` of each, so that it can be put back.
 """
 Unpack: TypeAlias = Callable[[Packed], Any]
 
@@ -83,21 +82,22 @@ Unpack: TypeAlias = Callable[[Packed], Any]
 class ContextStoreSaver(BaseCheckpointSaver):
     """A LangGraph checkpointer that saves a graph's state in Context Store.
 
-    Each thread gets one context for its checkpoints, plus one per subgraph namespace. The
-    checkpoints are stored as messages that are never sent to a model. A large value in the state,
-    such as an image, is stored only once per thread.
+    Each LangGraph thread gets one context for its checkpoints, plus one per subgraph namespace. The
+    checkpoints are stored as messages that are never sent to a model. A large value, such as an
+    image, is stored only once per thread.
 
-    Checkpoints are kept until you call `delete_thread`. The one saved last counts as the latest.
+    Checkpoints are kept until you call `delete_thread`. They are ordered by when they were saved.
     LangGraph's `DeltaChannel` is supported, but `TranscriptChannel` is not.
 
-    If `Store.erase` matches the chat whose id is the thread id, it erases the checkpoints too. That
-    works because their contexts have the chat's id as a prefix, and a copy of its metadata.
+    If you also store a chat under the thread's id, its checkpoints get the same id prefix and
+    metadata. Erasing that chat with `Store.erase` then erases the checkpoints too.
 
     Args:
         store: The client.
         policy: The name of a policy. Only its retention period matters here.
-        metadata: Metadata for each context, such as `{"user": "42"}`, by which `Store.erase` can
-            find it. This can also be a function of the run's `RunnableConfig`.
+        metadata: Metadata for each context, such as `{"user": "42"}`, by which
+            `Store.erase` can find it. This can also be a function of the run's
+            `RunnableConfig`.
         retention: How long a context is kept after its last write, such as `30d`.
         serde: The serializer for checkpoints. The default is LangGraph's.
     """
@@ -263,11 +263,11 @@ class ContextStoreSaver(BaseCheckpointSaver):
     def _add(
         self, config: RunnableConfig, context: Context, values: Mapping[str, bytes], record: Record
     ) -> None:
-        """Append a LangGraph checkpoint or task output (`record`) to `context`, creating the
-        context if needed.
+        """Append `record`, a LangGraph checkpoint or task output, to `context`. The context is
+        created if needed.
 
-        `record` refers to its large strings by id. `values` maps those ids to the content, which is
-        stored first.
+        Large strings in a record, such as images, are stored separately. Pass them in `values`,
+        keyed by id.
         """
         thread_id, namespace = _location(config)
         try:
@@ -480,14 +480,17 @@ class _Thread:
     """The ids of the large values in the graph's state, such as images, that are already stored and
     need not be uploaded again."""
     own_fields: set[str] | None = None
-    """The metadata keys that must not be copied from a chat to the contexts that store its
-    LangGraph checkpoints, because the checkpointer sets them itself. None until the first
-    checkpoint is saved."""
-    copied: dict[str, Any] = field(default_factory=dict)
-    """The chat metadata, such as the user id, that was last copied to the chat's LangGraph
-    checkpoints. Kept to skip the copy when nothing has changed.
+    """The metadata keys that the checkpointer sets itself, or None before the first checkpoint is
+    saved.
 
-    Checkpoints need this metadata so that they are erased along with the user's other data.
+    Checkpoints also inherit their chat's metadata, which must not overwrite these keys.
+    """
+    copied: dict[str, Any] = field(default_factory=dict)
+    """The chat's metadata, as last copied to its LangGraph checkpoints. Used to avoid repeating an
+    identical copy.
+
+    The metadata includes fields such as the user id, so that erasing a user's data finds the
+    checkpoints too.
     """
     lock: threading.Lock = field(default_factory=threading.Lock)
 

@@ -21,9 +21,11 @@ ContextT = TypeVar("ContextT", Context, AsyncContext)
 
 
 class _Calls(Generic[ContextT]):
-    """Base class that gives an agent framework a client for one chat. The client keeps the model,
-    system prompt and tools of the agent's latest model call, so that using it between calls does
-    not change the chat's settings."""
+    """Base class that provides an agent framework with a client for one chat.
+
+    A client sends its model, system prompt and tools along with its requests. This class keeps
+    those settings in step with the agent's latest model call.
+    """
 
     def __init__(self, open: Callable[..., ContextT], settings: JsonObject) -> None:
         self._open: Callable[..., ContextT] = partial(open, **settings)
@@ -58,17 +60,16 @@ class _Calls(Generic[ContextT]):
 
 
 class AsyncCalledContext(_Calls[AsyncContext]):
-    """Wraps a context so that reads and appends reuse the settings of the agent's latest model
-    call.
+    """Wraps a context so that reads and appends use the same model, system prompt and tools as the
+    agent's latest model call.
 
-    Those settings are the model, the system prompt and the tools. Sending different ones would make
-    the server rebuild the window needlessly. If another process made the latest call, they are
-    fetched from the server.
+    Different settings would make the server rebuild the window needlessly.
 
     Args:
         store: The client.
         id: The id of the context.
-        settings: Arguments for `AsyncStore.context`. A `model` given here overrides the agent's.
+        settings: Arguments for `AsyncStore.context`. A `model` given here overrides
+            the agent's.
     """
 
     def __init__(self, store: AsyncStore, id: str, **settings: Any) -> None:
@@ -95,9 +96,8 @@ class CalledContext(_Calls[Context]):
         super().__init__(partial(store.context, id), settings)
 
     def latest(self) -> Context:
-        """Return the context, configured with the model, system prompt and tools of the agent's
-        latest model call. These settings are fetched from the server if they are not known
-        locally."""
+        """Return a client for the chat that uses the same model, system prompt and tools as the
+        agent's latest model call. May fetch those settings from the server."""
         if self._latest is not None:
             return self._latest
         try:
@@ -115,16 +115,15 @@ def function_definition(name: str, description: str | None, schema: JsonObject) 
 
 
 def stale_seqs(window: Window) -> set[int]:
-    """Return the seqs of the messages whose thinking blocks must not be sent to the model. Claude
-    rejects a thinking block if the messages before it have changed. The window must be read with
-    `explain=True`."""
+    """Return the seqs of the messages whose thinking blocks Claude would reject, because earlier
+    messages have changed.
+
+    The server reports these only if `window` was fetched with `explain=True`.
+    """
     return set(window.body.get("stale_thinking", ()))
 
 
 def needs_claude_breakpoints(window: Window) -> bool:
     """Return whether the window's model needs Anthropic's `cache_control` markers to use the prompt
-    cache.
-
-    The node reports this only if `window` was fetched with `explain=True`.
-    """
+    cache. `window` must have been fetched with `explain=True`."""
     return window.body.get("cache_breakpoints") == "anthropic"

@@ -59,13 +59,13 @@ PLAIN_MEMBERS = ("type", "role", "content", "phase")
 """The fields to keep when returning a message such as `{"role": "user", "content": "Hi"}` to the
 Agents SDK. The SDK's converter for Chat Completions rejects any others."""
 BREAKPOINT = "prompt_cache_breakpoint"
-"""The field of a content block that asks the provider to cache the prompt up to that block. The
-Agents SDK drops other caching fields. For Claude, LiteLLM converts this one to Anthropic's form."""
+"""The field of a content block that asks the provider to cache the prompt up to that block. We use
+it even for Claude, because the Agents SDK drops other caching fields."""
 DENIED, FROM_USER = {"denied": True}, {"written_by": "user"}
 """Message metadata that helps compaction decide what to keep.
 
-`DENIED` marks the result of a tool call that the user refused. `FROM_USER` marks the transcript
-that one agent hands to the next, which holds the user's words although its role is `assistant`.
+`DENIED` marks the result of a tool call that the user refused. `FROM_USER` marks an `assistant`
+message that contains the user's words, as when one agent hands a transcript to another.
 """
 
 Run: TypeAlias = RunContextWrapper[Any] | None
@@ -252,11 +252,10 @@ class ContextStoreSession:
         return fitted
 
     async def _marked(self, items: list[Any], run: Run) -> list[Any]:
-        """Return the OpenAI Agents `items`, with metadata that helps compaction decide what to
-        keep.
+        """Return the Agents SDK's `items`, with hints for compaction added as metadata.
 
-        A tool result is tagged if the user refused the call. A transcript handed over by another
-        agent is tagged as containing the user's words.
+        Two kinds of item get a hint: the result of a tool call that the user refused, and a chat
+        transcript handed over by another agent.
         """
         calls = _calls_in(items)
         outputs = (item for item in items if "output" in item and "call_id" in item)
@@ -330,8 +329,8 @@ class ContextStoreSession:
         return [item for items in (await self._by_seq(seqs)).values() for item in items]
 
     async def _by_seq(self, seqs: Iterable[int]) -> dict[int, list[Any]]:
-        """Fetch the messages with these seqs in the Agents SDK's format, keyed by seq. Each value
-        is a list, because converting another SDK's message can split it into several."""
+        """Fetch the stored messages with these seqs, as `{seq: items}` in the Agents SDK's format.
+        One stored message can become several items."""
         items: defaultdict[int, list[Any]] = defaultdict(list)
         wanted = sorted(set(seqs))
         while wanted:
@@ -521,11 +520,11 @@ def _changed_seqs(window: Window) -> set[int]:
 
 
 def _suits_a_chat_model(window: Window) -> bool:
-    """Return whether the client, rather than the server, should convert this window to the Agents
-    SDK's format.
+    """Return whether to convert this window to the Agents SDK's format locally, instead of on the
+    server.
 
-    This matters for models that do not use OpenAI's Responses API, because the server's conversion
-    would drop their reasoning.
+    The server's conversion keeps a model's reasoning only if it came from OpenAI's Responses API.
+    For other APIs, the client therefore converts the window when it can.
     """
     changed = _changed_seqs(window)
     newest_id = ""
@@ -605,11 +604,10 @@ def _key(item: Mapping[str, Any]) -> tuple[Any, ...]:
 
 
 def _kept(given: list[Any], items: list[Any]) -> Iterator[Any]:
-    """Filter the messages that the SDK is about to send to the model (`given`) down to those in the
-    window (`items`).
+    """Yield those of the SDK's input messages (`given`) that are still in the window (`items`).
 
-    Messages with neither an `id` nor a `call_id` are also kept, because the app may have added them
-    without storing them.
+    A message without any id is kept too. The app may have added it just for this model call, in
+    which case the store has never seen it.
     """
     shown = {_key(item): item for item in items}
     ids = {item.get("id") for item in items}
@@ -629,8 +627,8 @@ def _nested_in_window(nested: dict[str, Any], shown: Mapping[Any, Any]) -> dict[
     """Shorten the transcript that one agent hands over to the next, by removing the tool calls and
     results that have left the window.
 
-    `nested` is the message that contains the transcript. `shown` is a lookup table of the window's
-    messages.
+    `nested` is the message that contains the transcript. `shown` holds the items that are still in
+    the window.
     """
 
     def in_window(line: re.Match[str]) -> str:
@@ -650,8 +648,10 @@ def _nested_in_window(nested: dict[str, Any], shown: Mapping[Any, Any]) -> dict[
 
 
 def _merged(own: dict[str, Any], shown: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy of the SDK's tool call or result (`own`) with its arguments or output taken
-    from `shown`, the possibly shortened version in the window."""
+    """Apply the window's shortening to a tool call or tool result, and return the modified copy.
+
+    `own` is the Agents SDK's original, and `shown` is the same item as it appears in the window.
+    """
     if own.get("id", NO_ID) != NO_ID and "id" not in shown:
         return dict(shown)  # Its reasoning has left the window, so OpenAI would reject the id.
     return {**own, **{name: shown[name] for name in ("output", "arguments") if name in shown}}

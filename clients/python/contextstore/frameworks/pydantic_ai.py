@@ -4,11 +4,9 @@
     messages = await history.load()
     await agent.run("Where is my order?", message_history=messages, capabilities=[history])
 
-A message's text, tool calls and files are stored as standard content blocks, which the server can
-shorten and other SDKs can read. One extra block, the outline, holds Pydantic AI's original JSON
-with placeholders for that content. Reading fills the placeholders in again.
-
-A Pydantic AI request can mix several roles, so it may be stored as several messages.
+Text, tool calls and files are converted to Context Store's format, so that the server can shorten
+them and other SDKs can read them. The rest of each message's JSON (its *outline*) is saved
+alongside, so that the original can be rebuilt.
 """
 
 import json
@@ -60,10 +58,10 @@ It serves as a content type, `{"type": "pydantic_ai", ...}`, and as the key for 
 attributes, `{"type": "file", "pydantic_ai": {...}, ...}`.
 """
 HOLE = "$part"
-"""The JSON key of a placeholder, as in `{"$part": "text"}`.
+"""The JSON key that marks a placeholder, as in `{"$part": "text"}`.
 
-When a Pydantic AI message is stored, its texts and files are taken out so that the server can
-shorten them. Placeholders show where to put them back.
+A Pydantic AI message's texts and files are stored separately from its other fields, so that the
+server can shorten them. Each leaves a placeholder at its original position.
 """
 _CUT = re.compile(r" of message seq \d+ omitted \.\.\.]| omitted; read_message\(seq=\d+\)]")
 """Matches the end of the "… omitted" notice that the store inserts when it shortens a long text for
@@ -196,8 +194,11 @@ class _Run(AbstractCapability[Any]):
     async def _in_window(
         self, chat: AsyncContext, window: Window, given: list[ModelMessage]
     ) -> list[ModelMessage]:
-        """Return the Pydantic AI messages to send to the model. `given` is the agent's own history,
-        whose messages are dropped, shortened or summarized as needed to match `window`."""
+        """Convert `window` to the Pydantic AI messages to send to the model.
+
+        `given` is the agent's own message history. It is returned unchanged if the window has not
+        diverged from it.
+        """
         self._first_version = self._first_version or window.version
         differs = any(map(is_recalled, window.messages))
         differs |= any(map(is_compressed, window.explanation))
@@ -234,11 +235,10 @@ class _Run(AbstractCapability[Any]):
     def _fitted(
         self, given: Sequence[ModelMessage], shown: Sequence[ModelMessage]
     ) -> list[ModelMessage]:
-        """Trim the messages that Pydantic AI is about to send (`given`) to match the window
-        (`shown`).
+        """Apply the window's compaction to the messages that Pydantic AI is about to send.
 
-        Content that has left the window is dropped, and summaries are inserted. Content that was
-        never saved to Context Store is kept.
+        `given` holds those messages, and `shown` holds the window's. Messages that are not stored
+        in Context Store pass through unchanged.
         """
         cut = {
             _beginning(message, part): part
@@ -369,14 +369,14 @@ def _sent_by_tools(messages: Sequence[ModelMessage]) -> set[datetime]:
 
 
 def _metadata(part: JsonObject, from_tools: Container[datetime]) -> JsonObject:
-    """Return the metadata to store with one part of a Pydantic AI message. Compaction uses it to
-    decide what to keep:
+    """Return the metadata that helps compaction decide whether to keep a part of a Pydantic AI
+    message.
 
     - `written_by` says whether the user or a tool wrote the part.
     - `in_force` marks an instruction that still applies.
 
-    Pydantic AI labels some tool output as a user prompt. `from_tools` holds the timestamps of those
-    parts.
+    `from_tools` holds the timestamps of the parts that look like user prompts but are really tool
+    output.
     """
     kind = part["part_kind"]
     if kind == "user-prompt":
@@ -401,8 +401,8 @@ def _metadata(part: JsonObject, from_tools: Container[datetime]) -> JsonObject:
 
 
 def _is_framed_data(part: JsonObject) -> bool:
-    """Whether a message part holds plain data from a Pydantic AI plugin. Such data may be shortened
-    to fit the window, unlike a plugin's instructions or state."""
+    """Whether a piece of a message is plain data that a Pydantic AI plugin has added, rather than
+    instructions or state. Plain data is safe to shorten."""
     is_data = part["part_kind"] == "capability" and part["rendering"]["voice"] == "data"
     return is_data and "base_hash" not in part
 
@@ -410,8 +410,8 @@ def _is_framed_data(part: JsonObject) -> bool:
 def _stored(message: JsonObject, from_tools: Container[datetime]) -> Iterator[JsonObject]:
     """Convert a Pydantic AI request or response to one or more messages in the store's format.
 
-    `from_tools` holds the timestamps of user prompts that really are tool output. Those are stored
-    as written by a tool, not by the user.
+    Pydantic AI presents some tool output as a user prompt. `from_tools` identifies such prompts by
+    timestamp, so that they are not attributed to the user.
     """
     groups: list[tuple[str, JsonObject, list[JsonObject]]] = []
     for part in message["parts"]:
@@ -441,10 +441,11 @@ def _stored(message: JsonObject, from_tools: Container[datetime]) -> Iterator[Js
 
 
 def _outlined(part: JsonObject, parts: list[JsonObject]) -> JsonObject:
-    """Split a part of a Pydantic AI message into its content and the JSON around it.
+    """Return a copy of `part`, a piece of a Pydantic AI message, with placeholders instead of its
+    content.
 
-    The content, such as text or a file, is appended to `parts`, so that the server can count and
-    shorten it. The rest is returned, with placeholders for the content.
+    The content, such as text or a file, is appended to the output list `parts`, in a form that the
+    server can count and shorten.
     """
 
     def hole(type: str, **members: Any) -> JsonObject:
@@ -480,10 +481,11 @@ def _outlined(part: JsonObject, parts: list[JsonObject]) -> JsonObject:
 
 
 def _name_in_outline(part: JsonObject) -> str:
-    """Return a label for one part of a message, such as `text` or `tool_call call_1`.
+    """Return the name by which a placeholder refers to `part`, such as `text` or `tool_call
+    call_1`.
 
-    A Pydantic AI message is stored as its parts plus an outline of its structure. The label marks
-    the part's place in the outline, so that the message can be reassembled.
+    A Pydantic AI message's content parts are stored separately from its other fields. Placeholders
+    show where to put the parts back.
     """
     return f"{part['type']} {part.get('tool_call_id', '')}".strip()
 

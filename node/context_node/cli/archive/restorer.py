@@ -293,9 +293,11 @@ class Restorer:
         self.report.cut += completion.is_rebuilt
 
     async def _batches(self, context: Restorable, copy: ContextCopy) -> AsyncIterator[RowBatch]:
-        """Read a context's messages and files from the archive, and yield them in batches for
-        upload. `copy` converts the messages and tracks the progress. Raises `ContextFailed` if data
-        is missing or damaged."""
+        """Yield a context's archived messages and files, in batches for upload to the cluster.
+
+        `copy` converts the messages to the nodes' database rows. Raises `ContextFailed` if data is
+        missing or damaged.
+        """
         row = context.row
         if not context.last_seq:
             yield RowBatch()

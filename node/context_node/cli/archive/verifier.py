@@ -46,8 +46,12 @@ AGAIN_S = 3.0
 may just have been deleted, which takes a moment to reach the archive."""
 
 SUSPECTS_MAX = 10_000
-"""The maximum number of contexts that get a second check before they are reported as existing only
-in the archive. The second check avoids false alarms about chats that were deleted a moment ago."""
+"""The maximum number of contexts to recheck after finding them in the archive but not in the
+cluster.
+
+They may just have been deleted, which takes a moment to reach the archive. Any beyond this limit
+are reported without a recheck.
+"""
 
 LATE = "not archived yet"
 
@@ -247,10 +251,11 @@ class Verifier:
         return found is not None and found["revision"] == read_meta(record).revision
 
     async def _count_unsealed(self, row: ArchivedContextRow, after: int, last: int) -> int:
-        """Count a context's provisionally archived messages with `after < seq <= last`.
+        """Count the messages with `after < seq <= last` that are archived, but not yet in
+        Postgres's messages table.
 
-        These are an answer that is still streaming and any messages after it. Until the answer
-        ends, Postgres holds them in the context's own row instead of the messages table.
+        While an answer is streaming, the archive keeps it and all later messages in the contexts
+        table instead.
         """
         with suppress(ArchiveError, *MALFORMED):
             if (record := await self._archive.record(row)) and read_unsealed(record):
@@ -261,10 +266,10 @@ class Verifier:
     async def _unreadable(
         self, context_id: str, incarnation: int, upto: int, failure: Exception
     ) -> None:
-        """Report that a context could not be downloaded from the cluster for verification.
+        """Report that a context could not be read from the cluster.
 
-        Also report messages up to seq `upto` that the archive lacks. They could explain the
-        failure, because the cluster reads old messages from the archive.
+        A gap in the archive can cause this, because the cluster reads old messages from there. So
+        any gaps up to seq `upto` are reported too.
         """
         # The context may have been purged since it was listed, which is not an error.
         present = await find_context(self._client, context_id)
@@ -280,8 +285,10 @@ class Verifier:
         self._found("unreadable", context_id, f"the cluster does not return it: {failure}")
 
     async def _stray(self, stray: Stray) -> None:
-        """Double-check archived messages that appear to be orphaned, and report them if they are.
-        They are not reported if the cluster has them, or if they have since left the archive."""
+        """Report messages that are in the archive but not in the cluster.
+
+        Both are checked again first, so that a concurrent write or erasure causes no false alarm.
+        """
         found = await find_context(self._client, stray.id)
         if found is not None and int(found["incarnation"]) != stray.incarnation:
             found = None

@@ -379,8 +379,8 @@ async def prune_command(
     """Remove old backups, and the stored data that no remaining backup needs.
 
     A backup is kept if it satisfies either --keep-last or --keep-for. Each cluster's newest
-    complete backup is always kept. For --keep-for, a restored cluster counts as a continuation of
-    its original.
+    complete backup is kept too. If cluster B was restored from cluster A, --keep-for counts A's
+    backups as B's, so all of A's can expire.
 
     Without options, only the leftovers of failed backups are removed. It is safe to prune while a
     backup is running.

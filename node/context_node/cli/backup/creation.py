@@ -205,8 +205,11 @@ class BackupRequest:
 async def save_erasures_of_directories(
     destination: Destination, directories: Sequence[Path], on_notice: Callable[[str], None]
 ) -> int:
-    """Copy the log of erased contexts and messages from the data directories of stopped nodes to
-    the backup storage, so that a restore erases them again. Returns the number of new entries."""
+    """Back up the erasure log found in the data directories of stopped nodes. Returns the number of
+    new entries.
+
+    The log lists erased contexts and messages, so that a restore does not bring them back.
+    """
     with (
         _directory_errors(),
         tempfile.TemporaryDirectory() as scratch,

@@ -454,7 +454,10 @@ async def uncordon(admin: AdminClient, node: str) -> None:
 @click.argument("node", metavar="NODE")
 @with_admin
 async def remove(admin: AdminClient, node: str) -> None:
-    """Permanently remove an empty node from the cluster. It cannot join again with its data.
+    """Permanently remove a node from the cluster.
+
+    Drain the node first, so that it holds no replicas. It cannot rejoin with the same data
+    directory.
 
     Example:
 

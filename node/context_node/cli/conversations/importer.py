@@ -142,11 +142,11 @@ class Importer:
             await self._client.request("DELETE", path)
 
     async def _switch(self, path: str, head: int | None, count: int) -> None:
-        """Choose which branch an imported chat shows, if edits have given it several. `head` is the
-        seq of that branch's last message.
+        """Make an imported chat show the branch that ends at seq `head`. A chat has several
+        branches if messages were edited.
 
-        `count` is the number of imported messages. If the chat has grown since, someone is using
-        it, and it is left alone.
+        Does nothing if the chat has grown beyond the `count` imported messages, because someone is
+        already using it.
         """
         try:
             await self._client.request("PUT", f"{path}/branch", {"head": head, "if_seq": count})
@@ -157,8 +157,8 @@ class Importer:
     async def _prepare(self, path: str, conversation: Conversation) -> tuple[int, int]:
         """Create or update the context into which a conversation will be imported.
 
-        Returns the number of messages already stored, and the seq of the message from which the
-        chat currently continues. That seq is -1 if the context is deleted.
+        Returns `(number of stored messages, seq of the message that the next append would follow)`.
+        The second value is -1 if the context is deleted.
         """
         config = dict(conversation.config)
         if self._options.model is not None:
@@ -189,11 +189,11 @@ class Importer:
         return int(found["last_seq"]), int(found["head_seq"])
 
     async def _check_same(self, path: str, messages: list[dict[str, Any]]) -> None:
-        """Raise `ImportFailed` if the context at the URL path `path` already holds a different
-        conversation than `messages`.
+        """Check that the existing context at the URL `path` holds the conversation that is being
+        imported (`messages`).
 
-        This is decided by the last position at which both have a message. Earlier differences may
-        just be edits, so they are only counted in the import's report.
+        Raises `ImportFailed` if the two differ at the highest seq that both have. Earlier
+        differences are taken to be edits, and are only counted in the import's report.
         """
         different: list[int] = []
         last = 0

@@ -45,9 +45,9 @@ COMPARE_TIMEOUT_S = 20.0
 class ClusterAdmin:
     """The cluster's admin API, as served by one node.
 
-    Methods that change the cluster take an `epoch`. This is a fencing token, which locks out a
-    Kubernetes operator process that has been replaced: a change is refused if the cluster has
-    already seen a higher epoch. Pass 0 to skip that check.
+    Methods that change the cluster take a fencing token, `epoch`, and fail if the cluster has seen
+    a higher one. This keeps an old operator process from interfering with its successor. Pass 0 to
+    skip the check.
     """
 
     members: Members
@@ -160,8 +160,8 @@ class ClusterAdmin:
         `removed` node is no longer a member. Removing a node that still has replicas raises
         `Unprocessable`.
 
-        `epoch` is the calling operator's fencing token, used to refuse an operator that has been
-        replaced.
+        `epoch` is an optional fencing token: the call is refused if the cluster has seen a higher
+        one.
         """
         self._check_node(number)
         if removed:

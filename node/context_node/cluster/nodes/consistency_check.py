@@ -63,8 +63,8 @@ def note_comparison(replica: Replica, comparison: ShardComparison) -> bool:
 
 @dataclass(eq=False)
 class ConsistencyChecks:
-    """Hashes the state of this node's replicas on request, so that they can be compared with the
-    replicas on other nodes. `worker` reads the databases, and `spawn` starts a background task."""
+    """Hashes the state of this node's replicas on request. Comparing the hashes across nodes shows
+    whether a shard's replicas have diverged."""
 
     store: ReplicaStore
     endpoint: Endpoint

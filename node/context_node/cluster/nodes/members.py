@@ -1,11 +1,10 @@
 """What this node knows about the members of its cluster.
 
-A dedicated Raft group, the *system group*, stores the member list and which features the cluster
-has enabled. Nodes outside that group get this information from their peers, so it may be stale.
-Address changes are also announced directly, and may be known before they are stored.
+A dedicated Raft group, the *system group*, stores the member list. Nodes outside that group get the
+list from their peers, so their copy may be stale.
 
-This module also builds the *shard map*, which tells clients which node leads each shard. It is only
-a hint, because any node can handle any request. See `docs/api/node.md`.
+This module also builds the *shard map*, which tells clients which node leads each shard. The map is
+only a hint, because any node can handle any request. See `docs/api/node.md`.
 """
 
 import logging
@@ -56,8 +55,8 @@ class Members:
         self.cluster_id = ""
         """The id of this node's cluster; empty while it belongs to none."""
         self.unknown = 0
-        """The number of a node that contacted this one but is not in its member list, or 0 if there
-        is none. The list may then be outdated, so a background task fetches a newer one."""
+        """The id of an unknown node that has contacted this one, or 0. Such a contact suggests that
+        our member list is outdated, so a background task fetches a newer one."""
         self._store = store
         self._reported: tuple[NodeRecord, ...] = ()
         """The cluster's member list as last received from another node."""
@@ -200,10 +199,11 @@ class Members:
     # --- feature level, and a copy on disk ----------------------------------------------------
 
     def level(self) -> int:
-        """Return the version of the set of Raft commands that the cluster may use.
+        """Return the cluster's protocol version, which determines the Raft commands that nodes may
+        use.
 
-        It rises after an upgrade. This node may learn of that late, which is harmless: it just
-        starts using the new commands later.
+        Just after an upgrade, this may still return the old version. That only delays the use of
+        new commands.
         """
         system = self.system_state()
         return max(self._reported_level, system.level if system is not None else 1)
@@ -218,9 +218,8 @@ class Members:
             )
 
     def keep(self) -> bool:
-        """Save the cluster's member list to disk, so that it is known right after a restart. Also
-        saves which features the cluster has enabled. Returns whether the member list has
-        changed."""
+        """Save the cluster's member list and protocol version to disk, so that they are known right
+        after a restart. Returns whether the member list has changed."""
         if (system := self.system_state()) is not None and system.members:
             newer = (node for node in self._reported if node.number not in system.nodes)
             self._reported = (*system.nodes.values(), *newer)

@@ -338,14 +338,14 @@ class ClusterBootstrap:
     async def enter(
         self, log: LogStore, recovered: dict[int, RecoveredShard]
     ) -> dict[int, RecoveredShard]:
-        """Start listening for other nodes and, if this node has no replicas yet, join or found a
-        cluster.
+        """Start listening for other nodes. If this node has no replicas yet, join a cluster or
+        create one.
 
-        `recovered` holds the replicas found on disk, by shard. Returns the replicas that the node
-        should open: those same ones, or new ones if it has founded a cluster.
+        Returns the replicas to open, by shard: either those read from disk (`recovered`), or those
+        of the newly created cluster.
 
-        Raises `StorageFailed` if the data directory does not fit the cluster, and `StoreRemoved` if
-        the cluster has removed this node.
+        Raises `StorageFailed` if the data directory cannot be used in this cluster, and
+        `StoreRemoved` if the cluster has removed this node.
         """
         notes = log.notes
         numbers = {host_node(found.replica_id) for found in recovered.values()}
@@ -377,9 +377,12 @@ class ClusterBootstrap:
         return recovered
 
     def _accept_welcome(self, log: LogStore, welcome: Welcome) -> None:
-        """Finish joining a cluster by adopting the node number and cluster id from its response
-        (`welcome`). Raises `StorageFailed` if this node is configured for a different number of
-        shards, or holds another cluster's data."""
+        """Finish joining a cluster, by adopting the node number and cluster id in `welcome`, the
+        reply to the join request.
+
+        Raises `StorageFailed` if this node has the wrong number of shards, or holds another
+        cluster's data.
+        """
         notes = log.notes
         if (own := self.store.shards.count) != welcome.shards:
             what = (
@@ -454,11 +457,11 @@ class ClusterBootstrap:
         return StorageFailed(self.store.directory.path, action, what)
 
     def begin_cluster(self, cluster_id: str) -> None:
-        """Tell a node that is waiting to join a cluster to found a new one with this id instead.
-        Repeating the call is harmless.
+        """Create a new cluster with this id, with this node as its first member. Repeating the call
+        is harmless.
 
-        Raises `Unprocessable` if the node's data or its `--cluster-id` names a different cluster.
-        Raises `Unavailable` if the node is not waiting to join.
+        Raises `Unavailable` unless the node is currently waiting to join a cluster. Raises
+        `Unprocessable` if its data or its `--cluster-id` names a different cluster.
         """
         log, wanted = self.store.log, self.connections.options.cluster_id
         if log is None:

@@ -1,11 +1,10 @@
 """Moves a shard's replicas and leadership between nodes.
 
-A replica is added in two steps. The leader first asks the target node to create an empty replica on
-disk, under a new id. It then adds that id to the Raft configuration. This way, a stale Raft message
-can never make a node create a replica.
+To add a replica, the leader first asks the target node to create an empty one, and then adds it to
+the Raft group. Raft messages themselves never create a replica, because they may be stale.
 
-A node gives up leadership when an administrator asks, before it shuts down, and while its disk or
-clock has a problem.
+A node gives up leadership on an administrator's request, at shutdown, or if its disk or clock has a
+problem.
 """
 
 import asyncio
@@ -205,9 +204,8 @@ class ConfChanges:
             await asyncio.sleep(0.01)
 
     def _drop_if_removed(self, _node: int, led: ReportedShard) -> None:
-        """Delete this node's replica of a shard if it has been removed from the shard's Raft group.
-        `led` is a status report from the shard's leader, which lists the group's current
-        members."""
+        """Delete this node's replica of a shard if the leader's status report, `led`, no longer
+        lists the replica as a member of the Raft group."""
         replica = self.store.shards.held(led.shard)
         # A report with an older term or a lower applied index than the replica's may be outdated,
         # and is ignored.

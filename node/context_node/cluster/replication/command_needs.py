@@ -144,7 +144,7 @@ def load_context(
     """Load a context from the shard's database, and cache it in `state`. Returns None if it does
     not exist.
 
-    `rows(key)` must return a message reader for the context with that database key.
+    `rows` takes the context's primary key, and returns a function that reads its messages.
     """
     row = store.context_by_id(context_id)
     if row is None or row.ordinal in state.changes.purged:
@@ -177,9 +177,12 @@ def needs_stored_rows(command: Command, state: ShardState) -> bool:
 def without_references(
     command: Command, context_of: Callable[[str], Context | None], store: StateStore
 ) -> Command:
-    """Return `command` with its references to stored messages replaced by the messages themselves.
-    Commands use such references to keep the Raft log small. Raises `RowsGone` if a referenced
-    message cannot be read."""
+    """Load the stored messages that a Raft command refers to, and return the command with them
+    filled in.
+
+    Commands leave these messages out to keep the Raft log small. Raises `RowsGone` if one cannot be
+    read.
+    """
     if isinstance(command, Returning) and has_references(command):
         context = context_of(command.context_id)
         if context is not None:
@@ -236,11 +239,11 @@ def found_for(
 
 
 def may_have_erased_text(command: Command, state: ShardState) -> bool:
-    """Return whether an ignored command may contain text that a user has erased. If so, the Raft
-    log's files must be wiped of it.
+    """Return whether a command that had no effect may still have put erased text into the Raft log.
+    If so, the log's files must be wiped again.
 
-    For example, a client retries an append after the user has erased that message. The retry
-    changes nothing, but it has written the text to the log again.
+    This happens, for example, when a client retries an append after the user has erased that
+    message.
     """
     # `BeginWithdrawal` carries no text itself, but earlier appends may carry the erased text among
     # their candidates for recall.

@@ -58,11 +58,11 @@ def work_on_copy(
     items: Sequence[Item] | None,
     job: Callable[[MachineCopy], Result],
 ) -> Result:
-    """Load one context into a scratch copy of its shard, and return `job(copy)`. Safe to call from
-    any thread.
+    """Run `job` on a throwaway copy of one context's state, and return its result. Safe to call
+    from any thread.
 
-    The database `store` must be up to date, and must not change during the call. If the context's
-    window is already in memory, pass its messages as `items` to avoid reading them again. Raises
+    The copy is read from the database `store`, which must be up to date and must not change during
+    the call. If the window's messages are already in memory, pass them as `items`. Raises
     `StorageError`.
     """
     with store.reader() as reader:

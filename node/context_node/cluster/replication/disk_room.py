@@ -1,12 +1,11 @@
 """Refuses writes before the disk is completely full, so that space remains for deletions and
 maintenance.
 
-Free space is measured only now and then. In between, it is estimated by subtracting the size of
-each accepted write. Each new measurement is also reduced by the writes that have not reached the
-disk yet.
+Free space is measured periodically. In between, it is estimated from the sizes of the accepted
+writes.
 
-A file upload reserves space for the whole file when its first chunk arrives. This keeps concurrent
-uploads from filling the disk together and all failing halfway.
+An upload reserves space for its whole file at the start. Otherwise, concurrent uploads could fill
+the disk and all fail halfway.
 """
 
 import math

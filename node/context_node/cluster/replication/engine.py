@@ -1,13 +1,11 @@
 """The main loop of a node's Raft groups, and the writer of the log that they share.
 
-For each group with pending work, `Engine` writes new entries to the log, sends messages to other
-nodes, applies committed entries and answers the waiting requests. `LogWriter` writes the entries of
-all groups in batches, so that one fsync serves all shards. Maintenance jobs on the log run between
-batches.
+For each group, `Engine` logs new entries, sends messages to other nodes, applies committed entries
+and answers the waiting requests. `LogWriter` batches the writes of all groups, so that they share
+one fsync.
 
-Durability depends on the order of these steps. An entry counts as stored on this node only after
-its fsync, and after a failed write nothing more is written or acknowledged.
-`docs/internals/rules.md` lists all such rules, which comments here cite as P1 to P14.
+An entry counts as stored only after its fsync. After a failed write, nothing more is written or
+acknowledged. See `docs/internals/rules.md` for the numbered list of these durability rules.
 """
 
 import asyncio
@@ -50,8 +48,8 @@ takes only microseconds.
 """
 
 JOINING_TURNS = 5
-"""How many event loop iterations to delay a write to the Raft log after waking a waiting request.
-The delay lets that request add its own entry, so that both share one fsync."""
+"""How many event loop iterations the next Raft log write waits for a request that has just been
+woken. If the request adds an entry in that time, the entry needs no fsync of its own."""
 
 
 class Engine:
@@ -227,10 +225,10 @@ class Engine:
                 replica.group.note_silence(silent_ticks)
 
     def receive(self, node: int, messages: Iterable[ShardMessage]) -> None:
-        """Deliver Raft messages from another node to this node's replicas.
+        """Deliver Raft messages from the peer `node` to this node's replicas.
 
-        Messages for unknown replicas are dropped. So are messages whose sender is not one of
-        `node`'s replicas, so that no node can speak for another.
+        A message is dropped if its recipient is unknown, or if it claims to come from a different
+        peer.
         """
         for shard, message in messages:
             replica = self.replicas.get(shard)
@@ -268,8 +266,11 @@ class Engine:
         return False
 
     def lost(self, node: int) -> None:
-        """Tell the Raft leaders on this node that messages to `node` may have been lost. They then
-        check how far its replicas have got before they resume streaming log entries to them."""
+        """Report to Raft that messages to `node` may have been lost.
+
+        Each leader on this node then checks what its follower on `node` has received, before it
+        sends more log entries.
+        """
         for replica in self.replicas.values():
             if replica.has_peers and replica.leads:
                 try:
@@ -479,8 +480,8 @@ class LogWriter:
         ]
 
     def commit(self) -> None:
-        """Schedule all queued Raft log writes to be written and fsynced, without waiting for them.
-        If the log is in use, they are written when it becomes free."""
+        """Schedule the queued Raft log writes to be written and fsynced as soon as possible. This
+        does not wait for them."""
         if self._is_busy or self.failure is not None or self._is_closed:
             return
         # A job needs the log without an open transaction, so earlier changes are committed first.

@@ -22,8 +22,8 @@ from context_node.storage.databases.state_store import StateStore
 from context_node.storage.errors import StorageCorrupt, StorageError
 
 FLUSH_PREPARATIONS = 3
-"""The maximum number of background passes that compress new messages before a database write. Each
-further pass handles the messages that arrived during the one before."""
+"""New messages are compressed in the background before a database write. More can arrive meanwhile,
+so this step runs up to this many times."""
 
 SLICE_BYTES, THREAD_ABOVE_BYTES = 8 << 10, 64 << 10
 """Sizes that keep message compression from blocking the event loop.
@@ -44,10 +44,10 @@ class Source(Protocol):
 
 
 class Flusher:
-    """Writes a replica's buffered changes to its SQLite database.
+    """Writes a replica's in-memory changes to its SQLite database.
 
-    The buffer must be empty when the flusher is created. If a request triggers a flush and the
-    flush fails, `on_storage_error` is called.
+    Create it before the replica has any unsaved changes, because it assumes that the database
+    starts out up to date.
     """
 
     def __init__(

@@ -73,16 +73,15 @@ class Proposals:
         self.queued_bytes += proposal.size
 
     def at(self, index: int) -> Proposal | None:
-        """Return the pending write at this Raft log index, or None. The write stays pending, so
-        that its caller can still be notified if applying it fails."""
+        """Return the pending write at this Raft log index, without removing it. Returns None if
+        there is none."""
         return self._waiting.get(index)
 
     def done(self, index: int, proposal: Proposal) -> None:
-        """Stop tracking a pending write (`proposal`), now that the Raft log entry at its `index`
-        has been applied.
+        """Stop tracking a pending write after the Raft log entry at `index` has been applied.
 
-        If that did not complete the write, another leader has overwritten its entry. The write then
-        fails with `OutcomeUnknown` (rule P13 in `docs/internals/rules.md`).
+        The write normally has its result by now. If it has none, a new leader has overwritten its
+        entry, and it fails with `OutcomeUnknown`.
         """
         _give_up(proposal)
         del self._waiting[index]
@@ -354,11 +353,11 @@ class ApplyPace:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.pauses_after: int | None = None
-        """The shard that has just applied an expensive Raft log entry, or None. While this is set,
-        the node pauses applying entries so that requests get a turn."""
+        """After applying an expensive Raft log entry, the node pauses briefly to let requests run.
+        During that pause, this is the number of the entry's shard. Otherwise it is None."""
         self.on_pause: Callable[[], None] = lambda: None
-        """A callback with which the node shrinks its cache of contexts. It runs after a slow Raft
-        log entry has been applied and waiting requests have had a chance to run."""
+        """Called at the end of the short pause that the node takes after applying a slow Raft log
+        entry. The node uses this hook to shrink its cache of contexts."""
         self.copying = asyncio.Lock()
         """A lock that lets the node copy only one large context at a time, to limit memory use. A
         context is copied so that slow work on it can run in a thread."""

@@ -1,14 +1,12 @@
-"""Lets idle Raft groups sleep (*quiesce*), so that idle shards use no CPU time or network traffic.
+"""Lets idle Raft groups sleep (*quiesce*), to save CPU time and network traffic.
 
-Once every replica has every log entry, the leader stops sending heartbeats and tells its followers
-so. A follower whose term, leader and log match then stops its election timer. Any other follower
-objects, and the leader carries on. A write, a read or new Raft traffic wakes the group again.
+Once all replicas are up to date, the leader stops its heartbeats and the followers stop their
+election timers. A write, a read or new Raft traffic wakes the group.
 
-Sleeping followers must still notice a dead leader. So the leader's node sends them one heartbeat
-that covers all of its sleeping groups. If that stops for an election timeout, or the connection
-breaks, those groups wake up and hold elections.
+Followers must still notice a dead leader, so each node sends one shared heartbeat for all the
+sleeping groups that it leads. If this heartbeat stops, the followers wake up and hold elections.
 
-Raft's safety never depends on any of this. A replica that sleeps by mistake only reacts late.
+Raft's safety is not affected: a replica that sleeps by mistake only reacts late.
 """
 
 from collections.abc import Iterable, Sequence

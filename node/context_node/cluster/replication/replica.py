@@ -1,10 +1,10 @@
 """One replica of one shard: its Raft group, its state machine, its database, and its pending
 requests.
 
-The replica applies committed log entries in order. For each, it reads what it needs from the
-database, updates its in-memory state, and only then answers the waiting request (rule P4 in
-`docs/internals/rules.md`). `engine.py` drives the replica, and `flusher.py` writes its changes to
-the database.
+The replica applies committed log entries in order. It answers a write only after applying it to the
+in-memory state (rule P4 in `docs/internals/rules.md`).
+
+`engine.py` drives the replica, and `flusher.py` writes its changes to the database.
 """
 
 import asyncio
@@ -150,12 +150,12 @@ class Replica:
     """This node's copy of one shard: its Raft group, state machine, database and pending requests.
 
     Args:
-        on_work: Called when the Raft group has work for the main loop.
+        on_work: Called when Raft has something to send, store or apply.
         on_event: Called when a context has changed.
         on_storage_error: Called when a database write for a request fails.
-        on_compared: Called with a consistency check's id when the replica must hash its data.
-        level: Returns the newest version of the command format that the cluster allows.
-        pace: Pauses the node's replicas after a slow log entry, so that requests can run.
+        on_compared: Called to hash the replica's data for comparison with other replicas.
+        level: Returns the protocol version that the cluster has enabled.
+        pace: Spaces out slow Raft commands, so that they do not starve requests.
         space: Tracks free disk space, so that writes that do not fit are refused.
     """
 
@@ -336,10 +336,10 @@ class Replica:
             raise Overloaded(TOO_MANY_WRITES, retry_after_s=1)
 
     def rules_in_force(self, rules: Rules) -> Rules:
-        """Return `rules` with its version of the compaction algorithm capped at the one that the
-        cluster has enabled. This keeps old and new nodes in agreement during a rolling upgrade.
+        """Return the compaction `rules`, downgraded if the cluster has not enabled their version
+        yet. Old and new nodes then build the same windows during a rolling upgrade.
 
-        Use it for reads and new writes, but not for entries already in the Raft log.
+        Do not use this for commands that are already in the Raft log.
         """
         # A cluster of 0.2 that was never finalized has level 1, but already follows revision 2.
         revision = max(OLDEST_REVISION, self.level())
@@ -511,11 +511,11 @@ class Replica:
         return True
 
     def _report_erasures_and_usage(self, first_event: int, first_charge: int) -> None:
-        """Log any erasures made by the Raft command that was just applied, and add any model token
-        usage that it recorded to the metrics.
+        """Update the logs and metrics with the erasures and token usage of the Raft command that
+        was just applied.
 
-        The command's entries start at `changes.audit[first_event]` and
-        `changes.charges[first_charge]`.
+        `first_event` and `first_charge` are the lengths that the lists `changes.audit` and
+        `changes.charges` had before the command.
         """
         changes = self.machine.changes
         if self.shard != SYSTEM_SHARD:
@@ -536,10 +536,10 @@ class Replica:
             self._compared = command.mark
 
     def _pause_if_costly(self, command: Command, *, is_long: bool, reads_rows: bool) -> None:
-        """Pause applying the Raft log after an expensive command, so that other requests can run.
+        """Pause applying the Raft log after expensive work, so that other requests can run.
 
-        A command is expensive if it processed a lot of data (`is_long`) or read the database
-        (`reads_rows`). A long series of appends also causes a pause.
+        `is_long` means that the command processed a lot of data, and `reads_rows` that it read the
+        database.
         """
         self._appended += len(command.messages) if type(command) is AppendMessages else 0
         needs_rest = is_long or self._appended > APPENDED_MAX
@@ -550,13 +550,11 @@ class Replica:
         return not (self.flusher.lock.locked() or self.flusher.steps())
 
     def _must_wait(self, index: int, command: Command, *, reads_rows: bool) -> bool:
-        """Return whether a committed Raft command has to wait before it is applied.
+        """Return whether a committed Raft command must wait before it is applied, for example
+        because it needs the database (`reads_rows`) and that is locked.
 
-        For example, a command that reads the database (`reads_rows`) waits while the database is
-        locked.
-
-        As a side effect, this starts a background task for a command that would block the event
-        loop. The command then waits for that task.
+        For a slow command, this also starts the work in the background, and returns True until the
+        work is done.
         """
         if self._pace is not None:
             after = self._pace.pauses_after

@@ -1,13 +1,10 @@
-"""Opens, creates and removes a node's replicas, and replaces them with snapshots.
+"""Opens, creates and removes a node's replicas, and installs Raft snapshots atomically.
 
-Each replica has its own database file. The file's name is stored with the node's Raft log, so one
-atomic update switches a replica to a snapshot.
-
-Two safety rules apply (I2 and P14 in `docs/internals/rules.md`):
+Two safety rules apply (see `docs/internals/rules.md`):
 
 - A replica keeps its Raft vote when it is reopened or replaced by a snapshot.
-- A replica that is too corrupt to open is *quarantined*: it never runs or votes again. Its files
-  are kept until the shard has a replacement.
+- A replica that is too corrupt to open is *quarantined*: it never runs or votes
+  again. Its files are kept until the shard has a replacement.
 """
 
 import asyncio

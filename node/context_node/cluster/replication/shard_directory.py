@@ -46,7 +46,7 @@ class ShardDirectory:
 
     async def current(self, shard: int) -> Replica:
         """Return this node's replica of a shard, once it has applied all acknowledged writes. This
-        makes reads from it linearizable (see docs/promises.md, H5).
+        makes reads linearizable.
 
         Raises `Unavailable` if the node has no such replica, or the replica cannot catch up.
         """

@@ -14,7 +14,7 @@ NOT_LED = "This node does not lead that shard now; try again shortly."
 
 NODE_SHIFT = 40
 """A replica's id is `node_number << NODE_SHIFT | random_bits`, so the id shows which node holds the
-replica. Node numbers are never reused, so the same id can never appear on another disk."""
+replica."""
 
 
 def replica_id_on(node: int, random_bytes: bytes) -> int:

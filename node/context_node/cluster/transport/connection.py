@@ -1,11 +1,9 @@
 """One end of a TCP connection between two nodes.
 
-After a handshake that authenticates both nodes, it carries one-way messages, requests and
-responses. Urgent messages overtake queued bulk data, but never interrupt a frame (a packet of the
-wire format) that is being sent.
+It carries requests, responses and one-way messages, and sends urgent ones first. Nothing is
+delivered until both nodes are authenticated, or after invalid data has arrived.
 
-Nothing is delivered before the handshake has succeeded, or after invalid data has arrived. A
-request that gets no response fails with an error that says whether the peer may have received it.
+If a request gets no response, the error says whether the peer may have received the request.
 """
 
 import asyncio
@@ -114,9 +112,9 @@ class PeerConnection(asyncio.Protocol):
 
     @property
     def roots(self) -> tuple[bytes, ...]:
-        """The keys that the other node may use to authenticate this connection. Before the
-        handshake, there is one for each valid cluster secret. Afterwards, there is only the one
-        that was used."""
+        """The keys that can authenticate this connection between two nodes. There may be several
+        while the cluster's secret is being rotated. After the handshake, only the key that was used
+        remains."""
         return self._handshake.roots
 
     # --- sending ------------------------------------------------------------------------------

@@ -34,10 +34,7 @@ keeps the queue from holding a huge number of tiny messages."""
 
 WRITE_HIGH_BYTES = 256 * 1024
 """How many bytes may be buffered on a socket to another node. Further messages wait in a queue,
-where urgent ones can go first.
-
-Small messages are also sent in batches of about this size.
-"""
+where urgent ones can go first."""
 
 WRITE_LOW_BYTES = 64 * 1024
 
@@ -240,8 +237,11 @@ class FrameReader:
         self._buffer += view[at:]
 
     def _joined(self, items: list[Item]) -> list[Item]:
-        """Collect the next part of a large message from the decoded packet `items`. Returns
-        `[message]` once all parts have arrived, and `[]` until then."""
+        """Reassemble a large message that arrives in fragments. Returns `[message]` once it is
+        complete, and `[]` until then.
+
+        `items[0]` is the next fragment. A second item marks the end of the message.
+        """
         self._parts.append(items[0][2])
         if (size := sum(map(len, self._parts))) > self._payload_bytes_max or not items[0][2]:
             raise BadFrame(f"invalid length of {size} bytes")

@@ -135,8 +135,8 @@ class Handshake:
     ) -> None:
         self._me = me
         self.roots = roots
-        """The authentication keys that this handshake accepts, one per cluster secret. Once the
-        peer has authenticated, only the key that it used remains."""
+        """The keys with which the other node may authenticate, one for each accepted cluster
+        secret. After authentication, this holds only the key that was used."""
         self._nonce = nonce
         self._expects = expects
         self._peer: PeerIdentity | None = None
@@ -203,11 +203,8 @@ class Handshake:
         return HandshakeRefused(reason, self._say(_Refused(reason), self._label_out()))
 
     def _anonymous_rejection(self, reason: str) -> HandshakeRefused:
-        """Build the error that ends a handshake with an unauthenticated peer, keeping `reason`
-        secret from that peer.
-
-        If the peer opened the connection, it is told only "refused". Otherwise it is told nothing.
-        """
+        """Build the error that ends a handshake with an unauthenticated peer. The peer is told at
+        most "refused", and never learns the `reason`."""
         body = _encode(_Refused("refused"))
         return HandshakeRefused(
             reason, _header(body) + body + _NO_PROOF if self._expects is None else b""

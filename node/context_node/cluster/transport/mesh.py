@@ -286,10 +286,10 @@ class Transport:
             retry += 1
 
     async def _hold(self, link: _Link, connection: PeerConnection) -> PeerConnection:
-        """Wait until the connection to a peer is lost, and return the lost connection.
+        """Wait until the connection to a peer is lost.
 
-        This may not be the one that was passed in. When the cluster's shared secret is rotated,
-        this method switches to a new connection and keeps waiting.
+        If the cluster's shared secret is rotated meanwhile, reconnect with the new secret and keep
+        waiting. Returns the last connection used.
         """
         while True:
             # `lost` belongs to the socket. `wait` does not cancel it if this task is cancelled.

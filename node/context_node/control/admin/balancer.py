@@ -54,8 +54,8 @@ class ShardAdmin(Protocol):
 
 
 class ResidentAdmin(ShardAdmin, Protocol):
-    """The interface through which a node's built-in balancer moves replicas between nodes. Only one
-    node should do so at a time, and `leads` is true on that node."""
+    """The cluster operations that the replica balancer needs when it runs inside a node. `leads`
+    says whether this node is the one in charge of balancing."""
 
     @property
     def leads(self) -> bool: ...

@@ -151,8 +151,8 @@ class AdminClient:
     async def put_policy(self, name: str, body: dict[str, Any]) -> Any:
         """Create or replace a named policy.
 
-        A policy may need an API key to call a model or webhook. It is accepted even if the nodes
-        lack that key, because Kubernetes may still be delivering it to the pods.
+        If the policy names an API key for a model or webhook, the nodes do not check that they have
+        this key. Kubernetes may still be delivering it to the pods.
         """
         return await self._request("PUT", f"/policies/{quote(name, safe='')}?check_key=false", body)
 

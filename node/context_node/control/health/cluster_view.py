@@ -1,8 +1,7 @@
-"""The response types of the `/v1/cluster` routes, and helpers that find long-unreachable nodes in
-such a response.
+"""The response types of the `/v1/cluster` routes, with helpers for finding unreachable nodes.
 
-Give every new field a default, because a node and its client may run different releases. Readers
-ignore unknown fields. The types' docstrings are published in the OpenAPI document.
+Give every new field a default, because a node and its client may run different releases. The types'
+docstrings are published in the OpenAPI document.
 """
 
 import hashlib
@@ -283,9 +282,9 @@ def lost_nodes(view: ClusterView, after_s: float) -> set[int]:
 
 
 def repaired_nodes(view: ClusterView, after_s: float) -> set[int]:
-    """Return the numbers of the dead nodes whose replicas should be rebuilt elsewhere. A node
-    counts as dead once it has been unreachable for `after_s` seconds. The set is empty if the live
-    nodes could not take over all of those replicas."""
+    """Return the ids of the nodes that have been unreachable for `after_s` seconds, so that their
+    replicas can be rebuilt elsewhere. Returns an empty set if the remaining nodes cannot take them
+    all."""
     lost = lost_nodes(view, after_s)
     return lost if lost and can_replace(cluster_info(view), lost) else set()
 

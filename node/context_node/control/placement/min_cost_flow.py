@@ -33,9 +33,8 @@ class Demand:
 
     size: int
     costs: Mapping[int, int]
-    """The cost of placing the shard on each candidate node, by node number. The cost is the number
-    of changes needed, so 0 if the shard is already there. Nodes in `fixed` are always chosen, and
-    must not be listed."""
+    """The cost of placing the shard on each candidate node, by node number. A node that already has
+    the shard costs 0. Leave out the mandatory nodes, which belong in `fixed`."""
     fixed: tuple[int, ...] = ()
     """The nodes whose replica of this shard must not be moved, such as nodes that are down but may
     come back. These replicas do not count when the load is balanced between nodes."""
@@ -45,14 +44,13 @@ def spread(
     demands: Sequence[Demand], zones: Mapping[int, str], machines: Mapping[int, str]
 ) -> list[tuple[int, ...]]:
     """Choose nodes for the shards' replicas or leaders, as evenly as possible and with the fewest
-    moves.
+    moves. Returns a sorted tuple of node numbers for each shard.
 
-    `demands` has the requirements of each shard. Returns the chosen node numbers for each shard, as
-    sorted tuples in the same order.
-
-    `zones` maps every node to its availability zone, and `machines` maps nodes to their machines. A
-    machine must not span zones. A node that is not in `machines` counts as having a machine of its
-    own.
+    Args:
+        demands: Each shard's requirements.
+        zones: Each node's availability zone.
+        machines: Each node's machine. An unlisted node has a machine to itself. Nodes
+            on the same machine must be in the same zone.
     """
     flow = _Flow(demands, zones, machines)
     while cycles := _negative_cycles(flow.vertices, flow.residual()):

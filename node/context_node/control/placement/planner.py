@@ -224,9 +224,11 @@ class _View:
         return sorted(leavers, key=lambda voter: (self._nodes[voter.node].alive, voter.node))
 
     def urgency(self, shard: ShardInfo) -> tuple[int, int, bool, int]:
-        """Return a sort key that puts the shards in the order in which their replicas should move.
-        Shards that lack the most live voters come first, then those with the most voters on
-        draining nodes."""
+        """Return a sort key that puts the shards in most urgent need of new replicas first.
+
+        Shards are ranked by how many of their voting replicas are missing or down, and then by how
+        many are on draining nodes.
+        """
         short = max(0, self._wanted(shard) - len(self._live(_voters(shard))))
         draining = sum(self._nodes[voter.node].draining for voter in self._leavers(shard))
         return (-short, -draining, not self._is_system(shard), shard.shard)
@@ -406,8 +408,11 @@ class _View:
     def _keeps_spread(
         self, shard: ShardInfo, joins: Sequence[ReplicaInfo], leaves: Sequence[ReplicaInfo]
     ) -> bool:
-        """Return whether a shard keeps its ability to survive the loss of any one machine, if the
-        replicas in `joins` become voters and those in `leaves` are removed."""
+        """Return False if moving replicas would needlessly leave a shard unable to survive the loss
+        of one machine.
+
+        `joins` are the voting replicas to add, and `leaves` are those to remove.
+        """
         voters = _voters(shard)
         changed = [*(voter for voter in voters if voter not in leaves), *joins]
         before, best, after = (

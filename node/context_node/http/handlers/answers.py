@@ -81,11 +81,10 @@ async def renew_lease(call: Call, context_id: str, lease: str, body: Renewal) ->
 
 @routes.add("DELETE", LEASE, WRITE, PATH)
 async def release_lease(call: Call, context_id: str, lease: str, query: ReleaseQuery) -> None:
-    """Release a lease, so that the question can be asked again at once.
+    """Release a lease, the lock that your app holds while it answers a user's question.
 
-    A lease is a lock that one process of your app holds while it generates an answer. If the answer
-    is unfinished, it is closed. The query parameter `ending` records why, and defaults to
-    `abandoned`.
+    The question can then be asked again at once. An unfinished answer is marked as ended. The query
+    parameter `ending` records why, and defaults to `abandoned`.
     """
     call.service.leases.check_level()
     await call.service.leases.release_lease(context_id, lease, query.seq, query.ending)

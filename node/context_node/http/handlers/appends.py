@@ -69,8 +69,8 @@ from context_windows.window.items import SYSTEM_ROLES
 routes = Routes("Messages", is_frequent=True, statuses=(201,), errors=WRITE_ERRORS)
 
 REFERENCED_FILES_MAX = 4
-"""A message can attach an already stored file by giving its download path. In one request, such
-files may add up to this many times `file_bytes_max`, the size limit for a single file."""
+"""Limits the total size of the files that one request attaches by linking to earlier uploads. The
+limit is this number times the maximum size of one file."""
 
 PAGE_MAX = 200
 """Maximum number of stored messages that an append sends back if the client asks for them with
@@ -158,11 +158,11 @@ def _operation(
 async def _with_lease(
     call: Call, context_id: str, response: AppendResponse, lease: str, last: NewMessage
 ) -> AppendResponse:
-    """Update the lock (lease) that an app holds while it generates an answer, and return `response`
-    with the lock's status added.
+    """After an append, acquire or renew the app's lease: its exclusive right to answer the user's
+    message. Returns `response` with the lease's status added.
 
-    `last` is the last message just appended. If it ends the answer, the lock is released. Otherwise
-    the lock is acquired or renewed.
+    If the `last` appended message is marked as the end of the answer, the lease is released
+    instead.
     """
     leases = call.service.leases
     # An error here must not hide that the append has succeeded.
@@ -300,9 +300,9 @@ async def read_upload(call: Call, context_id: str | None, is_replacement: bool =
     storage. Raises an `ApiError` if the body is invalid.
 
     Args:
-        context_id: The context in which to look up references to stored files, if any.
-        is_replacement: True if the messages replace part of the window, as a summary
-            does. Attachments are then left in the messages where possible.
+        context_id: The context whose stored files the messages may link to, or None.
+        is_replacement: Leave attachments inline where possible. Used for messages that
+            replace part of a window, such as a summary.
     """
     limits = call.limits
     check_content_type(call.request, (JSON,))
@@ -398,8 +398,8 @@ class Upload:
             self.json = b"".join(pieces)
 
     async def resolve_references(self, service: Service, context_id: str) -> None:
-        """Load the stored files that this request's messages refer to by download path, and treat
-        them as newly uploaded.
+        """Replace links to stored files in this request's messages with the files themselves. A
+        client may send such a link instead of uploading a file again.
 
         Raises an `ApiError` if a file does not exist, or if the files are too large in total.
         """

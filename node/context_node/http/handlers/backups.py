@@ -71,8 +71,8 @@ async def read_backup_page(call: Call, body: PageRequest) -> web.Response:
 async def note_backup(call: Call, body: BackupBody) -> None:
     """Record that a backup has finished.
 
-    This lets `GET /v1/cluster` and the metrics report when the cluster was last backed up. If
-    backups overlap, they report the one that started last.
+    This lets `GET /v1/cluster` and the metrics report when the cluster was last backed up. Of two
+    overlapping backups, the one that started later is reported.
     """
     await call.service.backups.note_backup(BackupRecord(**msgspec.structs.asdict(body)))
 

@@ -47,8 +47,10 @@ key_routes = Routes("Keys")
 async def get_shard_map(call: Call) -> ShardMap:
     """Show the URL of each shard's leader.
 
-    For clients that send requests straight to the leaders. The shard of a context is the BLAKE2b
-    hash of its id (digest size 8, big-endian) modulo `shards`."""
+    A client can use this to send each request straight to the right node. To find a context's
+    shard, hash its id with BLAKE2b (digest size 8). Read the hash as a big-endian integer, and take
+    it modulo the number of shards (`shards` in the response).
+    """
     return call.service.shard_map()
 
 

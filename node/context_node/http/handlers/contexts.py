@@ -191,10 +191,10 @@ async def switch_branch(
 
 
 async def _withheld(call: Call, view: ContextView, body: ContextBody) -> ContextView:
-    """Keep recall from sharing this chat's messages up to `body.withheld_seq` with the user's other
-    chats. Does nothing if that field is not set.
+    """Apply the request's `withheld_seq`, if set, and return the updated description of the
+    context.
 
-    Returns the up-to-date description of the context.
+    Messages up to that seq stay private to this chat: recall does not copy them into other chats.
     """
     if not body.withheld_seq:
         return view
@@ -298,8 +298,8 @@ def policy_choice(body: PolicyBody, identity: Identity) -> PolicyChoice:
 
 
 def recall_settings(given: Recall | None) -> Recall | None:
-    """Fill in the default `when="auto"` in a request's recall settings, if it has any. Recall is
-    the feature that brings relevant old messages back into the window."""
+    """Return a request's recall settings with `when` defaulting to "auto", which recalls old
+    messages only if they seem useful. Returns None if no settings were given."""
     return given and msgspec.structs.replace(given, when=given.when or "auto")
 
 

@@ -1,8 +1,8 @@
-"""Delivers attached files to clients: as downloads, as base64 inside JSON, or as download paths.
+"""Delivers attached files to clients: as downloads, as base64 inside JSON, or as links.
 
-A stored message holds only a placeholder (*stub*) for each file. Stubs contain a secret, so that
-users cannot forge them. Every response with stored messages must therefore pass through this
-module, which replaces the stubs.
+A stored message holds only a placeholder (*stub*) for each file. Clients must never see a stub,
+because it contains a secret that prevents forgery. Pass every response with stored messages through
+this module to replace the stubs.
 
 Uploaded files are untrusted. Any type that a browser could run as a page or script is served as
 `application/octet-stream`.
@@ -158,10 +158,10 @@ async def _send_file(
 
 
 def window_keys(preview: TrialResult) -> set[str]:
-    """Return the keys needed to fill in the attached files when previewing a policy's window.
+    """Return the markers of the attached files in a previewed window.
 
-    Stored messages have placeholders instead of files. A key is a random string that identifies
-    genuine placeholders.
+    A stored message has a placeholder for each file. The placeholder is marked with a random
+    string, so that it can be found and replaced with the file.
     """
     if preview.window is UNSET or not may_have_files(preview.window):
         return set()
@@ -176,10 +176,11 @@ def with_window(preview: TrialResult) -> TrialResult:
 
 
 async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[str]:
-    """Return the keys needed to put attached files back into a message's metadata.
+    """Return the markers that identify file placeholders in a message's metadata.
 
-    A stored message has a placeholder for each file, recognizable by a random key. `json` is an
-    object with the message's `seq` and `metadata`.
+    When a message is stored, each embedded file is replaced by a placeholder with a random marker.
+    The caller needs the markers to put the files back. `json` is an object with the message's `seq`
+    and `metadata`.
     """
     if SIGN.encode() not in json:
         return set()
@@ -188,11 +189,12 @@ async def metadata_keys(service: Service, context_id: str, json: bytes) -> set[s
 
 
 def with_fitting_files(page: Page, keys: Collection[str], is_from_end: bool) -> Page:
-    """Drop messages from a page until their base64-encoded attachments fit in
+    """Shorten a page of chat history so that its base64-encoded attachments fit in
     `PAGE_FILE_BYTES_MAX`. At least one message is kept.
 
     Args:
-        keys: The marker strings by which attachments are found in a message's JSON.
+        keys: Stored messages have placeholders instead of attachments. Only placeholders
+            tagged with one of these strings count.
         is_from_end: Keep the page's last messages instead of its first.
     """
     messages = page.messages
@@ -219,9 +221,8 @@ async def media_response(
 
     Args:
         json: The response body, with a placeholder for each file.
-        keys: The marker strings that identify those placeholders.
-        media: "inline" inserts each file as base64. "reference" inserts its download
-            path.
+        keys: The random strings that tell those placeholders from ordinary text.
+        media: "inline" to insert files as base64, or "reference" for download paths.
     """
     if keys:
         json = await json_for_clients(json, keys, context_id, media)
@@ -233,11 +234,11 @@ async def media_response(
 async def window_with_files(
     call: Call, context_id: str, pieces: Sequence[bytes], keys: Collection[str]
 ) -> web.Response:
-    """Build the HTTP response for a window, replacing its attachment placeholders with the files'
-    base64 content.
+    """Build the HTTP response for a window, with its attached files embedded as base64.
 
-    `pieces` is the window's JSON, in chunks. `keys` holds the secret strings by which placeholders
-    are recognized. Raises an `ApiError` if a file cannot be read.
+    `pieces` is the window's JSON in chunks, with a placeholder for each file. Real placeholders
+    contain one of the random strings in `keys`, which tells them apart from ordinary text. Raises
+    an `ApiError` if a file cannot be read.
     """
     if not (keys and any(inline_bytes(piece, keys) for piece in pieces)):
         return call.respond_in_pieces(pieces)
@@ -253,9 +254,9 @@ async def inline_response(
     `ApiError` if a file cannot be read.
 
     Args:
-        pieces: The response's chunks, as (context id, JSON) pairs. Remove internal fields
-            first, with `json_for_clients`.
-        keys: The random secrets that mark a placeholder as genuine.
+        pieces: The JSON to send, as (context id, output of `json_for_clients`) pairs.
+        keys: Secret strings that the server puts into its placeholders, so that users
+            cannot forge one.
     """
     call.request[STREAMED_BYTES] = sum([len(json) for _, json in pieces])
     return call.respond(_sent(call, await call.service.files.inline_files(pieces, keys)))
@@ -317,13 +318,11 @@ def _history_as(messages: Sequence[bytes], format: str) -> list[bytes]:
 async def json_for_clients(
     json: bytes, keys: Collection[str], context_id: str, media: str
 ) -> bytes:
-    """Prepare the JSON of stored messages for sending to a client.
+    """Remove the internal `file_key` fields from stored messages before they are sent to a client.
+    `keys` holds the secret values of those fields.
 
-    Stored messages have placeholders instead of attached files, and a secret `file_key` field to
-    identify the placeholders. This removes the fields whose values are in `keys`.
-
-    With `media="reference"`, the placeholders become download paths. Otherwise the caller must fill
-    in the files.
+    Stored messages have placeholders instead of attached files. With `media="reference"`, these are
+    replaced with download paths. Otherwise the caller must replace them.
     """
     references_to = context_id if media == "reference" else None
     if len(json) > THREAD_ABOVE_BYTES:

@@ -276,8 +276,8 @@ def _page_start(query: PageQuery) -> tuple[int | None, bool]:
 def _as_shared(bodies: Sequence[bytes], before: str) -> list[bytes]:
     """Redact messages that the model is about to read from another of the user's chats.
 
-    Secrets such as API keys are masked, and the results of the model's earlier history lookups are
-    removed. `before` is the text that precedes these messages, since a secret can span messages.
+    This masks secrets such as API keys, and removes tool results that quote chat history. `before`
+    is the text that precedes these messages, since a secret can span messages.
     """
     messages, shown = [msgspec.json.decode(body) for body in bodies], []
     texts = [*map(plain_text, messages)]
@@ -355,7 +355,10 @@ async def _page_response(
 
 def encode_page(page: Page, format: str) -> bytes:
     """Encode a page of stored messages as a JSON response body, in a message format such as
-    "openai". Attached files are not loaded, so the caller must still replace their placeholders."""
+    "openai".
+
+    Attached files appear only as placeholders in the result. The caller must fill them in.
+    """
     # Messages are stored as JSON, so a page in the format `parts` only joins them.
     messages = b"[%b]" % b",".join(page.messages)
     siblings = {str(seq): seqs for seq, seqs in page.siblings.items()}

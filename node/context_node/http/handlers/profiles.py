@@ -1,5 +1,5 @@
-"""Handlers for a user's profile, the facts that are remembered across all of that user's chats. A
-request identifies the user by a metadata field, or by one of the user's contexts."""
+"""HTTP handlers for user profiles. A profile holds the facts that are remembered about a user
+across all of their chats."""
 
 from context_node.http import auth
 from context_node.http.calls import Call
@@ -37,9 +37,9 @@ async def remember(
     The fact is added to the user's profile, a list of facts that all of their chats share. Pass
     `context` to record which chat it came from.
 
-    To correct earlier facts, list them in `replaces`. The new fact inherits their source messages.
-    Recall stops showing those messages in the user's other chats, so that the model does not learn
-    the outdated facts again.
+    To correct earlier facts, list them in `replaces`. Each fact records the messages that it was
+    learned from, and the new fact takes over those records. So that the model does not relearn an
+    outdated fact, those messages are no longer recalled in other chats.
 
     A retry is safe. The API key needs the scopes `read` and `write`.
     """
@@ -59,11 +59,11 @@ async def forget(call: Call, seq: int, query: ProfileQuery, filters: dict[str, s
     The fact is erased from the user's profile (the facts remembered about them) and from all
     windows.
 
-    Recall could bring the fact back from the chat in which it was saved. That chat is therefore
-    excluded from recall in other chats, up to and including the exchange that saved the fact.
+    The chat where the fact was learned still mentions it. Recall therefore stops quoting that chat
+    in other chats, from its start through the answer that saved the fact.
 
-    The user's request may itself repeat the fact: "Forget that I live in Paris". Pass the id of
-    that chat as `context` to exclude its existing messages too.
+    If the user repeats the fact in a chat ("Forget that I live in Paris"), pass that chat's id as
+    `context`. Its existing messages are then excluded in the same way.
     """
     scope, asking = await _scope(call, query, filters)
     await call.service.profiles.forget(scope.profile_id, scope, seq, asking, call.actor())

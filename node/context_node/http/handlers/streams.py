@@ -121,8 +121,8 @@ async def create_stream_ticket(call: Call, context_id: str) -> TicketResponse:
 class _Source:
     """Supplies a context's live events to one client, in the format that the client asked for.
 
-    A web page may connect before a chat's first message, so a missing context is waited for. The
-    events stop when the client's access expires.
+    If the context does not exist yet, this waits for it, so that a web page can connect before the
+    first message. The stream ends when the client's credentials expire.
     """
 
     def __init__(

@@ -1,5 +1,5 @@
-"""Handlers that read a context's window, replace messages in it with a summary, and correct its
-estimated token count with the provider's real count."""
+"""HTTP handlers for a context's window. Clients can read the window, replace messages with a
+summary, or report the provider's real token count."""
 
 import msgspec
 from aiohttp import web

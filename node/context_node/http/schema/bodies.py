@@ -67,10 +67,9 @@ class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class SettingsBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Settings for one request, such as the model and the token budget.
 
-    They override the context's own settings without being saved, except in these cases:
-
-    - If the request creates the context, they are all saved.
-    - `retention` and `default_metadata` (values for missing metadata keys) are always saved.
+    If the request creates the context, they are saved as its settings. Otherwise they apply to this
+    request only. Two fields are saved in either case: `retention`, and `default_metadata`, which
+    fills in missing metadata keys.
 
     `instructions` (the system prompt) and `tools` are included in the window and count towards its
     token budget. Set them to `null` to use the ones from the context's policy.
@@ -113,10 +112,11 @@ class ContextBody(SettingsBody, frozen=True):
     """Remove the context's own `token_budget`, `trigger_ratio` and `target_ratio`, so that its
     policy's values apply."""
     withheld_seq: Count | None = None
-    """Keep recall from showing this chat's messages, up to this seq, in the user's other chats. The
-    seq is raised if needed to cover a whole question and its answer. This cannot be undone.
+    """Keep this chat's messages up to this seq from being recalled in the user's other chats. This
+    cannot be undone.
 
-    Exports include this field, so the restriction survives an import.
+    The range is extended if it would separate a question from its answer. Exports include this
+    field, so the restriction survives an import.
     """
 
 
@@ -128,9 +128,11 @@ class CallBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class WindowBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The option of an append request that also returns the updated window, which saves a second
-    request. Its fields match the parameters of `GET /v1/contexts/{id}/context`. Using it requires
-    an API key that also has the scope `read`."""
+    """Asks an append to return the updated window too, which saves a second request.
+
+    The fields match the parameters of `GET /v1/contexts/{id}/context`. The API key must also have
+    the scope `read`.
+    """
 
     format: Format | None = None
     model: Annotated[str, Meta(max_length=200)] | None = None
@@ -197,8 +199,8 @@ class AcquireBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A request for a lease, a lock that keeps two processes of your app from answering the same
     user message.
 
-    Set `seq` to the seq of that user message. To resume an answer that has already stored messages,
-    such as tool calls and their results, use the seq of the last one.
+    `seq` is the message to continue from, normally the user's. If you resume an interrupted answer,
+    it is the last message stored for that answer, such as a tool result.
     """
 
     seq: Count = 0
@@ -215,10 +217,11 @@ class DeltaBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fals
     """A request to add text to a message that is still being generated.
 
     - `id`: the id of the message.
-    - `base_version`: the `version` from the response to the message's previous save.
+    - `base_version`: the `version` that the server returned when you last saved it.
     - `changes`: the text to add.
     - `open`: set it to `false` to mark the message as complete.
-    - `window_version`: the version of the window that was sent to the model.
+    - `window_version`: records which window the model was given. Pass that window's
+      `version`.
     """
 
     id: MessageId
@@ -295,9 +298,9 @@ class CompactBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The messages to replace, as [from_seq, to_seq], inclusive."""
     through_seq: Seq | None = None
     replace_system: bool | None = None
-    """Whether to replace the system prompt too. If true, the system messages that you send in
-    `replacement` replace those at the start of the window. By default, the old ones stay and yours
-    become user messages. Not allowed when you replace only a range of messages (`covers`)."""
+    """If true, the system messages in your `replacement` become the window's new system prompt. By
+    default, the window keeps its system prompt, and your system messages are converted to user
+    messages. Cannot be combined with `covers`, which replaces only a range of messages."""
     if_version: Version | None = None
     if_incarnation: Annotated[str, Meta(pattern="^[0-9]{1,19}$")] | None = None
     """Apply the request only if the context's `incarnation` has this value. If a context is

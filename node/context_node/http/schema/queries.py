@@ -96,8 +96,9 @@ class ReleaseQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Why the model's answer was interrupted. The reason is saved on the partial answer, or on a
     new, empty message if nothing was written yet."""
     seq: Count = 0
-    """The seq of the question whose answer is ending. If the model's reply already has stored
-    messages, such as tool calls, give the seq of the last of them instead."""
+    """The seq of the message that the model was responding to when your app stopped generating.
+    This is usually the user's question. If you have since stored tool calls or other messages of
+    the reply, give the last one's seq."""
 
 
 class PolicyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -172,11 +173,10 @@ class WindowQuery(MessageQuery, frozen=True):
     """Add the field `explanation`, which says for each message whether the window kept, changed or
     dropped it, and why."""
     segments: bool = True
-    """Whether to include `segments` in the response, which lists the seq ranges that the window
-    covers.
+    """Whether the response lists the seq ranges that the window covers, in its `segments` field.
 
-    Set it to `false` for smaller responses in chats with many edits or hidden messages. The
-    response's `omitted` field then also stops listing messages that were never in the window.
+    In a chat with many edits or hidden messages, pass `false` to get a smaller response. This also
+    shortens `omitted`, the list of left-out messages, to those that were once in the window.
     """
     cache_marks: bool = True
     """Whether the node adds prompt cache breakpoints to the window. Breakpoints that you set
@@ -223,8 +223,8 @@ class SearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Also search the same user's other chats. The policy's `recall.scope` names the metadata field
     that identifies the user.
 
-    This option is meant for a search tool that you give to a model. It therefore skips messages
-    hidden from the model, and ranks the user's current question last.
+    Use this when a model searches through a tool. Messages that were hidden from the model are
+    skipped. The user's current question ranks last, since the model already has it.
     """
 
 

@@ -1,8 +1,5 @@
-"""The types of the HTTP API's response bodies, whose docstrings are published in the OpenAPI
-document.
-
-This module also chooses which fields of a context are included in an export.
-"""
+"""The types of the HTTP API's response bodies. Their docstrings are published in the OpenAPI
+document."""
 
 from collections.abc import Mapping
 from typing import Annotated, Any, Literal
@@ -213,11 +210,12 @@ class FormattedMessagesResponse(msgspec.Struct, frozen=True):
 class WindowItem(msgspec.Struct, frozen=True):
     """A message in the window.
 
-    Most come straight from the chat's history. `seq` is null for these three kinds, which do not:
+    It is usually a message from the chat's history. Otherwise its `seq` is null, and it is one of
+    these:
 
     - A summary of older messages, whose seqs are given in `covers`.
     - A placeholder for a missing tool result.
-    - A quotation of relevant old messages, marked by `metadata.recalled`.
+    - Earlier messages quoted by recall, marked by `metadata.recalled`.
     """
 
     seq: Seq | None
@@ -253,11 +251,11 @@ class Omission(msgspec.Struct, frozen=True):
     """Describes content that was left out of the window or changed, such as a file that the
     requested format does not support.
 
-    For content of a message, `seq` identifies the message. `part` is the index of the content
+    If the content is in a message, `seq` identifies the message. `part` is the index of the content
     block, or null for the whole message.
 
-    For content of the context's settings, `setting` is `instructions` or `tools`, and `part` is the
-    index within that setting.
+    If it is in the context's `instructions` or `tools`, `setting` says which of the two, and `part`
+    is its index there.
     """
 
     seq: Seq | None
@@ -347,8 +345,11 @@ class ErasureResponse(msgspec.Struct, frozen=True):
     a user. It is kept if the erasure was limited to an id prefix, and chats outside that prefix
     still use it."""
     advice: str | UnsetType = UNSET
-    """Human-readable advice on how to finish an incomplete erasure. It is present when the facts
-    remembered about a user could not be erased, because remaining contexts still use them."""
+    """Human-readable advice on how to finish an incomplete erasure.
+
+    The store can keep a profile of facts about a user, which that user's chats share. This field is
+    present if a profile was kept because some of those chats remain.
+    """
 
 
 class UsageRow(UsageSum, frozen=True):

@@ -284,8 +284,10 @@ class Archiver:
         return {shard: task.result() for shard, task in done.items() if not task.cancelled()}
 
     def _note_success(self) -> None:
-        """Update the archive's health status after copying has succeeded. The status stays
-        unhealthy if Postgres is missing old messages, or if too many new ones are waiting."""
+        """Update the archive's health after a successful write to Postgres.
+
+        The archive is reported as healthy unless it has lost messages or has fallen too far behind.
+        """
         if self.health.view.cause not in ("", "hole", "late"):
             logger.info("the archive is connected", extra={"event": "archive_connected"})
         # This is checked before the lag, which it can cause: the messages of these contexts stay

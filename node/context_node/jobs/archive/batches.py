@@ -1,10 +1,8 @@
-"""Tracks which of a shard's messages are not yet archived, and groups them into Postgres
+"""Tracks which of a shard's messages still have to be copied to Postgres, and groups them into
 transactions.
 
-Each context's messages are copied in order, without gaps. The nodes keep a message at least until
-Postgres has committed it.
-
-The list of waiting work is kept only in memory, so a new leader rebuilds it by scanning the shard.
+Each context's messages are copied in order, without gaps. The backlog is tracked only in memory, so
+a new leader scans the shard to find it.
 """
 
 import asyncio
@@ -305,8 +303,9 @@ async def next_batch(
         replica: The shard's replica on this node.
         waiting: The ids of the contexts to take messages from, in order.
         limits: The maximum size of the batch.
-        again: For each context whose messages Postgres has lost, the last seq that it still has.
-        on_idle: Called with the id of each context that turns out to have nothing to archive.
+        again: The contexts to resend because Postgres has lost messages. Maps each id
+            to the seq after which to resume.
+        on_idle: Called with the id of each context that has nothing to archive.
     """
     batch = Batch()
     for context_id in waiting:

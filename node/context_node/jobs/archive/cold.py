@@ -195,10 +195,9 @@ def _problem(found: list[StoredMessage], wanted: range) -> tuple[str, str] | Non
 
 
 class _Cached(NamedTuple):
-    """One context's old messages, read back from the Postgres archive and cached in memory.
+    """One context's old messages, read from the Postgres archive and cached in memory.
 
-    A deleted context's id can be reused, so `incarnation` says which context of that id they belong
-    to.
+    `incarnation` is a number that tells the context apart from deleted ones with the same id.
     """
 
     incarnation: int

@@ -97,8 +97,8 @@ class LedShard:
     """The ids of contexts that have messages missing from both Postgres and the nodes. The dict
     serves as an ordered set, so that the contexts can be rechecked in rotation."""
     files: dict[tuple[str, int], int] = field(default_factory=dict)
-    """Each context's attachment change counter, as of the last copy to Postgres. If the counter has
-    not moved since, the attachments need not be copied again."""
+    """Lets the archiver skip contexts whose attachments have not changed. Each context counts the
+    changes to its attachments, and this holds the count that was last archived."""
     missed_ms: int = 0
     """When the archiver last found messages to be missing from both Postgres and the nodes (Unix
     ms). It looks for them again `LOST_AGAIN_MS` later."""
@@ -121,8 +121,8 @@ class LedShard:
     def add(self, context_id: str, bodies: Sequence[bytes], grown: bool = False) -> None:
         """Queue a changed context for archiving. `bodies` are its new messages as JSON.
 
-        Pass `grown=True` if `bodies[0]` is an update to a streaming answer. This avoids counting
-        that answer twice in the queue's size.
+        Pass `grown=True` if `bodies[0]` is a longer version of an existing streaming answer, so
+        that it is not counted as another message.
         """
         self.backlog.add(context_id, bodies, grown)
         # The metrics show the former backlog until a running scan is complete.
@@ -217,8 +217,8 @@ class Copier:
         )
 
     def _note_fenced(self, replica: Replica, led: LedShard) -> int:
-        """Count a write that Postgres rejected because the shard has a newer leader. Returns the
-        number of such rejections in this node's current Raft term."""
+        """Count a write that Postgres rejected as coming from an outdated leader. Returns the count
+        for the current Raft term, so that the caller can report a persistent problem."""
         term, times = self._fenced.get(replica.shard, (0, 0))
         self._fenced[replica.shard] = (led.term, times + 1 if term == led.term else 1)
         return self._fenced[replica.shard][1]

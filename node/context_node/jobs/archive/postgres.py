@@ -90,11 +90,11 @@ class Postgres:
         self._connector = Connector()
         self._pool: asyncpg.Pool[Any] | None = None
         self._likely_new: dict[int, tuple[int, str]] = {}
-        """The shards that may try a faster INSERT, which assumes that no row is in Postgres yet. A
-        shard qualifies if its last write met no duplicates.
+        """The shards whose last write to Postgres found no duplicate rows. Their next write tries a
+        faster INSERT that assumes all rows are new.
 
-        Each shard maps to that write's `(Raft term, Postgres transaction id)`, for detecting
-        whether anyone else has written since.
+        Each value is the last write's `(Raft term, Postgres transaction id)`, used to check that no
+        other node has written since.
         """
 
     async def open(self, cluster_id: str, *, only_reads: bool = False) -> str:
@@ -224,11 +224,11 @@ class Postgres:
         messages: Sequence[ArchivedMessage],
         contexts: Sequence[ArchivedContext],
     ) -> bool:
-        """Try to archive new messages with a single SQL statement. Returns False if nothing was
-        written, and the caller must fall back to the slower `_put`.
+        """Try to archive new messages with a single SQL statement. Returns whether that worked. If
+        not, nothing was written, and the caller must use the slower `_put`.
 
-        `raised_by` is the Postgres transaction id of this node's previous write for the shard. The
-        attempt fails if another node has archived the shard since.
+        `raised_by` is the Postgres transaction id of this node's previous write for the shard. It
+        is used to check that no other node has written since.
         """
         joined = joined_columns(messages, contexts)
         # The single statement can only append messages in order. It cannot change older ones.

@@ -30,8 +30,8 @@ COMMAND_TIMEOUT_S: Final = 600.0
 """The statement timeout. It is long, because Postgres may have to sort millions of context ids."""
 
 AHEAD_MAX: Final = 100_000
-"""How many messages a restore reads past the seq that is recorded as a context's last archived one.
-Such messages exist if archiving was interrupted before it recorded its progress."""
+"""If archiving was interrupted, Postgres can hold more of a chat's messages than its progress
+counter says. A restore looks for at most this many extra messages."""
 
 _event = msgspec.msgpack.Decoder(AuditEvent).decode
 _policy = msgspec.msgpack.Decoder(PolicyRecord).decode
@@ -186,11 +186,10 @@ class ArchiveReader:
     async def stray(self, prefix: str = "") -> AsyncGenerator[Stray, None]:
         """Yield a report for each context that has orphaned messages in Postgres.
 
-        A message is orphaned if its context has no row, or if that row says that archiving has not
-        reached the message yet.
+        A message is orphaned if its context is missing from the archive, or if its seq is above the
+        context's last archived seq.
 
-        This scans the whole messages table. Use `contextlib.aclosing` if you might stop iterating
-        early.
+        This scans the whole messages table. Use `contextlib.aclosing` if you might stop early.
         """
         async with self._listed(sql.STRAY, prefix) as rows:
             async for row in rows:
@@ -219,11 +218,12 @@ class ArchiveReader:
     async def messages(
         self, context_id: str, incarnation: int, first: int, last: int, *, bytes_max: int
     ) -> dict[int, CopiedMessage]:
-        """Read a context's archived messages from seq `first` through `last`, keyed by seq.
-        `incarnation` tells apart contexts that have had the same id.
+        """Read one page of a context's archived messages, from seq `first` up to `last`, keyed by
+        seq. A damaged message has an empty body.
 
-        The result is limited to `PAGE_MESSAGES` seqs and `bytes_max` bytes, but the first message
-        may be of any size. A damaged message has an empty body.
+        Args:
+            incarnation: Tells this context apart from deleted ones with the same id.
+            bytes_max: The page's size limit. A first message that exceeds it is still read.
         """
         upto = min(last, first + PAGE_MESSAGES - 1)
         rows = await self._rows(sql.READ, context_id, incarnation, first, upto, bytes_max)

@@ -48,10 +48,10 @@ class ColumnValues(msgspec.Struct, frozen=True, gc=False):
 
 
 class MessageData(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Bookkeeping that is archived with a message, so that the message can be restored exactly.
+    """Internal data that is archived with a message, so that the message can be restored exactly.
 
-    `info` holds the encoded token counts. `id` is the record of the id that the client gave the
-    message, if any, which is used to detect duplicate appends.
+    `info` holds the encoded token counts. `id` is used to detect duplicate appends, and is set only
+    if the client gave the message an id.
     """
 
     info: bytes
@@ -71,8 +71,11 @@ class ArchivedMessage(msgspec.Struct, frozen=True, gc=False):
 
 
 class Lineage(NamedTuple):
-    """Records which messages of an archived chat the user still sees after edits, and which were
-    copied from another chat. The archive's SQL views use both."""
+    """Facts about an archived chat that the SQL views in Postgres need:
+
+    - Which messages are current, rather than superseded by an edit.
+    - Which messages were copied from another chat.
+    """
 
     active_bounds: str | None = None
     """The seqs of the messages that the user currently sees, leaving out those replaced by an edit
@@ -106,8 +109,8 @@ class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
     preamble: bytes | None = None
     """The context's encoded instructions and tools. None if the archive already has them."""
     held_revision: int = 0
-    """The revision of this context that Postgres must already have. The archiver sends only the
-    changes since then, so the write fails if Postgres is further behind."""
+    """The lowest value that the context's change counter may have in Postgres for this write to
+    succeed. The write is incremental, so an older copy would end up with changes missing."""
     patched: Sequence[PatchedRow] = ()
     erasures: tuple[Erasure, ...] = ()
     """Requests to erase messages of this context that may not have been applied in Postgres yet."""
@@ -166,11 +169,11 @@ def read_messages(
 def erased_row(
     context: ArchivedContext, seq: int, raw: bytes, node_data: bytes
 ) -> tuple[str, int, int, int, str, bool, bytes]:
-    """Build the parameters for the SQL statement that removes erased content from an archived
-    message (`schema.CHANGE_MESSAGE`).
+    """Return the parameters for `schema.CHANGE_MESSAGE`, the SQL statement that erases content from
+    an archived message.
 
-    `raw` and `node_data` are the current columns of the message's row. If they are corrupt, the
-    whole message is blanked.
+    `raw` is the message's current JSON, and `node_data` is the internal bookkeeping stored with it.
+    If either is corrupt, the whole message is blanked.
     """
     key = context.context_id, context.incarnation, seq
     if (data := message_data(*key, raw, node_data)) is None:
@@ -187,10 +190,11 @@ def with_digest(data: bytes, *columns: str | int | bytes) -> bytes:
 
 
 def verified(node_data: bytes, *columns: str | int | bytes) -> bytes | None:
-    """Check an archived row for corruption.
+    """Verify an archived row's checksum. Returns the row's binary payload, or None if the row is
+    corrupt.
 
-    `node_data` is the row's binary column. It starts with a checksum of its own content and the
-    other `columns`. Returns that content, or None if the checksum is wrong.
+    `node_data` is the checksum followed by the payload. `columns` are the row's other values, which
+    the checksum also covers.
     """
     data = node_data[_DIGEST_BYTES:]
     return data if with_digest(data, *columns) == node_data else None
@@ -207,12 +211,11 @@ def context_row(
     """Build a context's row for the Postgres archive.
 
     Args:
-        seq: The last message that is being archived now.
+        seq: The seq of the last message to archive now.
         held: The seq of the last message that Postgres already has.
-        unsealed: Any answer that is still streaming, and the messages after it. They
-            are stored inside this row until they are final.
-        held_revision: The context's change counter when it was last archived.
-        patched: The edits to its messages' metadata since then.
+        unsealed: An answer that is still streaming, and the messages after it.
+        held_revision: The revision of the context that Postgres already has.
+        patched: The edits to message metadata made since that revision.
     """
     meta = context.meta
     is_new = meta.rows.preamble_revision > held_revision
@@ -244,11 +247,11 @@ def context_row(
 
 
 def archived_lineage(context_id: str, incarnation: int, node_data: bytes) -> Lineage:
-    """Return which of an archived chat's messages are current (not superseded by an edit or a
-    regenerated answer), and which were copied from another chat.
+    """Read an archived chat's lineage from its serialized state, `node_data`. The result is empty
+    if that data is damaged.
 
-    This is read from `node_data`, the chat's serialized state. If that is damaged, the result is
-    empty.
+    The lineage says which messages make up the current conversation after any edits, and which were
+    copied from another chat.
     """
     record = verified(node_data, context_id, incarnation)
     return Lineage() if record is None else _lineage(read_meta(record))
@@ -278,12 +281,10 @@ def message_columns(messages: Sequence[ArchivedMessage]) -> tuple[list[Any], ...
 def joined_columns(
     messages: Sequence[ArchivedMessage], contexts: Sequence[ArchivedContext]
 ) -> tuple[list[Any], ...] | None:
-    """Build the parameters for `schema.ADD_BATCH`, the fast way to insert messages into Postgres.
+    """Pack messages into the parameters of `schema.ADD_BATCH`, a fast bulk INSERT for Postgres.
 
-    Each parameter is a list with one value per context. For example, the roles of a context's
-    messages are joined into one string, which Postgres splits again.
-
-    Returns None if a slower INSERT is needed, for example because the seqs have a gap.
+    For each column, a context's values are joined into one string, which Postgres splits again.
+    Returns None if the messages cannot be packed, for example because their seqs have a gap.
     """
     columns: tuple[list[Any], ...] = ([], [], [], [], [], [], [])
     befores, raws, roles, tokens, times, data, unfit = columns
@@ -315,10 +316,10 @@ def joined_columns(
 def _next_messages(
     context: ArchivedContext, messages: Sequence[ArchivedMessage], at: int
 ) -> Sequence[ArchivedMessage] | None:
-    """Return the slice of `messages` that starts at index `at` and belongs to `context`. It may be
-    empty.
+    """Return one context's messages from a list that is grouped by context, starting at index `at`.
 
-    Returns None if the slice is incomplete: its seqs must be consecutive and end at `context.seq`.
+    The result is empty if the context has no messages at that index. It is None if the seqs have a
+    gap, or stop short of `context.seq`.
     """
     if at == len(messages) or messages[at].context_id != context.context_id:
         return ()
@@ -364,11 +365,11 @@ def context_columns(contexts: Sequence[ArchivedContext], shard: int) -> tuple[An
 
 
 def listed_column(contexts: Sequence[ArchivedContext]) -> list[str]:
-    """Pack three columns of each archived context into a JSON array, so that they take only one SQL
-    parameter.
+    """Encode the fields that a list of chats needs, as one JSON array per context. This lets them
+    share one SQL parameter.
 
-    The columns are the time of the last message, the preview text for lists of chats, and, if the
-    chat was copied from another, the last seq copied.
+    Each array is `[time of the last message, preview text, last copied seq]`. The third applies
+    only to a chat that began as a copy of another.
     """
     return [
         msgspec.json.encode(

@@ -217,8 +217,8 @@ _INSERT_CONTEXTS: Final = """
 """
 """A SQL fragment that inserts rows into the archive's contexts table.
 
-Replace `$LISTED` with a query parameter, such as `$13`. That parameter supplies extra values for
-each context as JSON, such as its preview text and the time of its last message.
+Before use, replace the placeholder `$LISTED` with a query parameter, such as `$13`. It carries the
+JSON details for a list of chats, such as each chat's preview text.
 """
 _OR_UPDATE_CONTEXTS: Final = """
     ON CONFLICT (context_id, incarnation) DO UPDATE SET
@@ -316,8 +316,10 @@ WITHOUT_LINEAGE: Final = """
     ) AS found
     WHERE bytes - octet_length(node_data) < $3
 """
-"""SQL that finds the context rows of shard $1 that were written by release 0.2, so that the columns
-added since can be filled in. $2 limits the number of rows, and $3 their total bytes."""
+"""SQL that finds context rows archived by release 0.2, whose newer columns still need filling in.
+
+$1 is the shard, $2 limits the number of rows, and $3 limits their total bytes.
+"""
 PUT_LINEAGE: Final = """
     UPDATE {schema}.contexts
     SET lineage_revision = $3, active_bounds = $4::text::bigint[], copied_seq = $5
@@ -390,8 +392,11 @@ DROP_CHUNKS: Final = """
     DELETE FROM {schema}.file_chunks AS chunk WHERE shard = $1 AND sha256 = ANY($2::bytea[])
     AND NOT EXISTS (SELECT FROM {schema}.files WHERE shard = $1 AND sha256 = chunk.sha256)
 """
-"""SQL that deletes the content of attachments that no context refers to any more. All writes of a
-shard hold the same lock, so no new reference can appear meanwhile."""
+"""SQL that deletes the content of attachments that no context uses any more.
+
+A shard's writes to Postgres run one at a time, so no context can start using an attachment while it
+is being deleted.
+"""
 
 FILE_CHUNKS: Final = """
     SELECT data FROM {schema}.files JOIN {schema}.file_chunks USING (shard, sha256)

@@ -76,8 +76,8 @@ def new_id(now_ms: int, name: str | None) -> str:
 
 
 def started_by_ms(backup_id: str) -> int:
-    """Return the start time that is encoded in a backup's id, in Unix milliseconds. Ids have only
-    whole seconds, so this is the last millisecond of that second."""
+    """Return the latest time at which a backup can have started, in Unix milliseconds. Its id holds
+    the start time in whole seconds, so this adds 999 ms."""
     time = datetime.strptime(backup_id.partition("-")[0], _TIME).replace(tzinfo=UTC)
     return int(time.timestamp()) * 1000 + 999
 
@@ -150,11 +150,11 @@ def oldest_first(entries: list[Entry]) -> list[Entry]:
 
 
 def newest_of_clusters(entries: list[Entry], restored: Restored | None = None) -> list[Manifest]:
-    """Return each cluster's newest finished backup, oldest first.
+    """Return the latest finished backup of each cluster, in chronological order.
 
-    Replaced clusters are left out. Cluster A counts as replaced if it was restored into cluster B
-    and has made no backup since. B's backups record that restore. If B has none yet, pass the
-    restore as `restored`.
+    A cluster is skipped if it was restored into another one and has made no backup since. Such
+    restores are normally found in the backups' manifests. Use `restored` to add one that no
+    manifest records yet.
     """
     manifests = [entry.manifest for entry in entries if entry.is_finished and entry.manifest]
     newest = {one.cluster_id: one for one in manifests}
@@ -165,11 +165,11 @@ def newest_of_clusters(entries: list[Entry], restored: Restored | None = None) -
 
 
 def predecessors(entries: list[Entry], cluster_id: str) -> set[str]:
-    """Return the ids of the clusters that this cluster has replaced through restores.
+    """Return the ids of the retired clusters whose data this cluster has taken over.
 
-    If C was restored from a backup of B, and B from a backup of A, the result for C is {A, B}. A
-    cluster that kept making backups after the restore was not replaced, so it and its ancestors are
-    left out. `entries` must be sorted oldest first.
+    If A was restored into B, and B into C, the result for C is {A, B}. The chain stops short of any
+    cluster that went on making backups, since that one is not retired. `entries` lists the backups,
+    oldest first.
     """
     manifests = [entry.manifest for entry in entries if entry.is_finished and entry.manifest]
     newest, found = {one.cluster_id: one for one in manifests}, set[str]()
@@ -367,8 +367,8 @@ async def absent_objects(destination: Destination, objects: Iterable[StoredObjec
 async def _check_no_manifest_is_lost(destination: Destination, writers: set[str]) -> None:
     """Raise `BackupDamaged` if a backup has lost its manifest, the file that lists its contents.
 
-    Pass the ids of all backups that have data but no manifest as `writers`. Those that were
-    abandoned on purpose are ignored.
+    `writers` holds the ids of the backups that have data but no manifest. That is acceptable only
+    for backups that are recorded as abandoned.
     """
     abandoned = (await destination.get(ABANDONED) or b"").decode(errors="replace").split()
     if lost := writers.difference(abandoned):

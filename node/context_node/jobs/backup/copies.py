@@ -70,16 +70,18 @@ class ContextCopy:
     def end(
         self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
     ) -> ContextEnd:
-        """Build the record that completes a context's copy, once all its messages have been sent.
-        It holds the settings, the window, the list of attachments, and the encoded system prompt
-        and tools (`preamble`)."""
+        """Build the last record of a context that is being restored or copied.
+
+        It follows the messages, and holds the rest of the context: settings, window, list of
+        attachments, and system prompt and tools (`preamble`).
+        """
         return ContextEnd(context_id, encode_record(meta, window), preamble, [*self.files.items()])
 
     def archived_end(
         self, context_id: str, meta: ContextMeta, window: WindowRecord, preamble: bytes
     ) -> ContextEnd:
-        """Build the final record to send when restoring a context from Postgres. It follows the
-        messages, and holds the settings, the window and the list of attachments.
+        """Build the record that completes a context's restore from Postgres. It holds the settings,
+        the window and the list of attachments.
 
         If Postgres lacks the newest messages, the restored context ends at the last archived one.
         """
@@ -100,11 +102,10 @@ def chunks(digest: bytes, start: int, data: bytes) -> RowBatch:
 
 
 def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
-    """Adapt the saved state of a context (`end`) so that a copy or restore can store it as a new
-    context.
+    """Prepare a copied or restored context for storage as a new context that is not yet archived.
 
-    The new context is marked as not yet archived. `incarnation` is the number that tells it apart
-    from earlier contexts with the same id.
+    `end` is the last record of the transfer, with the context's settings and window. `incarnation`
+    is a number that tells the new context apart from deleted ones with the same id.
     """
     meta, window = read_record(end.record)
     meta.incarnation = incarnation
@@ -117,8 +118,11 @@ def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
 
 
 def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
-    """Return a copy of a context's state that omits the messages after `last_seq`. `head` is the
-    seq of the message from which the copied chat will continue."""
+    """Return a copy of a context's state, cut off after message `last_seq`.
+
+    `head` is the seq of the message that the next append will follow. It can differ from
+    `last_seq`, for example if the user has undone an edit.
+    """
     new = meta.copy()
     new.last_seq, new.opened = last_seq, []
     new.tree = meta.tree.up_to(last_seq, head, meta.version)
@@ -139,10 +143,9 @@ def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
 
 
 def new_window(extents: list[Extent], version: int) -> WindowRecord:
-    """Create a provisional window for a context that is being copied, to be replaced when the copy
-    is complete.
+    """Create a minimal window record for a context that is being copied or restored.
 
-    `extents` lists the messages and summaries to include. `version` is the context's current
-    version.
+    It holds only the window's messages and summaries (`extents`) and the context's `version`. All
+    counters start at zero.
     """
     return WindowRecord(extents, 0, 0, 0, False, [], version, Totals(), b"")

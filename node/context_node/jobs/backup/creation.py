@@ -419,8 +419,8 @@ class ShardCopy:
         """Back up the contexts in `listing` that are new or have changed since the previous backup.
 
         Args:
-            cursors: How much of each context the previous backup holds, or None for nothing.
-            below: An upper bound on the shard's context row ids, used to report progress.
+            cursors: For each context, where the previous backup ended. None if it is new.
+            below: The context row id at which progress is reported as 100%.
         """
         digests = dict(listing)
         pending = deque(
@@ -474,8 +474,8 @@ class ShardCopy:
         """Add one context and its attachments to the backup. Returns False if the context or an
         attachment was deleted meanwhile.
 
-        `response` holds the context's first rows, and the rest are fetched here. `known` says how
-        much of the context the previous backup already has.
+        Pass the first page of the context's data as `response`; this method fetches the other
+        pages. In an incremental backup, `known` marks where the previous backup ended.
         """
         header = None if response.batch is None else response.batch.header
         if header is None:
@@ -514,11 +514,11 @@ class ShardCopy:
         return True
 
     async def _add_archived(self, batch: BackupBatch) -> bool:
-        """Fetch the messages that are missing from `batch` from the Postgres archive, and write
-        them to the backup. Returns False if the context no longer exists.
+        """Back up the messages that `batch` lacks because they have moved to the Postgres archive.
+        Returns False if the context no longer exists.
 
-        Messages must be written in order, so this may also write some of the batch's own. On
-        return, `batch` holds only what the caller still has to write.
+        To keep the backup in order, any earlier messages in `batch` are written first and removed
+        from the batch.
         """
         hot, gaps, batch.messages, batch.missing = deque(batch.messages), batch.missing, [], []
         for first, last in gaps:
@@ -558,8 +558,8 @@ class ShardCopy:
 class _KnownCursors:
     """Tells an incremental backup how much of each context the previous backup already holds.
 
-    Look up every existing context, in order of primary key. A backed-up context that you skip is
-    taken to be deleted, and its key is appended to `gone`.
+    Call `take` for every existing context, in order of primary key. Contexts that exist only in the
+    previous backup have been deleted, and their keys are collected in the list `gone`.
     """
 
     def __init__(self, cursors: AsyncIterator[BackupCursor], gone: list[int]) -> None:
@@ -568,11 +568,11 @@ class _KnownCursors:
         self._next: BackupCursor | None = None
 
     async def take(self, ordinal: int | None) -> BackupCursor | None:
-        """Return how far the previous backup got in the context with primary key `ordinal`, or None
-        if that backup lacks the context.
+        """Return how much of a context the previous backup holds, or None if it holds nothing.
+        `ordinal` is the context's database key.
 
-        Call this for every existing context in ascending order, because skipped ones are recorded
-        as deleted. Finish by passing None.
+        Call this with every existing context's key in ascending order, and finally with None. Any
+        context that you skip is recorded as deleted.
         """
         while (cursor := self._next or await anext(self._cursors, None)) is not None:
             if ordinal is not None and cursor.ordinal > ordinal:

@@ -1,14 +1,15 @@
 """Saves a cluster's audit log next to its backups, so that erased data stays erased.
 
-A backup still contains data that users erased after it was made. A restore therefore reads the
-saved audit events, and erases that data again.
+A backup may contain data that a user later erased. A restore reads the saved log, and erases that
+data again.
 
-    erasures/CLUSTER/          erasures; never pruned
+The log is saved in three folders:
+
+    erasures/CLUSTER/          erasures, which are kept forever
     audit/CLUSTER/calls/       administrative API calls
-    audit/CLUSTER/restored/    events inherited through a restore
+    audit/CLUSTER/restored/    events that were themselves restored from a backup
 
-Each folder holds immutable, checksummed files of events, and an `index` that lists them. No lock is
-needed: if two processes save at once, some events are at worst uploaded twice.
+Two processes may save at once. At worst, some events are uploaded twice.
 """
 
 import secrets
@@ -72,11 +73,14 @@ class KnownErasures:
     def of(
         self, context_id: str, meta: ContextMeta, cluster_id: str, copied_at_ms: int = 0
     ) -> list[int]:
-        """Return the sorted seqs of a context's erased messages that a restore would bring back,
-        and so must erase again. `[0]` means the whole context.
+        """Return the sorted seqs of the messages to erase again when a context is restored. These
+        were erased in the cluster, but are still in the backup or archive. `[0]` means the whole
+        context.
 
-        `meta` is the context's record in the backup or archive. `cluster_id` and `copied_at_ms` say
-        which cluster made that copy, and when.
+        Args:
+            meta: The context's state in the copy being restored.
+            cluster_id: The cluster that made the copy.
+            copied_at_ms: When the copy was made.
         """
         if not self._by_subject:
             return []
@@ -131,10 +135,10 @@ async def save_erasures(
     origin: Origin,
     on_notice: Callable[[str], None],
 ) -> int:
-    """Copy the cluster's new audit events to the backup storage, so that a restore knows which data
-    to erase again. Returns the number of erasures copied.
+    """Back up the new entries of the cluster's audit log, and return how many of them are erasures.
 
-    `on_notice` receives messages for the user. Raises `BackupError`.
+    A restore reads these entries to avoid bringing erased data back. `on_notice` receives messages
+    for the user. Raises `BackupError`.
     """
     erasures, calls, restored = _folders(origin.cluster_id)
     save, shards = partial(_save, destination, backup_input, on_notice), range(origin.shards)
@@ -196,11 +200,11 @@ async def _save(
 async def load_erasures(
     destination: Destination, known: KnownErasures, cluster_ids: Iterable[str] = ()
 ) -> None:
-    """Load the records of erased contexts and messages from the backup storage into `known`, so
-    that a restore does not bring them back.
+    """Read from backup storage which contexts and messages have been erased, and add them to
+    `known`. A restore must not bring them back.
 
-    Reads the records of every cluster found there. Directory listings can be incomplete, so pass
-    any clusters that must not be missed as `cluster_ids`. Raises `BackupError`.
+    Each cluster has its own folder. The folders of `cluster_ids` are read even if the storage's
+    listing omits them. Raises `BackupError`.
     """
     listed: dict[str, set[str]] = {name: set() for name in cluster_ids if name}
     async for file in destination.files(FOLDER):
@@ -217,13 +221,13 @@ async def load_trail(
     shards: int,
     on_notice: Callable[[str], None],
 ) -> dict[int, list[AuditEvent]]:
-    """Read audit logs from backup storage, and return the events that the cluster `target` does not
-    have yet.
+    """Read the audit logs of the clusters `cluster_ids` from backup storage, in order to restore
+    them into the cluster `target`.
 
-    `cluster_ids` says whose logs to read. The result maps each shard to its latest `EVENTS_MAX`
-    events, in chronological order.
+    Returns `{shard: events to add}`, in chronological order. Each list is cut to its last
+    `EVENTS_MAX` events.
 
-    A damaged file only causes a warning through `on_notice`. Other failures raise `BackupError`.
+    A damaged file is reported to `on_notice` and skipped. Other failures raise `BackupError`.
     """
     found: dict[AuditEvent, None] = {}  # Files may overlap.
     for folder in [each for name in sorted(cluster_ids) for each in _folders(name)]:
@@ -260,10 +264,10 @@ def _folders(cluster_id: str) -> tuple[str, str, str]:
 async def _saved_events(
     destination: Destination, folder: str, listed: set[str]
 ) -> AsyncIterator[list[AuditEvent]]:
-    """Yield the audit events saved in a backup folder, one list per file.
+    """Yield the audit events saved in a backup folder, one list per file. `listed` holds the paths
+    that the caller has found in the folder.
 
-    `listed` is the folder's directory listing. It may be incomplete, so the folder's index file is
-    consulted too. Raises `BackupDamaged` at the end if a file is missing or damaged.
+    If a file is missing or damaged, `BackupDamaged` is raised after the others have been read.
     """
     index_path, read = f"{folder}/index", set[str]()
     for _ in range(_READS_MAX):  # A save may replace the last file in between.

@@ -1,8 +1,8 @@
 """The format in which message attachments are kept in object storage.
 
-A file is split into chunks, each followed by a CRC-32, so that part of it can be verified without
-downloading the rest. The CRC also covers the file's hash and the chunk's number, so a chunk in the
-wrong place fails the check. See docs/promises.md (H7) for the guarantee that relies on this.
+A file is split into chunks, each followed by a CRC-32, so that a partial download can be verified.
+The CRC also covers the file's hash and the chunk's number, so a chunk in the wrong place fails the
+check.
 """
 
 import zlib

@@ -1,11 +1,11 @@
-"""The format of a backup: data files with database rows, and a JSON manifest that lists these files
-with their hashes.
+"""The file format of backups.
 
-Rows are encoded as in the shard's database. Each context starts with a `Header`, which holds what
-can change, such as its settings and window. Its messages and other rows follow.
+A backup consists of data files, and a JSON manifest that lists them with their hashes. For each
+context, the data is a `Header` with its settings and window, followed by its database rows, such as
+messages.
 
-An incremental backup stores only a new header and the new rows. But if a message has been erased,
-it copies that whole context again.
+An incremental backup has a new header and only the new rows. A context is copied in full again
+after one of its messages is erased.
 """
 
 from collections.abc import Iterator
@@ -50,8 +50,8 @@ class StoredObject(msgspec.Struct, frozen=True):
 class RowsObject(StoredObject, frozen=True):
     """Describes one backup file that holds the database rows of several contexts.
 
-    `cursors_bytes` and `cursors_sha256` are the size and hash of the index at the start of the
-    file. They let the next incremental backup download and verify the index alone.
+    The file starts with *cursors*, which record how far each context was backed up. Their size and
+    hash are kept here, so that the next incremental backup can download and verify just that part.
     """
 
     cursors_bytes: int
@@ -115,18 +115,18 @@ class Versions(msgspec.Struct, frozen=True):
 OWN_VERSIONS: Final = Versions(__version__, DATA_FORMAT, NEWEST)
 
 _EARLIER_FORMATS: Final = {2: 3}
-"""Maps an older cluster protocol version (feature level) to its storage format version.
+"""The storage formats of earlier releases, as `{cluster protocol version: format version}`.
 
-Until an upgrade is finalized, the cluster writes data in the older format. Its backups are labelled
-accordingly, so that the previous release can restore them.
+A cluster keeps writing the old format until its upgrade is complete. Backups made meanwhile are
+labelled with that format, so that the previous release can restore them.
 """
 
 
 def versions_at(level: int) -> Versions:
-    """Return the versions to record in a new backup: the software release, the data format, and
-    `level`.
+    """Return the version numbers to record in a new backup, which determine the releases that can
+    read it.
 
-    `level` is the cluster's feature level, which rises when an upgrade enables new features.
+    `level` is the version of the feature set that the cluster has enabled.
     """
     return Versions(__version__, _EARLIER_FORMATS.get(level, DATA_FORMAT), level)
 
@@ -203,9 +203,11 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Envelope(msgspec.Struct):
-    """The outer JSON object of a manifest file, which adds a format number and a checksum. Its
-    fields must never change, so that every release can at least tell which release wrote a
-    backup."""
+    """Wraps a backup's manifest (its table of contents) with a format number and a checksum.
+
+    Never change these fields: every release must be able to parse them, whichever release wrote the
+    backup.
+    """
 
     format: int
     sha256: str
@@ -267,9 +269,11 @@ class BackupCursor(msgspec.Struct, frozen=True, array_like=True, gc=False):
     unchanged. If it has changed, for example after an erasure, the next backup copies the whole
     context."""
     checksum: bytes
-    """The checksum of the context's last finished message in this backup. The next backup uses it
-    to verify that it continues the same history. Empty if the message was only in the Postgres
-    archive, and no longer on the nodes."""
+    """The checksum of the context's last finished message in this backup. The next incremental
+    backup compares it to check that the chat's history has not diverged.
+
+    Empty if that message had already been moved to the Postgres archive.
+    """
     sealed_seq: int
     version: int
     key_number: int
@@ -317,14 +321,14 @@ class BackupBatch(msgspec.Struct, array_like=True, gc=False):
     """The inclusive seq ranges of messages that this batch lacks because they exist only in the
     Postgres archive. If the cluster is running, the backup fetches them separately."""
     cursor: BackupCursor | None = None
-    """Where the next incremental backup should resume copying this context. If the context is split
-    over several batches, only the first has this set."""
+    """How far a context has been backed up, so that the next backup can continue from there. It is
+    set only on the first batch of each context's data."""
     patched: list[PatchedRow] = []
     """The edits to messages' metadata since the previous backup. If a message has several such
     rows, the last one wins."""
     chunks: list[tuple[bytes, int, bytes]] = []
-    """The content of the context's attachments, in order, as (file hash, chunk number, data). Each
-    context gets its own copy in the backup, even of a shared file."""
+    """The content of the context's attached files, in order, as (file hash, chunk number, data). A
+    file that is attached in several contexts is backed up once for each."""
 
 
 class Policies(NamedTuple):

@@ -1,14 +1,10 @@
 """Writes, reads and merges the data files of incremental backups.
 
-A *layer* is the list of files that holds one shard's changes since the previous backup. A restore
-merges the layers, with one file per layer in memory at a time. Every download is checked against
-its hash.
+Each backup saves a shard's changes since the previous backup in a set of files, called a *layer*. A
+restore merges the layers.
 
-Each file starts with an index of its contexts, followed by their database rows. Both are
-Zstandard-compressed MessagePack. Policies have a separate file.
-
-Backups share files and never modify them. To drop erased contexts or invalid rows from a file, a
-new backup writes its own copy.
+A file holds an index of contexts and then their database rows, as Zstandard-compressed MessagePack.
+Files are never modified, because several backups may share them.
 """
 
 import asyncio
@@ -84,8 +80,8 @@ class LayerWriter:
         self.layer: Layer = list(written)
         """The files that this backup has uploaded for the shard so far."""
         self.cut: list[int] = []
-        """The primary key of the context that is only partly uploaded, as a list of at most one
-        element. If the backup is interrupted, that context must be copied again."""
+        """`[primary key of the context]` if the last uploaded file ends in the middle of a context,
+        otherwise `[]`. An interrupted backup must copy that context again."""
         self._uploads = uploads
         self._cursors: list[BackupCursor] = []
         self._batches: list[msgspec.Raw] = []
@@ -95,10 +91,8 @@ class LayerWriter:
         """Add a batch of a context's rows to the current backup file, and upload the file when it
         is full.
 
-        Pass `is_last=True` for a context's last batch, so that files can end between contexts.
-
-        This clears `batch.cursor`. The value is saved in the file's index instead, where the next
-        incremental backup can read it without the rows.
+        Pass `is_last=True` for a context's last batch, which is the preferred place to end a file.
+        As a side effect, `batch.cursor` is set to None.
         """
         size = self._uploads.object_bytes
         if batch.header is not None and self._bytes >= size:
@@ -215,11 +209,10 @@ async def merged_batches(
 async def merged_cursors(
     destination: Destination, layers: Sequence[Layer]
 ) -> AsyncIterator[BackupCursor]:
-    """Yield one cursor per context of a shard, which says how much of that context is already
-    backed up. The oldest context comes first.
+    """Yield how far each of a shard's contexts has been backed up, oldest context first.
 
-    `layers` is the shard's chain of incremental backups. If several have a cursor for the same
-    context, the newest wins.
+    `layers` is the shard's chain of incremental backups. Each context's position comes from the
+    newest backup that has one.
     """
     readers = [await _LayerReader.open(one, partial(read_cursors, destination)) for one in layers]
     while leading := _leading(readers):
@@ -352,10 +345,10 @@ def _take_unsealed(ordinal: int, header: Header) -> BackupBatch | None:
 
 
 def _leading(readers: list[_LayerReader[Item]]) -> list[tuple[_LayerReader[Item], Item]]:
-    """Do one step of a sorted merge of backup increments, which have one reader each.
+    """Pick the items that come next when merging several incremental backups.
 
-    Returns (reader, current item) for every reader that is at the lowest context key (`ordinal`),
-    in the order of `readers`.
+    Each reader goes through one backup, sorted by the contexts' primary key. Returns `(reader,
+    current item)` for all readers at the lowest key, in their given order.
     """
     present = [(reader, reader.item) for reader in readers if reader.item is not None]
     if len(present) < 2:

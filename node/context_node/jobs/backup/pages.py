@@ -1,12 +1,7 @@
 """Reads a shard's database for a backup, one page of results at a time.
 
-    response: bytes = read_page(connection, RowsQuery([Want(ordinal=7)]))
-
 Each page is read in its own short transaction. A context that spans several pages is still copied
-consistently: everything that can change is in its first page, and later pages have only immutable
-rows.
-
-The same queries work on a running cluster and on the disks of stopped nodes (`BackupInput`).
+consistently, because all its mutable data is in the first page.
 """
 
 from collections.abc import Iterator
@@ -96,8 +91,11 @@ Result = TypeVar("Result")
 
 
 class Remainder(msgspec.Struct, array_like=True):
-    """A pagination token for backing up a context that is too large for one response. `end` says
-    where to stop, and the other fields say how far each database table has been read."""
+    """Where to resume backing up a context that is too large for one response.
+
+    `end` marks how much of the context the backup will cover. The other fields say how far each
+    database table has been read.
+    """
 
     end: BackupCursor
     seq: int
@@ -182,8 +180,8 @@ class EventsQuery(msgspec.Struct, frozen=True, tag="events"):
 Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery | EventsQuery
 
 PageRequest = tuple[Number, Query, Annotated[int, msgspec.Meta(ge=0)] | None]
-"""A backup's request for data from a shard, as (shard number, query, Raft log index). If the index
-is given, only a replica that has reached it may respond."""
+"""A request to read data from a shard for a backup: `(shard number, query, minimum Raft log index
+or None)`. The minimum keeps a lagging replica from answering."""
 
 
 class ShardState(msgspec.Struct, frozen=True):
@@ -206,8 +204,8 @@ class RowsResponse(msgspec.Struct, frozen=True, array_like=True):
     """One page of a context's database rows, or None if the context has been permanently
     deleted."""
     is_continuation: bool = False
-    """Whether this context's backup is incremental, with only the rows added since the previous
-    backup. Meaningful only in the first response for each context."""
+    """True if only the context's new rows are being sent, because the previous backup has the rest.
+    If the rows span several pages, read this flag from the first page."""
     remainder: Remainder | None = None
     """A backup reads a large context in several pages. This is the cursor for the next page, or
     None on the last one."""
@@ -357,8 +355,8 @@ class _Page:
         """Read a context's next database rows into a backup `batch`, as many as fit. Returns True
         once all have been read.
 
-        `remainder` is the read position, and is advanced in place. Missing messages are noted in
-        the batch, except those up to `trimmed_seq`, which have moved to Postgres.
+        `remainder` is the read position, and is advanced in place. Messages up to `trimmed_seq` may
+        have moved to Postgres, and are then listed in `batch.missing`.
         """
         ordinal, end = batch.ordinal, remainder.end
         if remainder.seq < end.sealed_seq:
@@ -490,11 +488,11 @@ def _digest(values: tuple[Any, ...]) -> bytes:
 
 
 def _gaps(batch: BackupBatch, after: int, last: int, trimmed_seq: int) -> Iterator[tuple[int, int]]:
-    """Yield `(first, last)` for each run of messages missing from `batch`, which should cover the
-    seqs `after + 1` through `last`.
+    """Yield the inclusive seq ranges of the messages that are missing from `batch`. Checks the seqs
+    from `after + 1` through `last`.
 
-    Gaps up to `trimmed_seq` are normal, because those messages have moved to the Postgres archive.
-    A later gap means data loss, and raises `BackupRefused`.
+    Messages up to `trimmed_seq` may be missing because they have moved to Postgres. Any later gap
+    means data loss, and raises `BackupRefused`.
     """
     for seq in [*(seq for seq, _ in batch.messages), last + 1]:
         if seq > after + 1:

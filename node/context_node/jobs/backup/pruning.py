@@ -133,10 +133,10 @@ def _expired_in_cluster(backups: list[Entry], retention: Retention, now_ms: int)
 
 
 async def _remove(destination: Destination, entry: Entry) -> bool:
-    """Delete a backup's manifest and status files, leaving its data files. Returns True if they
-    were deleted.
+    """Delete a backup's manifest and status files, but not its data files, and return True.
 
-    A backup that seemed abandoned may have finished since `entry` was read. It is then kept.
+    If `entry` describes an unfinished backup that has finished in the meantime, keep the backup and
+    return False.
     """
     # Cancel first, then look for a manifest. A finishing backup does the reverse.
     await destination.delete(catalog.running_path(entry.id))
@@ -153,8 +153,8 @@ async def _collect(
     """Delete the data files that no remaining backup needs, and return the bytes freed.
 
     Args:
-        found: An earlier listing of `destination`. Newer files are spared unless they
-            belong to `removed`, because a backup may have just begun.
+        found: The files in `destination`. List them before listing `kept`, so that a
+            backup that starts in between does not lose its files.
         removed: The backups that were deleted.
         kept: The backups that remain.
     """
@@ -179,11 +179,9 @@ async def _collect(
 
 
 async def _possible_bases(destination: Destination, entry: Entry, ids: set[str]) -> set[str]:
-    """Guess which of the backups in `ids` the incremental backup `entry` builds on, erring towards
-    too many.
+    """Return every backup in `ids` that the incremental backup `entry` might depend on.
 
-    A guess is needed when an unsupported release wrote `entry`, because its list of files cannot be
-    parsed.
+    This is a cautious guess, for backups whose manifest this release cannot parse.
     """
     paths = catalog.progress_path(entry.id), catalog.manifest_path(entry.id)
     text = b"".join([await destination.get(path) or b"" for path in paths])

@@ -4,8 +4,8 @@ different number of shards than the original.
     plan = await plan_restore(destination, manifest, shards=8)
     async for shard, part in plan.parts(): ...
 
-A resumed restore skips the parts that were already stored. So the same backup, shard count and
-`SPLIT_VERSION` must always give the same parts.
+The split must be deterministic, because a resumed restore skips the parts that it has already sent.
+If you change the algorithm, change `SPLIT_VERSION` too.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable

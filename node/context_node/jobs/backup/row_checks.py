@@ -1,7 +1,7 @@
 """Validates the data from a backup or the Postgres archive before it is restored.
 
-Either source could have been edited, so it is treated as untrusted input (promise S1 in
-docs/promises.md). Data that passes these checks is safe for every replica to store and serve.
+Either source could have been edited, so it is treated as untrusted input. Data that passes these
+checks is safe for every replica to store and serve.
 """
 
 from collections.abc import Mapping, Sequence
@@ -59,8 +59,11 @@ accepts, and low enough that a window's total fits in 63 bits."""
 WINDOW_ITEMS_MAX: Final = 1_000_000
 
 DEPTH_MAX: Final = 128
-"""Maximum nesting depth of JSON in restored data, twice the limit for API requests. The decoder's
-own limit can differ between nodes, so a fixed one is needed for all replicas to agree."""
+"""Maximum nesting depth of JSON in restored data, twice the limit for API requests.
+
+Relying on the JSON parser's recursion limit would be unsafe. It can vary between nodes, so one
+replica might accept data that another rejects.
+"""
 
 MALFORMED: Final = (
     msgspec.MsgspecError,

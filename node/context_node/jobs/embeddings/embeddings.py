@@ -61,11 +61,12 @@ class Embeddings:
     async def related(
         self, context_id: str, meta: ContextMeta, branch: Branch, text: str, wait_s: float = inf
     ) -> Related:
-        """Find the messages of a context that are closest in meaning to `text`. Only the seqs in
-        `branch` are searched.
+        """Find the messages of a context that are closest in meaning to `text`. If the embedding
+        model fails or times out, the result is empty and marked "unavailable".
 
-        If the embedding model fails or times out, the result is empty and marked "unavailable".
-        `wait_s` can shorten the configured timeout.
+        Args:
+            branch: The seqs of the messages to search.
+            wait_s: A timeout for the model, used if it is shorter than the configured one.
         """
         if not (text := model_input(text)):
             return Related({}, "complete")
@@ -116,8 +117,11 @@ class Embeddings:
 
 
 def _slices(branch: Branch, last: int, count: int) -> Iterator[list[Range]]:
-    """Split a chat's messages up to seq `last` into batches of at most `count`, for reading their
-    embeddings. Only messages in `branch` are included. Each batch is a list of seq ranges."""
+    """Split the seqs from 1 to `last` into batches of at most `count`. Each batch is a list of
+    ranges.
+
+    Seqs outside `branch`, such as the old version of an edited message, are left out.
+    """
     for first in range(1, last + 1, count):
         if ranges := branch.between(first, min(last, first + count - 1)):
             yield ranges

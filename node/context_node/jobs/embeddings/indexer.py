@@ -140,11 +140,11 @@ class Indexer:
         """The ids of contexts that may still have embeddings of erased messages, and await
         cleanup."""
         self._examined: dict[int, object] = {}
-        """The shards that have already been checked for obsolete embeddings, such as those of
-        erased messages.
+        """The shards that have been checked for obsolete embeddings, such as those of erased
+        messages.
 
-        Maps each shard to the database that was checked, so that replacing the database triggers a
-        new check. The value is None if the shard is not on this node.
+        Each value is the shard's database at the time, or None if this node had none. A shard is
+        checked again when its database is replaced.
         """
         self._changing = asyncio.Lock()
         """Serializes changes to the vector database, so that storing new vectors cannot race with
@@ -191,13 +191,12 @@ class Indexer:
             self._store.close()
 
     async def in_thread(self, job: Callable[[], T], *, is_deleting: bool = False) -> T:
-        """Run `job` on the vector database's thread, and return its result.
+        """Run `job` on the vector database's thread, and return its result. Raises `RunError` if
+        the database fails.
 
-        On a database error, this raises `RunError` and deletes the database so that it is rebuilt.
-        If the disk is merely full, the database is kept.
-
-        Set `is_deleting` if the job erases user data. Any database error then deletes the database,
-        so that the data cannot survive.
+        After any failure other than a full disk, the database is deleted and rebuilt. Set
+        `is_deleting` for a job that erases user data: a full disk then deletes the database too, so
+        the data cannot survive.
         """
         if self._worker.is_closed:
             raise RunError("store", "The node is stopping.")

@@ -1,11 +1,11 @@
-"""Calls the embedding model, with timeouts and health checks, and compares its vectors.
+"""Calls the embedding model for semantic search, and compares the vectors that it returns.
 
-The model is either an HTTP endpoint or an ONNX model in a child process. Vectors are quantized to
-one signed byte per dimension. Dot products use integers, so every machine computes the same
-similarities.
+The model runs behind an HTTP endpoint or in a child process. Vectors are stored as 8-bit integers,
+so that every machine computes the same similarities.
 
-Vectors from different models must never be compared. Many servers ignore the requested model name,
-so we identify a model by its *fingerprint*: the vectors that it returns for a few fixed texts.
+Vectors from different models must never be compared. A model's name is unreliable, because many
+servers ignore it. We identify a model by its *fingerprint* instead: the vectors that it returns for
+a few fixed texts.
 """
 
 import asyncio
@@ -69,10 +69,10 @@ PROBES: Final = (
     "Moss grows slowly on the north side of old stones.",
     "明天图书馆不开门。",
 )
-"""Fixed sample sentences for the embedding model. If their vectors change, the model has been
-replaced.
+"""Arbitrary, fixed sentences to send to the embedding model. They have two uses:
 
-They also give searches a baseline: the score that irrelevant text gets for a query.
+- If their vectors change, we know that the model has been replaced.
+- Comparing a search query with them shows what score irrelevant text gets.
 """
 
 

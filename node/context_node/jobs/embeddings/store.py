@@ -59,8 +59,8 @@ class Progress(NamedTuple):
     seq: int
     """The seq up to which the context's messages are embedded."""
     erasures: int
-    """How many times messages had been erased from the context when its vectors were last updated.
-    A higher count now means that some vectors must be deleted."""
+    """The context's count of message erasures, as of the last update of its vectors. If the count
+    has grown since, some vectors must be deleted."""
 
 
 Row = tuple[int, bytes]
@@ -161,9 +161,10 @@ class VectorStore:
         """Delete message embeddings, leaving no trace of them in the database's files.
 
         Args:
-            gone: The ids of the contexts that lose all their embeddings.
-            kept: A `(progress, seqs)` pair for each context that loses only some. It loses
-                those of the messages in `seqs`, and of all messages after `progress.seq`.
+            gone: The ids of the contexts whose embeddings are all deleted.
+            kept: The contexts to clean up in part, as `(progress, seqs)` pairs. `seqs` lists
+                the messages whose embeddings are deleted. `progress` names the context and
+                a cutoff seq, after which all embeddings are deleted too.
         """
         between = "DELETE FROM vectors WHERE key BETWEEN ? AND ?"
         with self._database as database:

@@ -194,8 +194,8 @@ def to_transcript(messages: bytes) -> str:
     """Format a JSON array of messages as a plain-text transcript for the summarizing model. Tool
     calls are included, and reasoning is left out.
 
-    Providers would often reject the original messages, which may start with a tool result or use
-    undeclared tools.
+    Plain text is used because providers often reject an excerpt sent as chat messages, for example
+    if it starts with a tool result.
     """
     return "\n\n".join(
         f"[{'earlier summary' if message.get('covers') else message['role']}]\n{text}"

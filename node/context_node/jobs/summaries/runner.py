@@ -64,24 +64,20 @@ WRITE_TRIES, WRITE_PAUSE_S = 5, 0.5
 leaderless or overloaded."""
 
 WORKING_S = 900.0
-"""For how many seconds a policy's summarizing model is assumed to work after it has written a
-summary.
-
-An HTTP 400 error during that time is probably caused by one chat, so it is not reported as a
-problem with the policy.
-"""
+"""For how many seconds a summarizing model is presumed healthy after a successful call. During that
+time, an HTTP 400 error is blamed on the chat being summarized rather than on the model."""
 
 REFUSED_CONTEXTS_MIN = 3
-"""How many different chats a model or webhook must refuse to summarize before it is reported as
-unhealthy. It must also have gone `WORKING_S` seconds without a success."""
+"""The number of chats that a summarizing model or webhook must reject before it can be reported as
+unhealthy. With fewer, the fault may lie with the chats."""
 
 REVIEW_S = 1.0
 """Seconds between updates of the health status that says whether summarizing models and webhooks
 work."""
 
 STOP_S = 2.0
-"""Seconds that a stopping node may spend recording that it has abandoned a summary. The record lets
-the next leader retry without waiting for a timeout."""
+"""How many seconds a node may spend at shutdown to report that it will not finish a summary. The
+shard's next leader can then retry the summary without waiting for a timeout."""
 
 _LATE = VersionConflict, ContextNotFound, ContextTombstoned
 """The errors that mean that the context changed or was deleted before its summary arrived."""
@@ -160,9 +156,9 @@ class Compactors:
         """When each tenant last started a summary, so that the tenant that has waited longest can
         go next."""
         self._works_until_s: dict[str, float] = {}
-        """The time until which each policy is assumed to be configured correctly, because it
-        recently produced a summary. If the model rejects a summary request before then, the failure
-        is not reported as a problem with the policy."""
+        """Maps each policy that recently produced a summary to the time until which it counts as
+        working. This keeps a single rejected model call from being reported as a misconfigured
+        policy."""
         self._calls = HttpCalls(options.compactor_keys_dir)
 
     def paused_count(self) -> int:
@@ -275,11 +271,11 @@ class Compactors:
             self._runs.due.wake()
 
     def _pause_ms(self, key: Key, compactor: Compactor, shows_error: bool) -> int:
-        """Try to start summarizing a context. Returns 0 after marking the job as running, or the
-        milliseconds to wait if its model or webhook is busy or keeps failing.
+        """Try to start a job that summarizes a context. Returns 0 on success, or the milliseconds
+        to wait if the summarizer is busy or keeps failing.
 
-        `shows_error` says whether the context already warns its clients about the failing service.
-        If not, the job starts anyway, but only to record that warning.
+        `shows_error` says whether the context's window already carries a warning about the
+        failures. If it is false, a job is let through just to add that warning.
         """
         address, tenant = compactor.address(), self._tenant_of(key[1])
         if address in self._full_addresses():
@@ -436,8 +432,8 @@ the longest retry delay, so failures are never forgotten between retries."""
 class _Circuit:
     failures: int = 0
     until_s: float = 0.0
-    """When a failing model or webhook may be called again. After the first few failures there is no
-    pause, so this is simply the time of the last failure."""
+    """The earliest time, in seconds, at which a failing summary model or webhook may be called
+    again."""
 
 
 class Circuits:
@@ -452,8 +448,8 @@ class Circuits:
         self._failing: dict[Hashable, _Circuit] = {}
 
     def allows(self, config: Hashable, now_s: float) -> bool:
-        """Return whether the model or webhook identified by `config` may be called now. After
-        repeated failures, only an occasional trial call is allowed."""
+        """Return whether the circuit breaker allows a call to the summarizing model or webhook that
+        `config` identifies. After repeated failures, it allows only an occasional trial call."""
         circuit = self._failing.get(config)
         if circuit is None or circuit.failures < FAILURES_MAX:
             return True
@@ -463,8 +459,12 @@ class Circuits:
         return True
 
     def note(self, config: Hashable, now_s: float, *, has_failed: bool) -> bool:
-        """Record the outcome of a call to the model or webhook that `config` identifies. Repeated
-        failures suspend calls to it. Returns True for the failure that first suspends them."""
+        """Record whether a call to a summarizing model or webhook has failed. `config` identifies
+        which one was called.
+
+        Returns True if this failure has just tripped the circuit breaker, which suspends further
+        calls.
+        """
         if not has_failed:
             self._failing.pop(config, None)
             return False
@@ -482,8 +482,8 @@ class Circuits:
         return config in self._failing and self._failing[config].failures >= FAILURES_MAX
 
     def open_count(self, now_s: float) -> int:
-        """Count the summary models and webhooks that have failed often enough for calls to them to
-        be paused. Each counts until `FORGOTTEN_S` seconds after its last pause ends."""
+        """Count the summarizing models and webhooks that are paused after repeated failures, or
+        were paused within the last `FORGOTTEN_S` seconds."""
         return sum(
             circuit.failures >= FAILURES_MAX and now_s < circuit.until_s + FORGOTTEN_S
             for circuit in list(self._failing.values())

@@ -75,10 +75,10 @@ class Due:
     at_ms: int = 0
     """The earliest time (Unix ms) at which to try summarizing this context."""
     seen_version: int = -1
-    """The context's version when the scheduler last found nothing to summarize in it, or -1.
+    """The context's version at the last check that found nothing to summarize, or -1.
 
-    A message may arrive during such a check. So the scheduler keeps checking until it sees the same
-    version twice.
+    The context stays queued until two checks see the same version. Otherwise, a message that
+    arrived during a check could be missed.
     """
     address: str = ""
     """If summarizing this context has to wait because a model server or webhook is busy, this is
@@ -104,8 +104,8 @@ def needs_run(context: Context, plan: Plan) -> bool:
 class DueContexts:
     """The queue of contexts whose windows need summarizing.
 
-    Call `note` whenever a context changes. Keep `run` going in the background: it scans a shard for
-    such contexts when this node becomes its leader.
+    Call `note` whenever a context changes. Also start `run` as a background task. Whenever this
+    node becomes a shard's leader, that task queues the shard's outstanding work.
     """
 
     def __init__(self, shards: ShardDirectory) -> None:
@@ -242,12 +242,12 @@ ERROR_CHARS_MAX = 500
 Part of the text may come from an external server."""
 
 ITEMS_AT_ONCE = 100
-"""The number of messages in a window above which a summary's input is prepared in a thread. Smaller
-windows take at most 0.5 ms, so they are handled on the event loop."""
+"""When summarizing a window with more messages than this, prepare the model's input in a thread. A
+smaller window blocks the event loop for at most 0.5 ms."""
 
 TURN_S = 0.05
-"""The maximum seconds that the summary scheduler waits for a client's write before making its own,
-so that both can share one fsync of the Raft log."""
+"""How many seconds the summary scheduler may delay a write to the Raft log, in the hope of sharing
+an fsync with a client's write."""
 
 WRITE_MS = 5_000
 """Milliseconds allowed for storing a summary, on top of the model's timeout. An attempt that
@@ -356,8 +356,10 @@ class Scheduler:
         """Choose the next messages to summarize in a context, and record the attempt in the Raft
         log. Returns the job to run, or None if no summary is due.
 
-        `key` is (shard, context id). `pause_ms(summarizer, failed_last_time)` lets the caller
-        postpone the job: it returns a delay, or 0 to go ahead.
+        Args:
+            key: (shard, context id).
+            pause_ms: Returns how long to postpone the job, or 0. It is given the summary
+                model's settings, and whether the last attempt failed.
         """
         due = self.due.get(key)
         replica = self._shards.held(key[0])
@@ -424,11 +426,11 @@ class Scheduler:
     async def _read_evicted(
         self, replica: Replica, context: Context, plan: Plan, window: Window
     ) -> tuple[int, list[Item]]:
-        """Fetch messages that were dropped from the window unsummarized, so that the next summary
-        can include them. Reads about as many as fit in a window, oldest first.
+        """Fetch the oldest messages that left the window without being summarized, so that the next
+        summary can include them. Reads at most about one window's worth.
 
-        Returns (first seq to summarize, messages), or `(0, [])` if there are none or the read
-        fails.
+        Returns `(seq at which that summary starts, messages)`, or `(0, [])` if there are no such
+        messages or the read fails.
         """
         if not (evicted := context.meta.window.unsummarized):
             return 0, []

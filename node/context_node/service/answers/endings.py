@@ -44,8 +44,7 @@ class Endings:
         """Mark the streaming answer `seq` as interrupted, and record the reason (`ending`) in its
         metadata.
 
-        Text that has reached the node since the last save is stored too, if the app allowed that.
-        Raises `VersionConflict` if another write to the context gets there first.
+        Raises `VersionConflict` if a concurrent write changes the context first.
         """
         context, draft = require_context(live.replica, live.id), live.drafts.get(seq)
         if draft is None:
@@ -67,9 +66,8 @@ class Endings:
     async def mark(self, live: LiveContext, seq: int, ending: Interruption) -> int:
         """Record that the answer to message `seq` was interrupted before any text was stored.
 
-        The record is an empty assistant message, never shown to the model, with the reason
-        (`ending`) in its metadata. Returns its seq. Returns `seq` itself if nothing was appended,
-        for example because the chat already has newer messages.
+        Appends an empty assistant message with the reason (`ending`) in its metadata, and returns
+        that message's seq. If the chat has already moved on, does nothing and returns `seq`.
         """
         meta = require_context(live.replica, live.id).meta
         version = meta.version

@@ -1,11 +1,10 @@
 """Detects when an app dies while streaming an answer, and stops answers at the user's request.
 
 While an app streams an answer, it keeps renewing a *lease* to show that it is alive. If the lease
-expires, the shard's leader ends the answer as `abandoned`.
+expires, the answer is marked as `abandoned`.
 
-A lease with an id such as `turn-7:worker-a` is also a lock on the question `turn-7`, so that only
-one of the app's workers calls the model for it. During an election, two workers may both get the
-lock. That wastes a model call, but idempotency keys keep the answer from being stored twice.
+A lease can also lock a question, so that only one of the app's workers answers it. During a Raft
+election, two workers may both get the lock. Idempotency keys ensure that only one answer is stored.
 """
 
 import asyncio
@@ -72,8 +71,11 @@ class Leases(Operations):
     """
 
     def check_level(self) -> None:
-        """Check that all nodes are new enough to support heartbeats (leases) for streaming answers.
-        Raises `Unprocessable` until the cluster's upgrade has been finalized."""
+        """Raise `Unprocessable` if the cluster has not finished upgrading to a release that
+        supports leases.
+
+        A lease is the lock that an app holds while it generates an answer.
+        """
         if self.level() < LEASE_LEVEL:
             raise Unprocessable(
                 "Leases, live text and stops begin when the cluster's upgrade is finalized. Run"
@@ -135,11 +137,12 @@ class Leases(Operations):
     async def release_lease(
         self, context_id: str, lease_id: str, seq: int, ending: Interruption | None
     ) -> None:
-        """Release an app's lock on writing an answer, so that another process can take over at
-        once.
+        """Release an app's exclusive right to answer a user's message, so that another process can
+        take over at once.
 
-        `seq` identifies the last message that the app worked on. If the answer was interrupted,
-        pass the reason as `ending` to record it in the chat.
+        Args:
+            seq: The last message that the app worked on.
+            ending: Why the answer was interrupted, if it was. This is recorded in the chat.
         """
         live = await self._find(context_id, lease_id)
         lease = live.leases.get(lease_id) or _add(live, lease_id)
@@ -213,12 +216,12 @@ class Leases(Operations):
         return live
 
     async def _is_free(self, live: LiveContext, lease_id: str) -> bool:
-        """Return whether an app process may start to answer a question, which only one may do at a
-        time.
+        """Try to claim a user's question, so that only one app process answers it. Return whether
+        the process may go ahead.
 
-        The first to ask is recorded through Raft, and may start at once. Any other is refused until
-        all leases granted by the shard's previous leader have expired. The caller must check the
-        current leader's leases.
+        The first claim succeeds at once. Later claims fail for `LEASE_S` seconds after a leader
+        change, because a lease (a temporary lock) from the old leader may still be valid. The
+        caller must check for leases from the current leader.
         """
         # Leases exist only in memory, so the first worker for each question leaves an idempotency
         # key as a durable trace. The patch itself changes nothing: it removes a field that never
@@ -275,8 +278,9 @@ class Leases(Operations):
 
 
 def _revoke_replaced(live: LiveContext, new_id: str) -> None:
-    """Stop streaming the old answers after a user regenerates an answer or edits a question.
-    `new_id` is the id of the lock held for the new answer, which keeps streaming."""
+    """Stop streaming the answers that became obsolete when a user regenerated an answer or edited a
+    question. `new_id` identifies the lease (lock) of the replacement answer, which is not
+    stopped."""
     branch, new = require_context(live.replica, live.id).meta.branch, live.leases.get(new_id)
     for lease_id, lease in live.leases.items():
         is_other_turn = lease.seq and _turn_of(lease_id) and lease is not new
@@ -288,10 +292,10 @@ def _revoke_replaced(live: LiveContext, new_id: str) -> None:
 
 
 def _turn_of(lease_id: str) -> str:
-    """Return the part of a lease id before the last colon, or "" if there is no colon.
+    """Return the part of a lease id that identifies the user's question, or "" if it has none.
 
-    A lease is a worker's lock on answering a question. In `turn-7:worker-a`, `turn-7` identifies
-    the question.
+    A lease is a lock that an app's worker holds while it answers a question. For the id
+    `turn-7:worker-a`, this returns `turn-7`.
     """
     return lease_id.rpartition(":")[0]
 

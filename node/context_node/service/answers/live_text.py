@@ -1,9 +1,7 @@
-"""Shows a streaming answer's newest text to the clients that watch the chat, before that text is
-saved through Raft.
+"""Shows a streaming answer's newest text to its readers, before that text is saved through Raft.
 
-The app sends each piece of text to the shard's leader. Other nodes get it by long-polling the
-leader, with one call for each answer that their clients are watching. These calls also tell the
-leader that someone is watching.
+The app sends each piece of text to the shard's leader. If a reader is connected to another node,
+that node gets the text by long-polling the leader.
 """
 
 import asyncio
@@ -39,10 +37,10 @@ class LiveText(Operations):
     async def show_piece(
         self, context_id: str, piece: Piece, message_bytes_max: int, may_store: bool
     ) -> None:
-        """Send new text of a streaming answer to the clients that are watching, without saving it.
+        """Send new text of a streaming answer to the clients that are watching.
 
-        If `may_store` is true, the node may save the text later, should the app abandon the answer.
-        Raises `TooLarge` if the message would exceed `message_bytes_max`.
+        Saving the text is normally left to the app. `may_store` allows the node to save it if the
+        app abandons the answer. Raises `TooLarge` if the message would exceed `message_bytes_max`.
         """
         live = self._with_draft(context_id, piece.seq)
         draft = live.drafts[piece.seq]
@@ -57,10 +55,10 @@ class LiveText(Operations):
 
     @read(On.SHARD_LEADER)
     async def watch_draft(self, context_id: str, seq: int, known: Piece | None) -> Piece | None:
-        """Wait up to `WATCH_S` seconds for more text in the streaming answer `seq`.
+        """Long-poll for new text in the streaming answer `seq`, for up to `WATCH_S` seconds.
 
-        Returns the text that has arrived since the answer was last saved, or None. Other nodes
-        long-poll the shard's leader with this, passing their previous result as `known`.
+        Returns the part of the answer that is not saved yet, or None. Pass the previous result as
+        `known`, to wait until it changes.
         """
         live = self._with_draft(context_id, seq)
         draft = live.drafts[seq]

@@ -1,7 +1,7 @@
-"""Appends messages to a context: counts their tokens, and writes them to the Raft log.
+"""Appends messages to a context: counts their tokens, and writes the messages to the Raft log.
 
-It also accepts messages exactly as they were read from another context, so that clients can copy a
-chat, including its edits and regenerated answers.
+Clients can also copy a chat, including its edit history, by reading its messages and appending them
+unchanged to another context.
 """
 
 import asyncio
@@ -75,10 +75,10 @@ from context_windows.preparation.prepared_messages import PreparedMessage
 logger = logging.getLogger("contextstore.service")
 
 FORWARDED_BYTES_MAX = 32 << 20
-"""The largest window that a cluster returns in the response to an append.
+"""An append can return the updated window. In a cluster, this is the maximum size of that window.
 
-This is half the size limit for messages between nodes. A response that is too large to relay would
-be lost, and the client would not learn that its append succeeded.
+It stays well below the size that nodes can relay to each other. Otherwise the response could be
+lost although the append succeeded.
 """
 
 
@@ -99,8 +99,8 @@ class Retry:
     count: int = 0
     """How many attempts at this append have been rejected so far."""
     calls: Sequence[str] = ()
-    """The ids of old tool calls that the next attempt must load from the history. This is needed
-    when a client appends a tool result whose call has already left the window."""
+    """The ids of the tool calls to load from the history before retrying an append. A retry is
+    needed when a client appends the result of a call that has already left the window."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -117,9 +117,8 @@ class Appends(Operations):
     defaults: Defaults
     answers: LiveAnswers
     check_derived: Callable[[str, int], Awaitable[None]]
-    """A callback that keeps an append from bringing erased text back, for example in a search
-    tool's result. Given the context id and the first appended seq, it erases any new message that
-    took text from an erased one."""
+    """A callback that erases any newly appended message that quotes erased text, as a search tool's
+    result might. It takes the context's id and the seq of the first new message."""
 
     @write(On.SHARD_LEADER)
     async def append(self, context_id: str, request: Append) -> Appended:
@@ -163,10 +162,11 @@ class Appends(Operations):
     ) -> WindowJson | None:
         """Save `settings`, such as a model or a budget, to the context and return its window.
 
-        Returns None if the settings differ from the stored ones but `may_write` is false.
+        If `may_write` is false, nothing is saved, and a request that would change the settings
+        returns None.
 
-        A client may send just a hash of settings that it has sent before. An unknown hash raises
-        `SettingsNeeded`. For other errors, see `WindowReads.window`.
+        Raises `SettingsNeeded` if the client sent an unknown hash in place of its full settings.
+        For other errors, see `WindowReads.window`.
         """
         async with self.settings.lock(context_id):
             replica, context = await find_context(self.shards, context_id)
@@ -191,8 +191,8 @@ class Appends(Operations):
     ) -> WindowJson:
         """Read the window to include in the response to a write.
 
-        If the write specified `settings`, such as a model, raises `Unavailable` if they have been
-        changed in the meantime.
+        `settings` are those that the client sent with the write, such as its model. Raises
+        `Unavailable` if the context no longer has these settings.
         """
         # No read barrier is needed: the replica has applied that write and all earlier ones (H5).
         window = await self.windows.read_on(replica, context_id, read)
@@ -234,8 +234,8 @@ class Appends(Operations):
     ) -> Appended:
         """Store any settings sent with an append, such as a model, and then append its messages.
 
-        Pass `read` if the client also asks for the window, since the model named there can affect
-        the token budget.
+        `read` holds the options for reading the window, if the same request does that too (as
+        `step` does).
         """
         # This also validates the parents, so it comes before anything is written.
         starts = _branch_starts(request.messages) if request.batch else []
@@ -415,10 +415,10 @@ class Appends(Operations):
     async def _with_parent(
         self, replica: Replica, command: AppendMessages, request: Append, retry: Retry
     ) -> AppendMessages:
-        """Return `command` with its `parent` set: the message that the new messages will follow.
+        """Return `command` with its `parent` set to the message that the new messages will follow.
 
-        This need not be the newest message. When a user edits a question, the chat continues from
-        an earlier point, and the command also gets the window for that point.
+        For example, an edited question follows the message before the original question. The chat
+        then continues from that earlier message, so the window up to there is loaded too.
         """
         await reserve_memory(window_bytes(replica.context(command.context_id)))
         await replica.read_barrier()
@@ -440,9 +440,8 @@ class Appends(Operations):
         return replace(command, parent=await self.loader.new_head(replica, context, seq))
 
     async def _find_parent(self, replica: Replica, context: Context, request: Append) -> int | None:
-        """Return the seq of the message after which an append continues the chat, or None for the
-        chat's current end. An edit, for example, continues after the message that precedes the
-        edited one."""
+        """Return the seq of the message that the new messages should follow, or None to add them at
+        the chat's end. For example, an edited version of message 5 follows message 4."""
         meta, first = context.meta, request.messages[0]
         if request.replaces is not None:
             return meta.tree.parent(find_seq(replica, context, request.replaces))
@@ -462,8 +461,8 @@ class Appends(Operations):
     async def _propose(self, replica: Replica, command: AppendMessages, retry: Retry) -> Appended:
         """Make one attempt to commit an append through Raft, and return its result.
 
-        If this raises `Stale`, try again with the same `retry` object, which records what the next
-        attempt needs.
+        Raises `Stale` if the append must be prepared again. `retry` carries state between attempts,
+        so pass the same object each time.
         """
         # An earlier attempt was rejected because a new tool result belongs to a call that has left
         # the window. Load such calls from the history, and attach them.
@@ -513,10 +512,10 @@ def _branch_starts(messages: Sequence[NewMessage]) -> list[int]:
 
 
 def _branch_request(request: Append, start: int, end: int, last_seq: int) -> Append:
-    """Build the request that appends one branch of an imported chat.
+    """Build an append request for just `request.messages[start:end]`.
 
-    A chat branches where a message was edited, and each branch needs its own append. This one
-    consists of `request.messages[start:end]`. `last_seq` is the newest seq already stored.
+    An imported chat with edited messages has several branches, and each must be appended
+    separately. `last_seq` is the newest seq already stored.
     """
     first = request.messages[start]
     parent = first.parent or 0

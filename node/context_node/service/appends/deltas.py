@@ -1,9 +1,8 @@
 """Lets clients of release 0.2 save a streaming message by sending only its new text (a delta).
 Newer clients are served by `service.answers`.
 
-The leader adds the text to the stored message, and writes the whole message to the Raft log. It
-avoids `GrowMessage`, the old Raft command for deltas, so that the next release can drop that
-command.
+The leader adds the text to the stored message, and writes the whole message to the Raft log,
+because the Raft command for deltas (`GrowMessage`) is being retired.
 """
 
 from collections.abc import Sequence
@@ -101,8 +100,11 @@ def _grown(stored: dict[str, Any], delta: Delta) -> NewMessage:
 
 
 def _changed(stored: dict[str, Any], delta: Delta) -> tuple[Any, Any, Any]:
-    """Add newly streamed text (`delta`) to a stored message. Returns the message's new content
-    blocks, its metadata, and a record of the SDK format that it was sent in (or None)."""
+    """Add newly streamed text (`delta`) to a stored message.
+
+    Returns the updated `(content blocks, metadata, source)`. `source` describes the format in which
+    the client sent the message, such as OpenAI's, and may be None.
+    """
     # The paths in a delta refer to the message as the client sent it, for example in OpenAI's
     # format.
     source = stored.get("source")
@@ -139,8 +141,8 @@ def _too_large(name: str, bytes_max: int) -> TooLarge:
 def _with_text(value: Any, path: Sequence[str | int], text: str) -> Any:
     """Return a copy of a JSON value with `text` appended to the string at `path`.
 
-    Raises `LookupError` if there is no such string, or if it ends in a placeholder for an attached
-    file.
+    Raises `LookupError` if there is no such string, or if it stands for an attached file rather
+    than text.
     """
     if not path and type(value) is str and not parse_stub(value[-STUB_CHARS:]):
         return value + text

@@ -16,16 +16,15 @@ from context_windows.tokens.vocabularies import ESTIMATES
 from context_windows.window.items import Item
 
 USAGE_TOLERANCE_MIN = 50
-"""Our token count of a window is corrected only if it differs from the model provider's by more
-than this many tokens, and by more than 2%. Ignoring small differences avoids a write after most
-model calls."""
+"""The number of tokens by which our count of a window may always differ from the model provider's
+without being corrected. Ignoring small differences avoids a write after most model calls."""
 
 SUM_RATIO_MIN = 1.7
-"""If a provider reports at least this many times the input tokens that we counted, it may have
-added up several model calls.
+"""A threshold for detecting that a provider has reported the total usage of several model calls
+instead of one.
 
-Two calls would give about 2. The threshold is a little lower, because our own count may be too
-high.
+It applies to the ratio of reported input tokens to our own count. Two calls give about 2, and 1.7
+allows for error in our count.
 """
 
 BILLED_RATIO_MIN = 0.6
@@ -44,8 +43,8 @@ def reported_extra(
     Args:
         billed: The provider's count of input tokens.
         used: Our count of the same input.
-        new: The content being appended. Tool use in it suggests that `billed` may
-            cover several model calls.
+        new: The content being appended. If it has tool calls, `billed` may be the total
+            of several requests, which is useless for this comparison.
     """
     extra = calibration(context.meta) + billed - used
     tolerance = max(USAGE_TOLERANCE_MIN, billed // 50)
@@ -62,11 +61,11 @@ def reported_extra(
 def answered_extra(
     context: Context, given: Sequence[NewMessage], prepared: Sequence[PreparedMessage]
 ) -> int | None:
-    """Compare our token count of a prompt with the count that the provider reported with its
-    answer. Return the tokens to add to our future counts, or None to leave them as they are.
+    """Return how many tokens to add to our estimates of this chat's prompts, based on the usage
+    that the provider reported. None means no change.
 
-    `given` holds the messages being appended, ending with that answer. `prepared` holds the same
-    messages with our token counts.
+    `given` holds the messages being appended. The last is the model's answer, which carries that
+    usage. `prepared` holds the same messages with our token counts.
     """
     meta, window, last = context.meta, context.window, given[-1]
     model, writer = meta.config.model, last.usage.model if last.usage else ""
@@ -120,8 +119,8 @@ def _may_be_a_sum(input_tokens: int, used_tokens: int, parts: Sequence[PartInfo]
 
 
 def _last_turn(newest_first: Iterable[Item]) -> Iterator[PartInfo]:
-    """Yield the text, tool calls and tool results of the model's latest answer in a window. An
-    answer that uses tools spans several messages, which are read newest first."""
+    """Yield the text, tool calls and tool results of the model's latest answer, given a window's
+    messages in reverse order."""
     is_answered = False
     for item in newest_first:
         if item.role != "user" or item.is_results_alone():

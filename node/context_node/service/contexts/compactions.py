@@ -175,11 +175,9 @@ class Compactions(Operations):
     async def preview_policy(self, context_id: str, request: PreviewPolicy) -> PolicyPreview:
         """Preview how new settings would change a chat's window, without saving anything.
 
-        The chat is replayed twice: with its current settings, and with the new ones. Raises
-        `Overloaded` if that takes over `REPLAY_S` seconds.
-
-        The request may supply sample messages instead of a stored chat. The comparison is then with
-        the default settings, and `context_id` only selects the shard that does the work.
+        The chat is replayed with both the current and the new settings. If the request has sample
+        messages, they are replayed instead of the chat. Raises `Overloaded` if the replay takes too
+        long.
         """
         try:
             async with asyncio.timeout(REPLAY_S), self._replays:
@@ -249,11 +247,11 @@ class Compactions(Operations):
 def _check_replaced_files(
     context: Context, request: Compact, replacement: Sequence[PreparedMessage]
 ) -> None:
-    """Raise `Unprocessable` if a client's summary attaches a large file that none of the summarized
-    messages has.
+    """Check that a client's summary introduces no large attachments of its own, or raise
+    `Unprocessable`.
 
-    A file is stored only while a message in the chat's history refers to it. A reference from a
-    summary would not keep it.
+    The summary may only reuse files from the messages that it replaces. This is because a file is
+    stored only as long as a message in the chat's history refers to it.
     """
     first, last = request.covers or (1, request.through_seq or context.meta.last_seq)
     for file in (file for message in replacement for file in message.files):

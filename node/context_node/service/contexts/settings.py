@@ -1,10 +1,8 @@
 """Changes a context's settings, such as its model, budget and policy.
 
-Any append or read can override the saved settings, and must get a window that matches its overrides
-(promise W12 in docs/promises.md). But a context stores only one window at a time.
-
-So a request takes `settings.lock(context_id)` on the leader, applies its settings, and reads the
-window before it releases the lock.
+Any append or read can bring its own settings, and must get a window that matches them. Concurrent
+requests could overwrite each other's settings. So a request holds `settings.lock(context_id)` while
+it applies its settings and reads the window.
 """
 
 import asyncio
@@ -89,8 +87,11 @@ class ContextSettings:
         return self._locks.setdefault(context_id, asyncio.Lock())
 
     def command(self, context_id: str, request: PutContext) -> PutConfig:
-        """Start building the Raft command that stores the context settings in `request`. The caller
-        must add token counts and the resulting window before proposing it."""
+        """Validate the context settings in `request`, and return a Raft command that stores them.
+
+        The command is incomplete: the caller must add what depends on the chat's content, such as
+        token counts.
+        """
         check_numbers(
             None if request.token_budget == FOLLOW_POLICY else request.token_budget,
             request.trigger_ratio,
@@ -149,11 +150,11 @@ class ContextSettings:
         call: CallSettings | None,
         read: ReadWindow | None = None,
     ) -> bool:
-        """Return whether the context already has the settings that came with a request (`call`), so
-        that no update is needed. False if the context does not exist.
+        """Return whether a request's settings (`call`), such as its model, are already in effect
+        for the context. False if the context does not exist.
 
-        `read` holds the request's options for reading the window, if any. They can affect the token
-        budget.
+        If the request also reads the window, pass its options as `read`, because they can affect
+        the token budget.
         """
         if (context := replica.context(context_id)) is None:
             return False
@@ -174,14 +175,14 @@ class ContextSettings:
         if_version: int | None = None,
         may_create: bool = False,
     ) -> int | None:
-        """Apply the settings that a client included in an append or a read (`call`), and rebuild
-        the window if necessary.
+        """Apply the settings (`call`) that a client sent along with an append or a read, and
+        rebuild the window if necessary.
 
-        `if_version` is the version number that the client expects the context to have. Saving
-        settings can raise that number, so this returns the value to check against instead.
+        Returns the updated value for the request's `if_version` precondition, since saving settings
+        can increase the context's version.
 
-        A client may send just a hash of its settings. Raises `SettingsNeeded` if that hash does not
-        match the stored one.
+        Raises `SettingsNeeded` if the client sent only a hash of its settings, and the stored
+        settings do not match it.
         """
         context = replica.context(context_id)
         if context is not None and not replica.machine.needs_settings(context):
@@ -259,8 +260,8 @@ class ContextSettings:
         own: Preamble,
         replaces_counts: bool,
     ) -> PutConfig:
-        """Add to a change of settings (`command`) any update that the window needs, and return the
-        new command. For example, a larger budget brings older messages back into the window.
+        """Return `command`, which changes a context's settings, extended to update the window too.
+        For example, a larger budget brings older messages back into the window.
 
         Args:
             config: The new settings.
@@ -302,10 +303,10 @@ class ContextSettings:
 
 
 def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> PutContext:
-    """Fill in the context's current model if `request` names none. This is for requests that reset
-    the token budget to its default, which can depend on the model.
+    """Return `request` with the context's current model filled in, if it names no model. The model
+    is needed to work out the default token budget.
 
-    Raises `Unprocessable` while the cluster is still upgrading from release 0.2.
+    Raises `Unprocessable` if the cluster has not finished upgrading from release 0.2.
     """
     if has_previous_rules(replica):
         raise Unprocessable(
@@ -352,9 +353,11 @@ def settings_needed() -> SettingsNeeded:
 
 
 def _has_hash(context: Context, call: CallSettings, read: ReadWindow | None) -> bool:
-    """Return whether a context already has the settings that a request asks for, judging only by
-    their hash. Clients send this hash to avoid repeating long instructions and tools in every
-    request."""
+    """Return whether the settings hash in a request matches the context's current settings.
+
+    Clients send a hash of their settings to avoid repeating long instructions and tools in every
+    request.
+    """
     meta = context.meta
     if not call.hash or call.hash != meta.settings_hash:
         return bool(call.hash) and meta.settings_hash == _hash_with_model(call, read)
@@ -363,11 +366,10 @@ def _has_hash(context: Context, call: CallSettings, read: ReadWindow | None) -> 
 
 
 def _hash_with_model(call: CallSettings, read: ReadWindow | None) -> str:
-    """Return the hash of a request's settings, followed by the name of the model for which it wants
-    a window.
+    """Return a fingerprint of a request's settings, so that unchanged settings need not be applied
+    again.
 
-    A context stores this string to recognize requests whose settings it has already applied. The
-    model is included because `read` can override the one in the settings.
+    If the request also reads the window (`read`), the fingerprint includes the model named there.
     """
     return f"{call.hash} {read.model} {read.model_family}" if read else call.hash
 
@@ -401,7 +403,8 @@ def _for_model(context: Context | None, request: PutContext, read: ReadWindow | 
 async def _exceeds(window: Window, plan: Plan, recounts: Sequence[Recount] | None = None) -> bool:
     """Return whether the window is large enough to need compaction.
 
-    Pass `recounts` to check with new token counts, as for another model. That modifies `window`.
+    `recounts` gives new token counts for its messages, as after a change of model. They are first
+    applied to `window`, in place.
     """
 
     def check() -> bool:

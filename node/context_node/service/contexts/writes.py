@@ -1,8 +1,9 @@
-"""Handles writes to a context other than appends, such as deleting it or changing its settings.
+"""Handles requests that change a context, such as deleting it or updating its settings. Appends are
+handled elsewhere.
 
-Requests are validated before they enter the Raft log, so that bad input cannot crash a shard. The
-leader also computes token counts, hashes and timestamps beforehand, so that all replicas get the
-same result. See docs/promises.md.
+Each request is validated before it enters the Raft log, so that bad input cannot crash a shard.
+Token counts, hashes and timestamps are computed once, on the leader, so that all replicas store the
+same values.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -115,9 +116,9 @@ class Writes(Operations):
     def new_id(self, prefix: str, owner: str, key: str | None) -> str:
         """Generate an id for a new context, starting with `prefix`.
 
-        Normally the id is random, and sorts by creation time. If the request has an idempotency
-        `key`, the id is a hash of that key and `owner` (the id of the caller's API key), so that a
-        retry gets the same id.
+        Normally the id consists of the current time and random digits. With an idempotency `key`,
+        it is a hash of `key` and `owner` instead, so that a retry gets the same id. `owner`
+        identifies the caller.
         """
         if key is None:
             return prefix + random_id(self.now_ms(), self.random_bytes(10))

@@ -1,17 +1,10 @@
 """Stores and reads the files attached to messages. A stored message holds only a placeholder (a
 *stub*) for each file.
 
-    async with service.files.upload(context_id, {digest: content}):
-        await service.appends.append(context_id, request)  # its messages name the files
-    async for piece in await service.files.inline_files([(context_id, json)], keys):
-        ...  # the JSON, with the contents of files in place of their stubs
-
 An upload goes through the shard's Raft log in chunks, throttled so that it does not delay other
-writes. Reads come from memory, the shard's SQLite database, or the object storage at `files_url`.
-Files are streamed to the client piece by piece, and are never cached.
+writes. Downloads are streamed, and never cached.
 
-Reading a corrupt file raises `Unavailable` (see `is_corrupt_file`). Uploading the same content
-again repairs the file.
+Reading a corrupt file raises `Unavailable`. Uploading the same content again repairs the file.
 """
 
 import asyncio
@@ -117,13 +110,13 @@ class Files(Operations):
         contents: Mapping[bytes, bytes],
         on_progress: Callable[[], None] = lambda: None,
     ) -> AsyncIterator[None]:
-        """Upload files for the messages that are appended inside the `with` block.
+        """A context manager that uploads attachments. Append the messages that use them inside the
+        block, because unused files are removed on exit.
 
-        `contents` maps SHA-256 digests to non-empty contents. The context need not exist yet. Files
-        that no message refers to by the end of the block are removed. `on_progress` is called after
-        each stored part.
+        `contents` maps each file's SHA-256 digest to its bytes, which must not be empty.
+        `on_progress` is called after each uploaded chunk.
 
-        Raises `Unavailable`, `Overloaded` and `StorageLimitExceeded`; nothing is written then.
+        May raise `Unavailable`, `Overloaded` or `StorageLimitExceeded`.
         """
         new = await self.files_to_send(context_id, sorted(contents)) if contents else []
         if not new:
@@ -197,8 +190,8 @@ class Files(Operations):
     ) -> bytes:
         """Read a byte range of an attached file from the shard's leader.
 
-        A follower calls this after finding the file corrupt. The leader keeps the list of files to
-        repair, so it must get a chance to see the damage too.
+        A follower falls back on this when its own read finds corrupt data. If the leader finds
+        corrupt data too, it lists the file for repair.
         """
         return await self._piece(context_id, digest, start, size)
 
@@ -263,11 +256,12 @@ class Files(Operations):
     async def inline_in_chunks(
         self, context_id: str, json: bytes, keys: Container[str]
     ) -> AsyncIterator[bytes]:
-        """Stream the JSON of messages with their attached files embedded.
+        """Yield the stored messages in `json` in chunks, replacing each file placeholder with the
+        file's content.
 
-        In the stored `json`, each file is only a placeholder, marked with one of the random strings
-        in `keys`. This is slower than `inline_files`, but holds only one chunk in memory. Iteration
-        raises `FileNotFound` or `Unavailable` if a file cannot be read.
+        Real placeholders contain one of the random strings in `keys`, which tells them apart from
+        ordinary text. This is slower than `inline_files`, but uses little memory. Raises
+        `FileNotFound` or `Unavailable` if a file cannot be read.
         """
         for piece in split_at_stubs(json, keys):
             if isinstance(piece, bytes):
@@ -320,8 +314,9 @@ class Files(Operations):
         yield speller.end()
 
     async def _beginnings(self, group: Sequence[_Piece]) -> list[bytes]:
-        """Fetch the first `PIECE_BYTES` of each attached file in `group` concurrently, and return
-        them in order. Items of `group` that are not file references are ignored."""
+        """Fetch the first chunk of each attached file in `group` concurrently, and return the
+        chunks in order. `group` is a mix of file references and literal bytes, which are
+        skipped."""
         files = [piece for piece in group if not isinstance(piece, bytes)]
         reads = [self.file_piece(name, stub.digest, 0, PIECE_BYTES) for name, stub in files]
         try:

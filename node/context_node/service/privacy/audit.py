@@ -47,11 +47,10 @@ class Audit(Operations):
     """Records events in the audit trail, and lists them."""
 
     async def record_call(self, event: AuditEvent) -> None:
-        """Write an audit event for an API call to the node's log output, and try to store it in the
-        replicated audit trail too.
+        """Log an audit event for an API call, and try to store it in the replicated audit trail.
 
-        A failure to store it is only logged. Otherwise administrators could not make the calls that
-        repair a cluster without a quorum.
+        Storing is best effort, because administrators must still be able to call a cluster that has
+        lost its quorum.
         """
         log_event(event)
         try:
@@ -93,11 +92,11 @@ class Audit(Operations):
     async def shard_audit(
         self, shard: int, wanted: AuditFilter, before: tuple[int, int], limit: int
     ) -> list[NumberedEvent]:
-        """Return a page of one shard's audit events that match `wanted` and are older than
-        `before`, a pair of `(time in ms, event number)`.
+        """Return a page of one shard's audit events that match `wanted`.
 
-        The page has up to `limit` events that happened in this cluster, followed by up to `limit`
-        that were restored from a backup. Each group is sorted newest first.
+        The cluster's own events come first, then any that were restored from a backup. Each group
+        has up to `limit` events, newest first. `before` is the pagination cursor: `(time in ms,
+        event number)`.
         """
         replica = await self.shards.current(shard)
         if replica.machine.changes.audit or replica.machine.changes.restored_events:

@@ -160,7 +160,7 @@ class Expiry:
         """Write the current time and the default retention period to a shard's Raft log, if an
         update is due. This lets all replicas agree on which contexts have expired.
 
-        `is_used` is false if no retention period is configured anywhere.
+        Pass `is_used=False` to record that retention has been turned off.
         """
         state, now_ms = replica.machine.retention, self.clock.now_ms()
         is_due = not is_used or abs(now_ms - state.watched_at_ms) >= WATCH_MS

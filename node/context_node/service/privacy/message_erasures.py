@@ -55,12 +55,12 @@ from context_node.storage.errors import StorageError
 from context_windows.window.items import Item
 
 FORKS_MAX, FORKS_WAIT_S = 100, 2.0
-"""The maximum number of results, and the timeout, when looking for copies (forks) of a chat after
-erasing a message. The client is told about them because they may still contain the message."""
+"""After a message is erased, the response lists the chat's copies (forks), which may still contain
+the message. The search for copies stops at `FORKS_MAX` results or after `FORKS_WAIT_S` seconds."""
 
 LONG_VERSIONS = REWRITES_MAX // 2
-"""Erasing a message also removes it from the context's saved earlier windows. If there are at least
-this many of those, the work is split into several Raft commands."""
+"""The number of saved past windows at which erasing a message is split into several Raft commands.
+The message has to be removed from each of those windows."""
 
 READ_BYTES = 1 << 20
 """How many bytes of a chat's history to read at a time when looking for copies of an erased
@@ -110,11 +110,10 @@ class MessageErasures(Operations):
     async def erase_derived(
         self, context_id: str, erased: Erased, actor: Actor = NO_ACTOR
     ) -> list[int]:
-        """Cascade an erasure to this context. For example, a remembered fact is erased along with
-        the message from which it was learned.
+        """Erase this context's messages that were derived from erased messages, and return their
+        seqs. An example is a fact about a user that was extracted from a chat.
 
-        `erased` lists the messages already erased, as {context id: seqs}. Returns the seqs that
-        this call erases.
+        `erased` lists the erased originals, as `{context id: seqs}`.
 
         Must run on the shard's leader. Raises `ArchiveUnavailable` if old messages cannot be read.
         """
@@ -131,11 +130,11 @@ class MessageErasures(Operations):
         return sorted(found)
 
     async def check_derived(self, context_id: str, first_seq: int) -> None:
-        """Erase any newly appended messages, from `first_seq` on, that name an already erased
-        message as their source.
+        """Erase new messages that were derived from an already erased message. Checks the messages
+        from `first_seq` on.
 
-        This closes a race: an app reads a message, the user erases it, and the app then appends a
-        fact that it extracted from that message.
+        This closes a race: an app reads a message, the user erases that message, and the app then
+        stores a fact extracted from it.
         """
         # Errors are ignored: while the source's shard is down, nothing can be erased there either.
         with suppress(ApiError, TimeoutError):
@@ -237,10 +236,11 @@ class MessageErasures(Operations):
     async def _archived_copies(
         self, replica: Replica, context: Context, scope: ErasureScope
     ) -> tuple[StoredMessage, ...]:
-        """Fetch the archived messages that an erasure brings back into the window.
+        """Fetch the messages from the Postgres archive that are needed to repair a window after an
+        erasure.
 
-        For example, erasing message 3 deletes a summary of messages 1 to 5, so the other four are
-        needed again.
+        For example, erasing message 3 also deletes a summary of messages 1 to 5. The other four
+        messages then return to the window.
         """
         meta = context.meta
         if not meta.archive.trimmed_seq or (on_branch := scope.on(meta.branch)) is None:
@@ -259,11 +259,11 @@ class MessageErasures(Operations):
     async def _recounts(
         self, replica: Replica, context: Context, seq: int, archived: Sequence[StoredMessage]
     ) -> tuple[Recount, ...]:
-        """Count the tokens of the messages that return to the window when message `seq` is erased.
-        Their stored counts may be for a model that the chat no longer uses.
+        """Recount the tokens of the messages that come back into the window when message `seq` is
+        erased.
 
-        For example, erasing message 3 deletes a summary of messages 1 to 5, so the other four
-        return.
+        Erasing a message deletes any summary of it, which brings the other summarized messages
+        back. Their token counts are out of date if the chat has since switched models.
         """
         if not context.meta.history.recounted_seq:
             return ()
@@ -276,11 +276,11 @@ class MessageErasures(Operations):
 def _uncounted(
     context_id: str, seq: int, archived: Sequence[StoredMessage], rules: Rules, copy: MachineCopy
 ) -> list[Item]:
-    """Return the messages and summaries whose tokens must be recounted before message `seq` is
-    erased. The erasure is only simulated, on `copy`.
+    """Simulate erasing message `seq`, and return the messages and summaries that would need new
+    token counts. `copy` is a throwaway copy of the shard's state.
 
-    Erasing a message also removes any summary of it, so older messages return to the window. Those
-    may have been counted for a model that the chat no longer uses.
+    An erasure can bring older messages back into the window. Their counts are stale if the chat has
+    switched models since.
     """
     if (context := copy.machine.contexts.get(context_id)) is None:
         raise not_found(context_id)
@@ -293,11 +293,11 @@ def _uncounted(
 
 
 async def _erase_past_windows(replica: Replica, context: Context, command: EraseMessage) -> int:
-    """Remove an erased message from a context's saved past windows in batches, if there are too
-    many for one Raft command.
+    """Remove an erased message from the snapshots of a context's earlier windows, using one Raft
+    command per batch.
 
-    Returns the context version up to which they are now clean. Returns 0 if there are so few that
-    `command` can clean them itself.
+    Returns the version number up to which the snapshots were cleaned. If there are only a few, this
+    does nothing and returns 0, because applying `command` will clean them.
     """
     # Go from newest to oldest, because windows refer to summaries that are stored with earlier
     # ones.

@@ -1,9 +1,8 @@
-"""Finds or erases all of a user's data, one page at a time. The user's chats are selected by id
-prefix and metadata.
+"""Finds or erases all of a user's data, one page at a time.
 
-Facts remembered about a user are stored in a separate context, the *profile*. Its id does not name
-the user, so it is found through the chats. A profile is included only if every chat that uses it is
-selected.
+The data includes the user's chats, which are selected by id prefix and metadata. It also includes
+the user's *profile*, a separate context of facts remembered about them. The profile is left out if
+an unselected chat still uses it.
 """
 
 import asyncio
@@ -34,11 +33,10 @@ PAGE_CONTEXTS = 1_000
 """The most matching contexts in one page, when listing or erasing all of a user's data."""
 
 SCOPES_AT_ONCE, RECORDS_AT_ONCE = 1_000, 50
-"""Batch sizes for finding user profiles to export or erase. A profile holds the facts remembered
-about a user.
+"""Batch sizes for finding the facts remembered about users, in order to export or erase them.
 
-- `SCOPES_AT_ONCE`: how many profile ids to collect before checking which exist.
-- `RECORDS_AT_ONCE`: how many ids to check in one database query.
+Users are processed `SCOPES_AT_ONCE` at a time, and one database query looks up `RECORDS_AT_ONCE` of
+them.
 """
 
 PURGES_AT_ONCE = 100
@@ -89,8 +87,8 @@ class PageStart(NamedTuple):
     shard: int = 0
     after: str = ""
     has_kept_profiles: bool = False
-    """Whether an earlier page of this export or erasure skipped a profile (the facts remembered
-    about a user). A profile is skipped if chats outside the request also use it."""
+    """Whether an earlier page of this export or erasure left out the facts remembered about a user.
+    That happens when only some of the user's chats are selected."""
 
 
 FIRST_PAGE = PageStart()
@@ -104,11 +102,8 @@ class Selection:
     contexts: list[Selected] = field(default_factory=list)
     next: PageStart | None = None
     kept_profiles: list[str] = field(default_factory=list)
-    """The ids of the user profiles that this export or erasure skips.
-
-    A profile holds the facts remembered about a user. It is skipped if the request covers only some
-    of the chats that share it. Requests that select chats by metadata skip none.
-    """
+    """The ids of the user profiles that this export or erasure skips, because chats outside the
+    selection also use them. A profile holds the facts remembered about a user."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -123,9 +118,8 @@ class Selections(Operations):
     async def select(self, selector: Selector, start: PageStart = FIRST_PAGE) -> Selection:
         """Return one page of the contexts that match `selector`, for export or erasure.
 
-        The page can also include profiles, the special contexts that store remembered facts about a
-        user. Several chats can share a profile, so it is included only if they all match
-        `selector`.
+        Facts remembered about a user are kept in a context of their own. That context is included
+        too, if all chats that use those facts match `selector`.
         """
         page = await self._matches(selector, start)
         profiles, kept = await self._profiles(selector, page.contexts)
@@ -198,11 +192,10 @@ class Selections(Operations):
     async def _profiles(
         self, selector: Selector, chats: Sequence[Selected]
     ) -> tuple[list[Selected], list[str]]:
-        """Find the profiles of the users who own `chats`. A profile holds the facts remembered
-        about a user.
+        """Find the user profiles (collections of remembered facts) that `chats` use.
 
-        Returns (exclusive profiles, ids of shared profiles). A profile is shared if a chat that
-        does not match `selector` also uses it.
+        Returns two lists: the profiles used only by chats that match `selector`, and the ids of the
+        profiles that other chats use too.
         """
         profiles: dict[RecallScope, Selected] = {}
         for shard, ids in self._by_shard(one.id for one in chats).items():
@@ -219,11 +212,11 @@ class Selections(Operations):
     async def profiles_of_chats(
         self, shard: int, selector: Selector, context_ids: list[str]
     ) -> list[tuple[RecallScope, Selected]]:
-        """Find the profiles (remembered facts) of the given chats' users, so that an export or
-        erasure covers them too. Returns `(user, profile)` pairs.
+        """Find the profiles to export or erase along with the given chats. A profile is a separate
+        context that holds the facts remembered about a user.
 
-        `selector` is the filter of the export or erasure. Profiles that it already matches are
-        skipped.
+        Returns `(user, profile)` pairs. Profiles that match the request's filter, `selector`, are
+        left out because they are covered already.
         """
         replica, found = await self.shards.current(shard), dict[RecallScope, Selected]()
         scopes: dict[str, RecallScope] = {}
@@ -260,10 +253,11 @@ class Selections(Operations):
     async def _first_chats(
         self, selector: Selector, scopes: Sequence[RecallScope], *, is_selected: bool
     ) -> dict[RecallScope, str]:
-        """Find one chat that matches `selector` in each of `scopes`, which are groups of chats such
-        as one user's. Returns `{scope: chat id}` for the groups that have one.
+        """Search all shards for the first matching chat of each group in `scopes`. A group is
+        usually one user's chats.
 
-        With `is_selected=False`, find an undeleted chat that does not match instead.
+        If `is_selected` is true, the chat must match `selector`. Otherwise it must be an undeleted
+        chat outside that selection. Returns `{group: chat id}`.
         """
         found: dict[RecallScope, str] = {}
         for shard in range(self.shards.count):
@@ -275,10 +269,11 @@ class Selections(Operations):
     async def first_chats_in_shard(
         self, shard: int, selector: Selector, scopes: list[RecallScope], is_selected: bool
     ) -> list[tuple[RecallScope, str]]:
-        """For each group of chats in `scopes`, such as one user's chats, find the first one in this
-        shard that matches `selector`. Returns `(scope, chat id)` pairs.
+        """Search one shard for the first matching chat of each group in `scopes`. A group is
+        usually one user's chats.
 
-        `is_selected=False` inverts the search, to find an undeleted chat that does not match.
+        If `is_selected` is true, the chat must match `selector`. Otherwise it must be an undeleted
+        chat outside that selection. Returns `(group, chat id)` pairs.
         """
         replica, found = await self._stored_replica(shard), []
         for scope in scopes:

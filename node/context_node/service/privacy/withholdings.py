@@ -1,13 +1,13 @@
 """Makes sure that a fact stays forgotten once a user has asked the assistant to forget it.
 
-A user's chats can search each other, so they could find the fact again in the messages where it was
-first mentioned. Those messages are therefore *withheld* from the other chats:
+Recall could find the fact again in the chat where it was first mentioned. To prevent that, we hide
+that part of the chat from the user's other chats:
 
     await withholdings.withhold(scope, [Source("chat-1", 12)])
 
-After this call, other chats can no longer find or quote `chat-1` up to message 12 and its answer.
-Existing quotes are removed, and copies (forks) of `chat-1` are withheld in the same way. The window
-and the history of `chat-1` itself do not change. See promise H8 in docs/promises.md.
+This covers the first 12 messages of `chat-1` and the answer to message 12, also in any copies of
+that chat. Text already recalled from them is removed from other windows. `chat-1` itself still sees
+all its messages.
 """
 
 from collections import defaultdict
@@ -51,8 +51,8 @@ value is None for a chat that is not a fork."""
 class Withholdings(Operations):
     """Keeps the model from relearning a fact that a user has asked it to forget.
 
-    The messages that the fact came from are excluded from searches made in the user's other chats.
-    These operations are idempotent, and also work during a restore.
+    It hides the fact's source messages, so that the user's other chats cannot find them by
+    searching. All operations are idempotent.
     """
 
     withdrawals: Withdrawals
@@ -63,9 +63,9 @@ class Withholdings(Operations):
     async def withhold(self, scope: RecallScope, sources: Iterable[Source]) -> None:
         """Keep recall from finding a fact again after a user has asked to forget it.
 
-        `scope` identifies the user, and `sources` are the messages where the fact came up. The
-        user's other chats lose access to each such message, its answer, and everything before it in
-        its chat. Copies of that chat are restricted in the same way.
+        `scope` identifies the user, and `sources` are the messages that mention the fact. Each
+        source chat is hidden from the user's other chats, from its start through the answer to that
+        message. So are any copies of the source chat.
 
         Fails while any shard is unavailable.
         """
@@ -83,11 +83,10 @@ class Withholdings(Operations):
             due = _copies(done, dict(chain(*map(dict.items, listed))))
 
     async def withhold_turns(self, seqs: Mapping[str, int]) -> None:
-        """Stop sharing some chats' early messages with the same user's other chats.
+        """Hide the beginning of each given chat from searches made in the user's other chats.
 
-        For example, after `{"chat-1": 7}`, a search from another chat no longer finds messages 1 to
-        7 of `chat-1`, nor the answer to message 7. Unlike `withhold`, this does not extend to
-        forked copies of the chats.
+        For example, `{"chat-1": 7}` hides messages 1 to 7 of `chat-1`, and the answer to message 7.
+        Copies (forks) of `chat-1` are not affected.
         """
         by_shard: defaultdict[int, dict[str, int]] = defaultdict(dict)
         for context_id, seq in seqs.items():
@@ -95,13 +94,14 @@ class Withholdings(Operations):
         await gather_all(self.withhold_in_shard(*each) for each in by_shard.items())
 
     async def withhold_restored(self, replica: Replica, context_id: str, seq: int) -> None:
-        """After a restore, keep an erased fact about a user from coming back through recall.
+        """Stop recall from quoting, in other chats, the messages from which a fact about a user was
+        learned.
 
-        A remembered fact, such as "lives in Oslo", cites the chat messages that it came from. This
-        hides those messages from the user's other chats.
+        Restoring a backup can bring back a fact that was erased, such as "lives in Oslo". Call this
+        before erasing it again.
 
-        Facts are themselves stored as messages, and `context_id` and `seq` identify this one. Call
-        this before erasing the restored fact. Does nothing if the message is not a fact.
+        `context_id` and `seq` identify the message that stores the fact. For any other kind of
+        message, this does nothing.
         """
         context = replica.context(context_id)
         if context and (scope := profile_scope(context_id, context.meta.metadata)):
@@ -110,11 +110,11 @@ class Withholdings(Operations):
 
     @write(On.SHARD_LEADER)
     async def withhold_in_shard(self, shard: int, seqs: dict[str, int]) -> None:
-        """Hide the older messages of some chats in this shard from search and recall in the same
-        user's other chats.
+        """Stop a user's other chats from finding certain messages through search or recall. Used
+        when the user asks to forget a fact.
 
-        For example, `seqs={"chat-1": 12}` hides messages 1 to 12 of `chat-1`, and the answer to
-        message 12.
+        `seqs` maps chats in this shard to the last seq to hide. For example, `{"chat-1": 12}` hides
+        messages 1 to 12, and the answer to message 12.
         """
         replica = await stored_replica(self.shards, shard)  # Only a flush shows restored contexts.
         if replica.level() < SINCE[WithholdMessages]:
@@ -132,8 +132,8 @@ class Withholdings(Operations):
                         accepted(await replica.propose(command))
 
     async def _command(self, replica: Replica, context: Context, seq: int) -> WithholdMessages:
-        """Build the Raft command that stops the user's other chats from recalling this chat's
-        messages up to `seq`. The model's answers to message `seq` are hidden from them too."""
+        """Build the Raft command that stops recall from sharing the start of this chat with other
+        chats. It covers the messages up to `seq`, and any answers to that message."""
         last_seq, tree = context.meta.last_seq, context.meta.tree
         through_seq = min(seq, last_seq + 1)
         try:

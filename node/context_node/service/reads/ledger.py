@@ -17,10 +17,9 @@ from context_node.storage.databases.ledger import sums_by
 
 Column = Literal["day", "model", "key_id", "purpose"]
 Sums = dict[int | str, list[int]]
-"""The totals of a token usage report, with one entry per group, such as a day or a model.
+"""Token usage totals, keyed by a value such as the day or the model.
 
-Each value lists the number of model calls, then the token counts in the order of
-`TokenUsage.counts`, then the tokens saved by shortening windows.
+Each list is `[number of model calls, *TokenUsage.counts, tokens saved by compaction]`.
 """
 
 
@@ -42,11 +41,11 @@ class Ledger(Operations):
         accepted(await self.shards.replica(shard).propose(NoteUsage(self.now_ms(), charge, key)))
 
     async def usage(self, days: int, prefix: str) -> tuple[range, dict[Column, Sums]]:
-        """Sum the tokens that model calls have used in the last `days` days. `prefix` selects
-        tenants, such as `acme:`. All acknowledged writes are included.
+        """Sum the tokens that model calls have used in the last `days` days. Pass a `prefix` such
+        as `acme:` to count only that tenant.
 
-        Returns (days covered, totals). Days are numbered from 1970, in UTC. The totals have four
-        breakdowns: by day, model, API key and purpose of the call.
+        Returns the range of days (numbered from 1970, in UTC) and the totals. The totals are given
+        by day, by model, by API key and by purpose.
         """
         today = self.now_ms() // DAY_MS
         wanted = range(today + 1 - days, today + 1)
@@ -62,12 +61,12 @@ class Ledger(Operations):
     async def shard_usage(
         self, shard: int, first_day: int, prefix: str
     ) -> dict[Column, list[tuple[int | str, list[int]]]]:
-        """Return one shard's token usage, totalled separately by day, model, API key and purpose of
-        the model call.
+        """Return one shard's token usage, broken down by day, by model, by API key and by purpose.
+        Each breakdown is a list of pairs, such as `(model name, totals)`.
 
         Args:
             first_day: The first day to include, in days since 1970.
-            prefix: Selects tenants. "acme:" also includes "acme:eu:", and "" includes all.
+            prefix: The id prefix of the tenants to include, such as "acme:", or "" for all.
         """
         replica = await self.shards.current(shard)
         if replica.machine.changes.charges:

@@ -125,12 +125,13 @@ class Lists(Operations):
     async def list_positions(
         self, shard: int, index: int, asked: ShardList, before: Position | None
     ) -> list[Position]:
-        """Return the sort keys of one shard's candidates for the next page of a list of contexts.
+        """Find the contexts that one shard can contribute to a page of a listing, and return their
+        sort keys.
 
         Args:
             index: The Raft log index to wait for, so that the list reflects recent writes.
-            before: If set, skip contexts that sort after this key. Other shards have already
-                supplied enough earlier ones to fill the page.
+            asked: The listing's filters, page size and starting point.
+            before: If set, skip contexts that sort after this key.
         """
         replica = await self.replica_at(shard, index)
         wanted = ListFilter(asked.request)
@@ -141,10 +142,11 @@ class Lists(Operations):
     async def list_views(
         self, shard: int, index: int, asked: ShardList, ids: list[str]
     ) -> list[ContextView]:
-        """Fetch the details of the contexts `ids` for one page of a list of contexts. Those that no
-        longer match the request `asked` are skipped.
+        """Return the details of the contexts `ids`, skipping any that no longer match the filter in
+        `asked`.
 
-        Waits until the local replica has applied Raft log entry `index`.
+        To avoid stale results, this first waits until the replica has applied Raft log entry
+        `index`.
         """
         replica = await self.replica_at(shard, index)
         wanted, changes = ListFilter(asked.request), replica.machine.changes

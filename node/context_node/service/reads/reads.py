@@ -29,10 +29,10 @@ PAGE_BYTES_MAX = 8 << 20
 message, however large."""
 
 PAGE_SIBLINGS_MAX = 100_000
-"""The maximum number of references to alternative messages in one page of a chat's history. A page
-with more is cut short.
+"""Limits the size of a history page when messages have been edited or regenerated many times.
 
-If an answer was generated 100 times, each version lists all 100, which makes 10,000 references.
+For each such message, the page lists the seqs of all its versions. The page is cut short if these
+lists hold more than this many seqs in total.
 """
 
 EXPORT_BYTES = 1 << 20
@@ -44,8 +44,8 @@ class Reads(Operations):
     """The operations that read a context or its messages. Each raises `ContextNotFound` for an
     unknown context.
 
-    By default, a read sees every acknowledged write. Pass `local=N` to accept this node's possibly
-    stale copy, provided that the context's change counter (`version`) has reached N.
+    By default, a read sees every acknowledged write. With `local=N`, the result may be stale, but
+    is no older than version N of the context.
     """
 
     histories: HistoryReader
@@ -55,7 +55,8 @@ class Reads(Operations):
     async def get_context(self, context_id: str, local: int | None = None) -> ContextView:
         """Return a context's settings and status, without its messages.
 
-        If `local` is given, the result may be out of date, but its `version` is at least `local`.
+        By default the result is up to date. To allow a stale read from this node's replica, set
+        `local` to the oldest version of the context that is acceptable.
         """
         return describe_context(
             *await find_context(self.shards, context_id, local), has_preamble=True
@@ -77,10 +78,10 @@ class Reads(Operations):
         Args:
             from_seq: Where to start. A negative number counts from the end. None means the
                 first message, or the newest if `descending`.
-            local: Accept stale data, provided that the context's change counter (`version`)
-                has reached this number. None requires the latest data.
+            local: The oldest version of the chat that the caller accepts from a lagging
+                replica. None requires the latest data.
             branch: Which messages to show if the chat has edits or regenerated answers.
-            is_shared: Return only messages that recall may quote in the user's other chats.
+            is_shared: Return only messages that may be recalled into the user's other chats.
         """
         replica, context = await find_context(self.shards, context_id, local)
         shown = context.meta.shared() if is_shared else shown_branch(context.meta, branch)
@@ -96,9 +97,8 @@ class Reads(Operations):
     async def page_at_leader(
         self, context_id: str, from_seq: int, limit: int, version: int
     ) -> Page:
-        """Read back messages that were just appended, for the append's response. `version` is the
-        context's version after the append. This runs on the leader, which is sure to have them
-        already."""
+        """Read newly appended messages from the shard's leader, since other replicas may not have
+        them yet. `version` is the context version that the append returned."""
         return await self.page(context_id, from_seq, limit, False, version, "all")
 
     @read(On.SHARD_REPLICA)
@@ -132,13 +132,13 @@ class Reads(Operations):
         ranges: list[Range],
         descending: bool,
     ) -> Page:
-        """Read the messages whose seqs are in `ranges`, stopping at about `PAGE_BYTES_MAX`.
+        """Read one page of a chat's messages, of up to about `PAGE_BYTES_MAX` bytes. Raises
+        `ContextNotFound` if the context is erased meanwhile.
 
-        Edits and regenerated answers give a chat several branches. `branch` is the client's choice
-        among them, such as "active" or "all". `shown` holds all the seqs of that choice, and is
-        used to find the previous and next pages.
-
-        Raises `ContextNotFound` if the context is erased during the read.
+        Args:
+            branch: Which variant of an edited chat the client wants, such as "active".
+            shown: All seqs of that variant, for finding the previous and next pages.
+            ranges: The seqs to read for this page.
         """
         meta = context.meta
         revision = meta.revision
@@ -182,8 +182,8 @@ class Reads(Operations):
     async def find_seq(self, context_id: str, message_id: str, local: int | None = None) -> int:
         """Look up a message's seq by its client-assigned id. Raises `MessageNotFound`.
 
-        If `local` is given, a replica that lags behind may answer, provided that its copy of the
-        context has reached version `local`.
+        To allow a possibly stale read from this node's replica, set `local` to the oldest version
+        of the context that you accept.
         """
         replica, context = await find_context(self.shards, context_id, local)
         return find_seq(replica, context, message_id)

@@ -1,11 +1,9 @@
-"""Searches a user's other chats for messages that match a new question, so that recall can add them
-to the window.
+"""Searches a user's other chats for messages that recall can add to the current chat's window.
 
-`matches` asks each shard for its best hits, and `messages` then fetches their text. Slow and
-unreachable shards are skipped, because the client is waiting.
+All shards are searched, but slow or unreachable ones are skipped so that the client is not held up.
 
-Before any text is copied from a chat, that chat is marked as shared. The mark tells a later erasure
-to look for the copies.
+A chat is marked as shared before any text is copied from it. If one of its messages is erased
+later, the mark shows that there may be copies to erase too.
 """
 
 import asyncio
@@ -56,16 +54,15 @@ READ_BYTES_MAX = 4 << 20
 from the user's other chats."""
 
 LATE_SCOPES_MAX = 1_000
-"""The maximum number of users for whom a shard is individually marked as slow.
-
-When a search times out on a shard, that user's next searches skip the shard. If this happens to
-more users than the limit, everyone's searches skip it until it recovers.
-"""
+"""When a user's search times out on a shard, their next searches skip that shard. Once this has
+happened to more than this many users, all users skip the shard until it recovers."""
 
 MATCH_SHARE_MIN, MATCH_TERMS_MAX = 0.3, 16
-"""To be recalled, a message from another chat must match at least `MATCH_SHARE_MIN` of the
-question's words, weighted by rarity. For a long question, that threshold is computed from its
-`MATCH_TERMS_MAX` rarest words only."""
+"""How well a message from another chat must match a question to be recalled.
+
+Each word of the question has a weight, which is higher for rare words. A message must score at
+least `MATCH_SHARE_MIN` times the sum of the `MATCH_TERMS_MAX` highest weights.
+"""
 
 # Length stands in for frequency here: a user's few chats are too little text to show which words
 # are common.
@@ -117,8 +114,8 @@ class OtherContexts(Operations):
     """The timeout, in seconds, for each request to a shard while searching a user's other chats.
     The search continues without the shards that exceed it."""
     _late: dict[int, set[RecallScope | None]] = field(default_factory=dict)
-    """The shards that searches skip after a recent timeout or error, as {shard number: the users
-    affected}. A None among the users stands for everyone."""
+    """Maps a shard's number to the users whose searches recently failed or timed out on that shard.
+    Their next searches skip the shard. None stands for all users."""
 
     async def matches(self, asking: Asking, question: str) -> ShardMatches:
         """Search a user's other chats for messages relevant to `question`. Returns the combined
@@ -159,11 +156,10 @@ class OtherContexts(Operations):
         return replace(hits, results=results)
 
     async def mark(self, scope: RecallScope, context_ids: Iterable[str]) -> None:
-        """Flag contexts whose text recall is about to copy into the user's other chats. `scope`
-        identifies the user.
+        """Mark these chats as shared with the same user's other chats. `scope` identifies the user.
 
-        Call this before copying any text. Without the flag, erasing a message would leave its
-        copies behind.
+        Call this before copying text from one chat into another's window. When a message is erased,
+        the mark tells us to look for such copies.
         """
         await gather_all(self.mark_context(each, scope) for each in {*context_ids})
 
@@ -211,10 +207,10 @@ class OtherContexts(Operations):
         scope: RecallScope | None,
     ) -> list[Result]:
         """Call `ask(shard)` for all `shards` concurrently, and return the results that arrive in
-        time.
+        time. Sets `asking.is_partial` if any are missing.
 
-        A shard is skipped if it is unreachable, or recently timed out for the user whom `scope`
-        identifies. Sets `asking.is_partial` if any result is missing.
+        `scope` identifies the user whose chats are being searched. Shards that recently failed to
+        answer a search for this user are skipped.
         """
         until_s = asyncio.get_running_loop().time() + self.wait_s
 
@@ -262,20 +258,22 @@ class OtherContexts(Operations):
 
     @write(On.SHARD_LEADER)
     async def mark_context(self, context_id: str, scope: RecallScope) -> None:
-        """Record that recall may copy this chat's messages into other chats' windows, so that
-        erasing a message later also removes the copies. `scope` selects those other chats, usually
-        by their user."""
+        """Mark a chat as shared with the group of chats in `scope`, usually those of the same user.
+
+        Recall may copy its messages into that group's windows. If a message is erased later, the
+        mark says where to look for copies.
+        """
         await self._mark(self.shards.replica_for(context_id), context_id, scope)
 
     @write(On.SHARD_LEADER)
     async def share_messages(
         self, shard: int, peers: Peers, wanted: list[Located], question: str, chars_max: int
     ) -> list[Said]:
-        """Return the passages of the `wanted` messages that best match `question`, for recall to
-        copy into another chat's window. Erased and hidden messages are skipped.
+        """Read excerpts of the `wanted` messages, to show in another chat's window. Each excerpt is
+        the passage that best matches `question`. Erased and hidden messages are skipped.
 
-        This also flags the chats that the passages come from, so that erasing a message later
-        removes its copies too.
+        The source chats are first marked as shared, so that a later erasure knows to look for the
+        excerpts.
         """
         replica, scope = await self.shards.current(shard), peers.scope
         seqs: defaultdict[tuple[str, int], list[int]] = defaultdict(list)

@@ -27,8 +27,8 @@ QUOTE_DIVISOR = 4
 to `1 / QUOTE_DIVISOR` of recall's token budget."""
 
 QUOTE_TOKENS_MIN, QUOTE_TOKENS_MAX = 48, 500
-"""Bounds on the token limit for each message that recall adds to a window. Between these bounds,
-the limit is a fixed fraction of recall's token budget."""
+"""Recall shortens long messages before it quotes them in the window. The token limit for one quote
+depends on the space available, but always lies between these two values."""
 
 CHARS_PER_TOKEN_MAX = 6
 """A generous estimate of the characters in a token. It is used to cut a long message roughly to
@@ -103,8 +103,8 @@ class Quoter:
         """The maximum length, in characters, of an excerpt that recall adds to a window."""
 
     def frame_tokens(self, opening: str) -> int:
-        """Count the tokens of overhead for adding recalled messages to a window. They are wrapped
-        in one message, between the texts `opening` and `CLOSING`."""
+        """Count the tokens of the wrapper message in which recalled text is shown to the model.
+        This covers its header (`opening`) and footer, but not the recalled text."""
         part = {"type": "text", "text": opening + CLOSING}
         (count,) = tokens.count_parts(self._config.tokenizer, [part], self._config.model)
         return MESSAGE_OVERHEAD_TOKENS + count

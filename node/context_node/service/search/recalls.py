@@ -61,9 +61,11 @@ DEFAULT_SHARES = {"always": 0.75, "asked": 0.75, "auto": 0.15}
 useful (`auto`). `auto` gets little room because it aims to save cost."""
 
 SHARE_MIN_WITH_NOTES = 0.18
-"""The minimum fraction of a window that recall gets by default if the policy keeps notes, which are
-key sentences from dropped messages. Notes leave less room for whole messages, so recall gets more
-to compensate."""
+"""The minimum default fraction of a window for recall, under a policy that keeps key sentences from
+dropped messages ("notes").
+
+Such a window has less room for whole messages, so it relies more on recall.
+"""
 
 DEFAULT_TOKENS_MAX = 6_000
 """The default limit on how many tokens of old messages a search may add to the window for one user
@@ -88,8 +90,8 @@ question. `SHARED_TOKENS_MIN` is the assumed size of a message, for estimating h
 the window."""
 
 SHARED_ATTEMPTS = 2
-"""Appending a question can trigger a search of the user's other chats. If the node has to retry the
-append, it skips that search after this many attempts."""
+"""How many attempts at an append may include recall's search of the user's other chats. Further
+retries go ahead without that search."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,10 +140,11 @@ class Recaller:
     async def with_candidates(
         self, replica: Replica, command: AppendMessages, request: Append, attempts: int = 0
     ) -> AppendMessages:
-        """Run recall for an append: search for earlier messages that match the user's new question.
+        """Search for earlier messages that match the question being appended. Returns `command`
+        with the matches attached, or unchanged if recall does not apply.
 
-        Returns `command` with the matches attached, or unchanged if recall does not apply. After
-        several failed `attempts` at the append, the user's other chats are no longer searched.
+        `attempts` counts how often this append has failed. After several failures, the search
+        covers only this chat instead of all the user's chats.
         """
         context = replica.context(command.context_id)
         if context is None:

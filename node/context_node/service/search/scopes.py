@@ -24,16 +24,16 @@ CHATS_PER_SLICE = 50
 
 
 class Peers(msgspec.Struct, frozen=True, array_like=True):
-    """Selects the other chats that recall may search, usually those of the same user.
+    """Selects the other chats that recall may search, usually the same user's undeleted chats.
 
-    Deleted chats are excluded. So are chats copied from the current one, and the chat that it was
-    copied from. They may still contain messages that the current chat has hidden or erased.
+    A chat and its copy (fork) never search each other. Otherwise, a message erased or hidden in one
+    could come back from the other.
     """
 
     scope: RecallScope
     origins: frozenset[str] = frozenset()
-    """The ids of the chats to skip, along with their copies, when searching a user's other chats.
-    They are the current chat and the chat that it was copied from, if any."""
+    """The ids of the current chat and, if it is a copy, of its original. A search of the user's
+    other chats skips these chats and all copies of them."""
     own_id: str = ""
     """A search of a user's other chats normally leaves out the current chat. To include the current
     chat, set this to its id."""
@@ -56,8 +56,8 @@ class Peers(msgspec.Struct, frozen=True, array_like=True):
     def search(self, text: str, limit: int) -> SearchContexts:
         """Build a request to search all of a user's chats for `text`.
 
-        Before showing a result in another chat, check with `self.shown` that the message may be
-        shared.
+        The results may include messages that must stay private to their own chat. Filter them with
+        `self.shown`.
         """
         scope = self.scope
         return SearchContexts(text, scope.tenant, {scope.key: scope.value}, limit, limit)
@@ -80,10 +80,11 @@ def peers_of(context: Context, policies: dict[str, Policy], tenants: Tenants) ->
 async def chats_in_scope(
     replica: Replica, scope: RecallScope, tenants: Tenants
 ) -> AsyncGenerator[tuple[str, ContextMeta], None]:
-    """Yield `(id, state)` for each of a user's chats in one shard, in id order. `scope` identifies
-    the user, or another group of chats, by a metadata value.
+    """Yield `(id, state)` for each chat in one shard that belongs to `scope`, in id order.
+    Soft-deleted chats are included.
 
-    Soft-deleted chats are included, as are those that have opted out of sharing their messages.
+    A scope is a group of chats with the same metadata value, such as `user=alice`. This does not
+    check whether a chat allows the others to read it.
     """
     wanted = ListFilter(ListContexts(scope.tenant, "any", {scope.key: scope.value}, "id"))
     after = None

@@ -3,9 +3,9 @@
     found = await searcher.scores(replica, context, "Where did we meet?", branch)
     found.scores    # By seq: {41: 7.2, 42: 5.8}
 
-A search uses the shard's index, and scans in memory any messages that are not indexed yet. It never
-waits for a disk write or the archive, and is safe to cancel. Scores depend only on the chats being
-searched.
+A search uses the shard's index, and also scans the messages that are not indexed yet. Unrelated
+chats in that index do not affect the scores. A search never waits for a disk write or the archive,
+and is safe to cancel.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -48,8 +48,8 @@ event loop. This applies only to messages that are not indexed yet."""
 RECALL_CANDIDATES: Final = 1_000
 
 RESULT_CANDIDATES: Final = 100
-"""How many messages a search shortlists for exact scoring. They are chosen by a cheaper measure:
-the summed weights of the query words that they contain."""
+"""A search first ranks its matches by a cheap estimate of relevance. This many of the best are then
+scored exactly."""
 
 INLINE_MATCHES_MAX: Final = 30_000
 """If a search finds more word matches than this, they are ranked in a thread, so as not to block
@@ -228,10 +228,11 @@ async def match_words(
     terms: Sequence[str],
     titles: Sequence[tuple[int, int, bytes]] = (),
 ) -> tuple[WordMatches, WordCounts]:
-    """Search the chats in `histories` for the words in `terms`. Pass the newest chat first. To
-    search the chats' titles too, pass `titles`.
+    """Search the chats in `histories`, and any chat `titles`, for the words in `terms`. Returns the
+    matches, and how often each word occurs.
 
-    Returns the matches, and how often each word occurs. Raises `Unavailable` if the replica stops.
+    List the newest chat first, because the number of matches per word is capped. Raises
+    `Unavailable` if the replica stops.
     """
     found = WordMatches(terms, ROWS_PER_WORD_MAX)
     found.add(titles)
@@ -253,11 +254,11 @@ async def best_matches(
     per_context: int,
     count: int,
 ) -> list[tuple[int, int, bytes, float]]:
-    """Return the `count` best-matching messages in `found`, with at most `per_context` from any one
-    chat.
+    """Rank the messages that a keyword search has `found`, and return the best `count`. At most
+    `per_context` come from any one chat.
 
-    A message scores for each query word that it contains, and rare words score more. Each result is
-    `(row id in the search index, length in words, matched words, score)`.
+    Matches of rare words score higher. Each result is `(row id in the search index, length in
+    words, matched words, score)`.
     """
     known = word_weights(counts)
     weights = [known.get(term, 0) for term in counts.matching]

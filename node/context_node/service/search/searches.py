@@ -69,16 +69,16 @@ from context_windows.window.items import timestamp
 from context_windows.window.ranges import Range
 
 CONTEXTS_MAX, SHARD_CONTEXTS_MAX = 10_000, 2_500
-"""The maximum number of contexts that one search covers, in total and in a single shard. The total
-is divided equally among the shards, and each searches its most recently active contexts."""
+"""The most contexts that one search covers: in the whole cluster, and in one shard. The most
+recently active contexts are preferred."""
 
 MANY_CONTEXTS, MANY_CONTEXTS_BYTES = 1_000, 2 << 20
-"""A search of more than `MANY_CONTEXTS` contexts reserves `MANY_CONTEXTS_BYTES` of memory. Without
-this, many such searches at once would fill the memory and all time out."""
+"""A search of more than `MANY_CONTEXTS` contexts waits until it can reserve `MANY_CONTEXTS_BYTES`
+of memory. This limits how many large searches run at once."""
 
 COMPARED_CONTEXTS_MAX, COMPARED_MESSAGES_MAX = 1_000, 200_000
-"""The maximum numbers of contexts and of messages that one semantic search compares with the query.
-Both are divided equally among the shards, and the newest contexts are preferred."""
+"""The most contexts, and the most messages, that one semantic search examines. Each shard gets an
+equal share of these limits, and starts with its newest contexts."""
 
 CANDIDATES_PER_RESULT, SPARE_CANDIDATES = 3, 7
 """Each shard returns more search matches than the client wants, because the final ranking may
@@ -86,8 +86,8 @@ differ from the shard's own. For n wanted results, it returns the larger of `n *
 CANDIDATES_PER_RESULT` and `n + SPARE_CANDIDATES`."""
 
 CANDIDATES_MAX: Final = 4_096
-"""The most matches that a search collects from all shards for its final ranking. It is a soft
-limit, because each shard may always return a full page of results."""
+"""The most matches that a search collects for ranking, divided evenly among the shards. A shard's
+share is raised if it would not fill one page of results."""
 
 ARCHIVE_WAIT_S: Final = 2.0
 """How many seconds a search waits for the Postgres archive to supply the text of old matches. After
@@ -125,11 +125,8 @@ class ShardMatches(msgspec.Struct, frozen=True, array_like=True):
     is_complete: bool
     embeddings: Coverage = "off"
     branches: dict[str, list[Range]] = {}
-    """The seq ranges that were searched in each matching chat, by context id.
-
-    They are used to find the messages around a match. After an edit or a regenerated answer,
-    neighbouring messages need not have consecutive seqs.
-    """
+    """The seq ranges that were searched in each matching chat, by context id. They are needed to
+    find the messages before and after a match, because edits leave gaps in a chat's seqs."""
 
 
 class Chosen(NamedTuple):
@@ -192,10 +189,10 @@ class Searches(Operations):
         return False
 
     async def check_in_scope(self, context_id: str, other_id: str) -> Peers:
-        """Check that recall for the chat `context_id` may read the chat `other_id`. This usually
-        means that both have the same user. Raises `ContextNotFound` otherwise.
+        """Raise `ContextNotFound` unless the chat `context_id` may recall messages from the chat
+        `other_id`. Typically, both must belong to the same user.
 
-        Returns a filter that selects all the chats that it may read.
+        Returns a filter for all the chats that `context_id` may recall from.
         """
         peers = await self.peers(context_id)
         if peers is None or not await self.is_peer(other_id, peers):
@@ -255,8 +252,8 @@ class Searches(Operations):
         """Search one shard's chats for the words in `terms`. Returns the best matches, and how
         often each word occurs.
 
-        `request` selects the chats. For recall, `peers` further limits the search to related chats,
-        usually those of the same user.
+        `request` selects the chats. `peers`, if given, narrows them to one group, usually a single
+        user's chats.
         """
         self._check_search_is_on()
         shown = None if peers is None else partial(peers.shown, tenants=self.tenants)
@@ -319,8 +316,8 @@ class Searches(Operations):
         Args:
             index: The Raft log index that the replica must have reached.
             weights: The importance of each search term, for choosing snippets.
-            own_id: The current chat's id, if the results are for a model. Passwords and
-                API keys in results from other chats are then masked.
+            own_id: If a model requested the search, the id of its chat. Passwords and API
+                keys found in any other chat are masked.
         """
         replica = await self.lists.replica_at(shard, index)
         wanted = []
@@ -349,8 +346,8 @@ class Searches(Operations):
         Args:
             weights: The importance of each search term, for choosing excerpts.
             archive_wait_s: How long to wait for messages that are only in Postgres.
-            own_id: The chat whose model will read the results, if any. Passwords and API keys
-                are then masked in excerpts from other chats.
+            own_id: If given, passwords and API keys are masked in the excerpts of every
+                context except the one with this id.
         """
         until = asyncio.get_running_loop().time() + archive_wait_s
         hits = []
@@ -398,14 +395,13 @@ class Searches(Operations):
     def _with_snippet(
         self, hit: Hit, body: bytes, weights: Mapping[str, float], before: str | None
     ) -> Hit | None:
-        """Return the search result `hit` with an excerpt of its message, `body`.
-
-        Returns None if the message turns out not to match, or must not be shared with other chats.
+        """Add an excerpt of the message `body` to the search result `hit`. Returns None if the
+        result should be dropped, for example as a false match.
 
         Args:
             weights: The importance of each search term.
-            before: The text of the preceding message, which helps to spot passwords. Pass it
-                if the excerpt goes to another chat. With None, secrets are not masked.
+            before: To mask secrets in the excerpt, pass the previous message's text, which
+                may have asked for a password. Required if another chat will see the result.
         """
         # Messages that were derived from other messages are not shown to other chats.
         if before is not None and named_sources(body, hit.context_id):
@@ -421,10 +417,9 @@ class Searches(Operations):
 
 
 def _title_hit(hit: Hit, meta: ContextMeta, weights: Mapping[str, float]) -> list[Hit]:
-    """Match a chat's title against the search words, which are the keys of `weights`.
+    """Return `[search result]` if a chat's title contains a search word, and `[]` otherwise.
 
-    On a match, return a list with one result: a copy of `hit` that shows the highlighted title.
-    Otherwise return `[]`.
+    `hit` is the template for the result, and the keys of `weights` are the search words.
     """
     if not has_term(title := title_of(meta.metadata), weights):
         return []
@@ -448,11 +443,12 @@ async def choose_contexts(
 ) -> tuple[list[Chosen], bool]:
     """Choose the contexts to search in one shard, most recently active first.
 
-    Returns `(contexts, is_complete)`. The list may be cut short, because a search covers a limited
-    number of contexts, divided evenly among `shards` shards.
+    Returns `(contexts, is_complete)`. `is_complete` is False if there were too many to include.
 
-    To search only certain messages and no titles, pass `shown`. It returns the seqs to search in a
-    context, or None to skip that context.
+    Args:
+        shards: The number of shards, each of which gets an equal part of `CONTEXTS_MAX`.
+        shown: An optional filter. Given a context, it returns the seqs to search, or
+            None to skip that context.
     """
     wanted = ListFilter(
         ListContexts(request.prefix, "active", request.metadata, "-last_message_at")
@@ -488,8 +484,8 @@ async def _matching_ids(
 ) -> AsyncIterator[list[str]]:
     """Yield the ids of the contexts that match the filter `wanted`, in batches.
 
-    `listed_at_once` is the page size of the database query. It should cover all the ids that the
-    caller needs, because paging can miss a context that is updated meanwhile.
+    Each database query fetches `listed_at_once` ids. Make that large enough for one query to
+    suffice, because a context that changes between two queries can be missed.
     """
     after: Position | None = None
     while True:

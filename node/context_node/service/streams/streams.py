@@ -122,10 +122,10 @@ class StreamReads(Operations):
         """Subscribe to a chat's live events.
 
         Args:
-            cursor: The last seq that the client has: 0 for the whole history, or -1 for new
-                messages only. A streamed answer at this seq may be sent again, in case the client
-                missed its end.
-            format: The format of updates to streaming answers. Whole messages are sent as stored.
+            cursor: The last seq that the client has. Pass 0 for the whole history, or -1
+                for new messages only. If this seq is a streamed answer, it may be resent.
+            format: The message format for partial answers. The default, `parts`, is the
+                store's native format.
 
         Raises:
             CursorAhead: The chat has not reached `cursor` yet.
@@ -163,10 +163,11 @@ class StreamReads(Operations):
 
     @read(On.NODE)
     async def wait_stream(self, node: int, handle: int, timeout_s: float) -> bool:
-        """Wait for new events on the chat subscription `handle`. Another node calls this while it
-        relays those events to a client.
+        """Wait for a chat's next live event, on behalf of another node that relays events to a
+        client.
 
-        Returns True if an event may be ready, or False on timeout. Waits at most `ASK_S` seconds.
+        `node` and `handle` identify the subscription, as returned by `open_stream`. Returns True if
+        an event may be ready, or False on timeout.
         """
         with self._using(handle) as subscription:
             return await subscription.wait(min(timeout_s, ASK_S))
@@ -197,8 +198,8 @@ class StreamReads(Operations):
 
     @contextmanager
     def _using(self, handle: int) -> Iterator[Subscription]:
-        """A context manager that yields the subscription with the id `handle`, and frees its spare
-        memory on exit. Used when another node polls this one for a chat's live events.
+        """Yield the subscription `handle`, through which another node polls this one for a chat's
+        live events. On exit, drop any cached data that the subscription no longer needs.
 
         Raises `Unavailable` if the subscription has been closed.
         """

@@ -76,9 +76,9 @@ class Subscription:
         Raises `CursorAhead` if the cursor is beyond the newest message.
 
         Args:
-            lag_max: How many messages the client may fall behind before they are skipped.
-            window_state: Returns the JSON for events that describe the window.
-            format: The message format for incremental updates, such as `openai`.
+            lag_max: The largest backlog of unsent messages. Beyond it, messages are skipped.
+            window_state: Returns a JSON description of the chat's current window.
+            format: The format in which to send a streaming answer, such as `openai`.
             piece_of: Returns the text that a streaming message has gained since its last save.
         """
         meta, erased = context.meta, erased_seqs(context.meta.history.erasures)
@@ -205,11 +205,10 @@ class Subscription:
         return sum([len(frame.data) for frame in self._ready]) + self._frames.size_bytes
 
     def release(self, memory: StreamMemory) -> None:
-        """Free the memory that an idle subscription does not need.
+        """Drop this subscription's cached copy of the last message sent, to save memory.
 
-        A subscription caches the last message that it sent, so that it can send only the new text
-        when that message grows. The cache is dropped unless more text may come and the budget
-        `memory` has room for it.
+        The copy lets it send only the new text of a growing answer. It is therefore kept while more
+        text may come, as long as it fits the limit in `memory`.
         """
         is_needed = self._has_open or self._position < self._head
         if not is_needed or not memory.keep(2 * self._frames.size_bytes):  # It may be decoded.
@@ -227,9 +226,11 @@ class Subscription:
         return self._wake.is_set() or self._replica.failure is not None
 
     async def next(self, timeout_s: float) -> Frame | None:
-        """Return the next event for the subscriber, or None if none arrives within `timeout_s`.
-        Once the context has been erased and that event is delivered, it always returns None. Raises
-        `Unavailable` if the replica has stopped."""
+        """Return the subscriber's next event. Returns None after `timeout_s`, or if the stream has
+        ended because the context was erased.
+
+        Raises `Unavailable` if the replica has stopped.
+        """
         while True:
             if self._error is not None:
                 raise self._error
@@ -366,10 +367,11 @@ class Subscription:
         return b"{}" if context is None else self._window_state(self._replica, context)
 
     def _take(self, rows: Iterable[BodyRow], upto: int) -> None:
-        """Queue the messages in `rows` for a client that is watching the chat. `upto` is the last
-        seq of the range that they were read from.
+        """Queue the messages in `rows` for a client that is watching the chat, and advance the
+        client's read position.
 
-        Stops after `BYTES_PER_PULL` bytes, and remembers where to continue.
+        The position normally moves to seq `upto`. If `BYTES_PER_PULL` is reached first, the
+        remaining messages are left for the next read.
         """
         size = 0
         for seq, body in rows:
@@ -441,8 +443,8 @@ class _MessageFrames:
 
     @property
     def is_large(self) -> bool:
-        """Whether a streaming message is too costly to resend in full each time it grows. That is
-        so if the version last sent was large or may have had attachments."""
+        """Whether this streaming message is too large to resend in full each time it grows. A
+        message that may have attached files always counts as large."""
         return len(self._body) > REPEATED_BYTES_MAX or may_have_files(self._body)
 
     def forget(self) -> None:
@@ -451,10 +453,11 @@ class _MessageFrames:
         self.seq, self._body, self._decoded = 0, b"", None
 
     def frame(self, seq: int, body: bytes) -> Frame:
-        """Build the event that sends message `seq` to a subscriber. `body` is its stored JSON.
+        """Build the event that sends message `seq` to a subscriber. `body` is the message's stored
+        JSON.
 
-        A streaming message also gets the text that has arrived since it was stored. If the
-        subscriber has just received the same message, the event may carry only the changes.
+        An answer that is still streaming is sent repeatedly as it grows. After the first time, the
+        event may contain only a diff.
         """
         old = self._last() if seq == self.seq else None
         if old is None or body != self._body:
@@ -515,8 +518,8 @@ class _Decoded(NamedTuple):
 def shown(stored: dict[str, Any], format: str) -> dict[str, Any]:
     """Convert a stored message to the `format` that a subscriber has asked for.
 
-    The store's own format needs no conversion. For others, such as `openai`, the result is `{"seq":
-    ..., "messages": [...]}`, plus any status fields that the message has, such as `erased`.
+    For an SDK's format, such as `openai`, the result looks like `{"seq": 7, "messages": [...]}`.
+    For the store's native format, the message is returned unchanged.
     """
     if format == formats.PARTS:
         return stored

@@ -367,10 +367,10 @@ class Backups(Operations):
 
     @write(On.SYSTEM_LEADER)
     async def restore_policies(self, backup: str, records: list[PolicyRecord]) -> list[str]:
-        """Restore the policies of the backup whose id is `backup`.
+        """Restore the policies in `records`, which come from the backup whose id is `backup`.
 
-        Existing policies are never overwritten. Returns the names of those whose settings differ
-        from the backup's.
+        A policy that already exists is left unchanged. Returns the names of existing policies that
+        differ from their backed-up versions.
         """
         system = await self.shards.current(SYSTEM_SHARD)
         policies = system.machine.policies

@@ -1,10 +1,8 @@
 """Creates forks: new contexts that start as a copy of another chat, up to a chosen message.
 
-Messages are copied in batches, and the fork becomes visible only when it is complete.
-
-Erasing a message from the original chat restarts any copy in progress. Completed forks keep the
-message, and the response to the erasure says so. See the guarantees on erasure in
-`docs/promises.md`.
+Messages are copied in batches, and the fork becomes visible only when it is complete. If a message
+is erased from the original meanwhile, the copying starts over. Later erasures do not affect the
+fork (see `docs/promises.md`).
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -92,9 +90,9 @@ class ForkPoint(msgspec.Struct, frozen=True, array_like=True):
     """Forking a chat also copies its past windows. This is the version number of the last window to
     copy."""
     withheld_seq: int = 0
-    """Messages up to this seq are hidden from searches by the user's other chats; 0 if none are.
-    This happens when a user asks to have a fact forgotten, and it must also hold in a copy of the
-    chat."""
+    """Recall must not quote messages up to this seq in the user's other chats, because they may
+    mention a fact that the user wanted forgotten. A fork (a copy of the chat) inherits this
+    restriction. 0 means no restriction."""
 
 
 class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
@@ -176,10 +174,10 @@ class Forks(Operations):
         on_progress: Callable[[], None],
     ) -> tuple[int, Completion]:
         """Copy a chat's messages, past windows and files into the new context `fork_id`, in
-        batches. `name` identifies this copy operation.
+        batches. `name` is an id for this operation.
 
-        Returns (number of batches, the new context's settings and window). Pass both to
-        `finish_load` to make the context visible to clients.
+        Returns `(number of batches, the copy's settings and window)`. Clients cannot see the copy
+        until you pass these to `finish_load`.
         """
         meta, copy, parts = plan.meta, ContextCopy(), 0
         start = Upload(fork_id, source_id=source_id)
@@ -328,8 +326,8 @@ class Forks(Operations):
     async def fork_rewrites(
         self, source_id: str, point: ForkPoint, first: int
     ) -> list[tuple[int, bytes]]:
-        """Read a batch of a chat's past windows, to copy them into a fork of that chat. Returns
-        `(version, encoded window)` pairs, starting at version `first`."""
+        """Read a batch of a chat's saved past windows, for a new copy (fork) of the chat. Returns
+        `(version number, encoded window)` pairs, from version `first` on."""
         replica, _ = await find_context(self.shards, source_id)
         await replica.flusher.stored()
         source = _unchanged(replica, source_id, point)
@@ -389,10 +387,12 @@ def _open_messages(
 
 
 def _fork_meta(old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMeta:
-    """Build the settings and counters for a copy (fork) of a chat, from the original's (`old`).
+    """Build the settings and counters for a fork, which is a copy of a chat up to some message.
 
-    The copy ends at `point`, and its system prompt ends at `prompt_seq`. Its timestamps and window
-    are set later.
+    Args:
+        old: The original chat's settings and counters.
+        point: The last message to copy.
+        prompt_seq: The seq of the system prompt's last message.
     """
     # If a message was saved again after later ones had arrived, its version may be beyond the fork
     # point's.
@@ -432,11 +432,12 @@ def _fork_metadata(given: Mapping[str, Any], source_id: str, seq: int, bytes_max
 def _own_rewrites(
     rewrites: Sequence[Rewrite], changed_seq: int | None, meta: ContextMeta
 ) -> tuple[Rewrite, ...]:
-    """Return the list of past window changes, such as compactions, that a copy of a chat inherits.
+    """Return the log of window changes, such as compactions, for a new copy of a chat.
 
-    `rewrites` is the original's list, and `meta` describes the copy. If the copy starts with a
-    different window, that counts as one more change, and `changed_seq` is the first seq that
-    differs.
+    Args:
+        rewrites: The original chat's log.
+        changed_seq: The first seq at which the two chats' windows differ, if any.
+        meta: The state of the copy.
     """
     if changed_seq is not None:
         rewrites = with_rewrite(rewrites, Rewrite(changed_seq, meta.last_seq, meta.version))
@@ -448,11 +449,10 @@ def _own_rewrites(
 
 
 def _with_own_summaries(extents: list[Extent], lacks_from: int, version: int) -> list[Extent]:
-    """Fix the references to summaries in the window (`extents`) of a copied chat.
+    """Repair the links to summaries in a copied chat's window (`extents`).
 
-    A summary's text is stored in a numbered snapshot of the window. The copy lacks the snapshots
-    numbered `lacks_from` and up. References to those are redirected to the copy's own snapshot,
-    `version`.
+    A window links to the earlier version of itself that holds each summary's text. Versions
+    `lacks_from` and up were not copied, so links to them are redirected to `version`.
     """
     return [
         replace(extent, origin=(version, position))

@@ -74,13 +74,12 @@ class _LoadChecker:
 
     def __init__(self, replica: Replica, shards: int, load: Upload) -> None:
         self.clock_ms = 0
-        """The latest modification time (Unix ms) among the contexts being copied into the shard.
-        The shard's clock is advanced to it if necessary, so that none of them is dated in the
-        future."""
+        """The latest modification time (Unix ms) of the contexts being copied into the shard. Later
+        writes to the shard must not get an earlier timestamp."""
         self.configs: set[Config] = set()
         self.preambles: set[tuple[Preamble, str]] = set()
-        """The system prompts and tools of the contexts being restored or copied, collected to check
-        that they can be tokenized. Each is paired with the name of its context's tokenizer."""
+        """A `(system prompt and tools, tokenizer name)` pair for each context being restored or
+        copied. Used to check that this node can count their tokens."""
         self._replica = replica
         self._store = replica.store
         self._shards = shards
@@ -149,11 +148,11 @@ class _LoadChecker:
             self._chunks.setdefault((digest, number), data)
 
     async def _ended(self, end: ContextEnd) -> ContextEnd:
-        """Finish validating a context that is being restored or copied, and return `end` ready to
-        be stored.
+        """Validate `end`, the last record of a context that is being restored or copied. Returns
+        the record in the form to be stored.
 
-        `end` holds the context's settings and window. They arrive last, and must agree with the
-        messages and files already received.
+        The record holds the context's settings and window, which must agree with the messages and
+        files received before.
         """
         _require(shard_for(end.id, self._shards) == self._replica.shard, "wrong shard")
         if not self._load.context_id:  # Otherwise the state machine looks for the id.
@@ -259,10 +258,10 @@ class Loads(Operations):
 
     @write(On.SHARD_LEADER)
     async def load_rows(self, shard: int, part: LoadPart, start: Upload | None) -> None:
-        """Validate and store one part of the data being copied into a shard by a restore or a fork.
-        A part that was already stored is ignored.
+        """Validate and store one batch of rows (`part`) while a backup is restored or a chat is
+        copied. Safe to retry.
 
-        `start` describes a new transfer, and comes only with its first part.
+        With the first batch, pass a description of the whole transfer as `start`.
         """
         await reserve_memory(_unpacked_size(part))
         await take_turn()
@@ -294,14 +293,14 @@ class Loads(Operations):
         key: KeyUse | None = None,
         too_old: tuple[Range, ...] = (),
     ) -> ContextView:
-        """Finish restoring or forking a context whose messages have all been uploaded, and make it
-        visible to clients.
+        """Finish copying a context, and make the copy visible to clients. This is the last step of
+        a restore or a fork, after the messages have been uploaded in batches.
 
         Args:
             name: The id of the upload.
             parts: How many batches were uploaded.
-            completion: The context's settings and window, which are validated first.
-            base_version: For a fork, the version of the original chat's window.
+            completion: The context's settings and window.
+            base_version: For a fork, the version number of the original chat's window.
         """
         replica = await stored_replica(self.shards, shard_for(context_id, self.shards.count))
         if (load := replica.machine.uploads.get(name.encode())) is None:
@@ -335,11 +334,10 @@ class Loads(Operations):
     async def _count(
         self, replica: Replica, checker: _LoadChecker, *, is_fork: bool = False
     ) -> None:
-        """Make sure that a shard can count tokens for the contexts that are being restored or
-        copied into it.
+        """Prepare a shard to count tokens for contexts that are being restored or copied into it.
 
-        `checker` has collected the tokenizers and policies that those contexts use. Raises
-        `Unprocessable` if one is unknown.
+        `checker` lists the tokenizers and policies that these contexts use. Raises `Unprocessable`
+        if a tokenizer is unknown, or if a restored context's policy is missing.
         """
         for preamble, tokenizer in checker.preambles:
             await check_countable(preamble, tokenizer)

@@ -1,10 +1,8 @@
 """Loads old messages so that they can return to a window, for example after its budget was raised.
+They come from memory, the database or the archive, and never include erased content.
 
-The messages come from memory, the database or the archive, and never include erased content. If the
-context has switched models, their tokens are counted again.
-
-Another write may change the window during the load. To detect that, call `window_basis` first to
-record the window's state, and include the result in the Raft command.
+Loading can race with other writes. Callers should first get a precondition from `window_basis`,
+which makes their own write fail if the window has changed meanwhile.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -52,8 +50,8 @@ from context_windows.window.units import opens_call
 from context_windows.window.window import Window
 
 UNIT_SIDE_BYTES_MAX = WINDOW_BYTES_MAX // 4
-"""The maximum bytes of history to scan, in each direction, for the tool calls and results that
-belong with a message. A window that includes the message must include those too."""
+"""Limits the search for a tool call's result, or a result's call. About this many bytes of history
+are read before the message, and as many after it."""
 
 
 REPLAYED_HERE_MAX = 50
@@ -66,8 +64,8 @@ entries, a tokenizer's name, a model's name, and the tool definitions as JSON.""
 
 
 class WindowLoader:
-    """Loads the stored messages needed to rebuild a chat's window, for example after a switch to
-    another branch.
+    """Loads the stored messages needed to rebuild a chat's window, for example after the user edits
+    an earlier question.
 
     Unless noted otherwise, methods raise `ArchiveUnavailable` if the archive is needed but down,
     and `ContextNotFound` if the context is erased during the read.
@@ -125,9 +123,8 @@ class WindowLoader:
         return tuple(await self._counted(replica, context, find_unit(around, seq, call_id)))
 
     async def with_results(self, replica: Replica, context: Context, seq: int) -> list[int]:
-        """Return the seqs to hide from the model when message `seq` is hidden: the message itself,
-        and the results of its tool calls. Messages that mix such a result with other content are
-        not included."""
+        """Return `seq`, followed by the seqs of the messages that contain only results of its tool
+        calls. When a tool call is hidden from the model, its results must be hidden too."""
         meta = context.meta
         (row,) = await self.histories.stored_messages(replica, context, [(seq, seq)])
         if not (ids := {each.call_id for each in recent_info(row.info).parts if opens_call(each)}):
@@ -142,10 +139,10 @@ class WindowLoader:
 
     async def with_late_answers(self, replica: Replica, context: Context, seq: int) -> int:
         """Return the seq of the last message to keep when a chat is rewound to message `seq`.
+        Answers to earlier questions are kept, even if they were stored after `seq`.
 
-        This is usually `seq` itself, but an answer to an earlier question is kept even if it was
-        stored late. For example, a user sends questions 1 and 2 in quick succession, and the answer
-        to 1 is stored as message 3. Rewinding to 2 then returns 3.
+        For example, messages 1 and 2 are questions, and message 3 answers question 1. Rewinding to
+        2 returns 3.
         """
         meta, last = context.meta, seq
         while 0 < last < meta.last_seq and meta.tree.parent(last + 1) == last:
@@ -160,11 +157,11 @@ class WindowLoader:
     async def calls(
         self, replica: Replica, context: Context, branch: Branch, call_ids: Sequence[str]
     ) -> tuple[FoundCall, ...]:
-        """Find the messages that made the tool calls in `call_ids`. This is needed when a tool's
-        result arrives after its call has left the window.
+        """Search the newest `CALL_REACH` messages for the tool calls in `call_ids`. This is needed
+        when a tool's result arrives after its call has left the window.
 
-        Only the newest `CALL_REACH` messages are searched. Returns a `FoundCall` for each id, which
-        has no messages if the search failed or the archive is down.
+        Returns one `FoundCall` per id, holding the call's messages. It is empty if the call was not
+        found or could not be read from the archive.
         """
         await reserve_memory(context.meta.history.size_bytes)
         units: dict[str, tuple[StoredMessage, ...]] = dict.fromkeys(call_ids, ())
@@ -181,11 +178,11 @@ class WindowLoader:
         return tuple(FoundCall(call_id, unit) for call_id, unit in units.items())
 
     async def new_head(self, replica: Replica, context: Context, seq: int) -> NewHead:
-        """Prepare to continue a chat from the earlier message `seq`, as when a user edits a
-        question.
+        """Build the window for continuing a chat from the earlier message `seq`, as when a user
+        edits a question.
 
-        The result holds the window as it was at that message, updated for the currently pinned
-        messages and the current model. See docs/design/windows.md.
+        It is based on the window at the time of that message, but uses the chat's current model and
+        pinned messages. See docs/design/windows.md.
         """
         if seq != context.meta.head_seq:
             await replica.load_window(context.id)
@@ -202,13 +199,12 @@ class WindowLoader:
         seq: int,
         changed: Preamble | None = None,
     ) -> NewHead:
-        """Build the window that a chat would have if it ended at message `seq`. Await
-        `Replica.load_window` first.
+        """Build the window that a chat would have if it ended at message `seq`. The chat's current
+        window must already be loaded (`Replica.load_window`).
 
         Args:
-            meta: Holds the settings to use, such as the model and the token budget.
-            changed: The new system prompt and tools. Pass them only when the context's
-                settings are changing.
+            meta: The settings to use, such as the model and the token budget.
+            changed: The new system prompt and tools if the settings are changing, else None.
         """
         past, config = PastWindows(self.histories, replica, context), meta.config
         rules = replica.rules_in_force(self._rules)
@@ -302,8 +298,8 @@ class WindowLoader:
 
 
 def _as_stored(items: Iterable[Item], branch: Branch) -> dict[int, StoredMessage]:
-    """Rebuild stored messages from a window's in-memory `items`, to avoid reading them from disk.
-    Returns them by seq. Skips those that are incomplete or not on this `branch` of the chat."""
+    """Return the messages that a window holds in full, keyed by seq, to save reading them from
+    disk. Only the seqs in `branch` are included."""
     return {
         at: StoredMessage(at, body, encode_info(info))
         for at, (body, info) in whole_messages(items).items()
@@ -325,14 +321,14 @@ async def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]
 def _replayed(
     items: list[Item], rows: Mapping[int, StoredMessage], plan: Plan
 ) -> tuple[list[Extent], list[Range], list[Range]] | None:
-    """Shrink a window's entries (`items`) to fit the budget in `plan`, with the same result as if
-    they had been appended over time.
+    """Fit a rebuilt window (`items`) to the budget in `plan`, by replaying its messages in order
+    and compacting along the way.
 
     Returns None if nothing changes. Otherwise returns three lists:
 
-    - the entries that remain;
-    - the seq ranges of all messages that were removed;
-    - the seq ranges of those that were removed by a filter rule of the policy.
+    - the window's remaining contents;
+    - the seq ranges of all removed messages;
+    - the seq ranges of the messages that the policy filtered out.
     """
     # Messages with the same version were appended as one batch, with no compaction between them.
     versions = [(seq, recent_info(rows[seq].info).first_version) for seq in sorted(rows)]

@@ -3,11 +3,8 @@
 After a change such as a compaction, a snapshot of the window is stored (a `RewriteRecord`). A past
 window is rebuilt from the preceding snapshot and the messages appended after it.
 
-`VersionGone` is raised if the data is no longer there:
-
-- The window had a half-streamed message. Only its latest text is stored.
-- The context has since been restored from the archive.
-- The context is a copy of another chat, and the window's messages were not copied.
+`VersionGone` is raised if the data no longer exists. For example, the window may have held a
+partial answer that the full answer has since overwritten.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -96,8 +93,8 @@ class WindowAtMessage(NamedTuple):
     """The token budget and other limits that this window was compacted to fit. None if no message
     has been removed or shortened."""
     is_refill: bool = False
-    """Whether previously dropped messages were put back into this window, for example after a
-    change of the context's settings. The caller must then trim the window to its token budget."""
+    """Whether previously dropped messages were added back while rebuilding this window. If so, it
+    may exceed its token budget, and the caller must trim it."""
     too_old: tuple[Range, ...] = ()
     hidden: tuple[Range, ...] = ()
     """The seq ranges of the messages that were left out of this window because a client has hidden
@@ -137,8 +134,8 @@ class PastWindows:
 
         Raises:
             VersionConflict: The context has not reached that version.
-            VersionGone: The data is no longer stored, for example because a message was
-                only partly streamed at the time.
+            VersionGone: That window is no longer stored, for example after a restore from
+                the archive.
         """
         meta = self._context.meta
         if version > meta.version:
@@ -201,17 +198,15 @@ class PastWindows:
         present: Sequence[Extent] = (),
         wanted: Wanted | None = None,
     ) -> WindowAtMessage:
-        """Reconstruct the window from the time when `seq` was the chat's last message. Messages
-        that are now hidden from the model are left out.
+        """Reconstruct the window from the time when `seq` was the chat's last message.
 
-        If no record of that window remains, a new one is built from the opening system messages and
-        as many recent messages as fit.
+        If that window was not saved, build one from the chat's history. Messages that a user has
+        since hidden from the model are left out.
 
         Args:
             known: Messages that are already in memory, by seq.
-            present: The current window's layout, so that its summaries can be reused.
-            wanted: The settings to build for. With a larger budget, for example, messages that
-                were dropped at the time may be included again.
+            present: The current window's contents, whose summaries may be reused.
+            wanted: The settings, such as the token budget, to build the window for.
         """
         if not seq:
             return WindowAtMessage(0, 0, [], ())
@@ -309,8 +304,11 @@ class PastWindows:
         )
 
     async def version_at_message(self, seq: int) -> int:
-        """Return the context's version number from the time when `seq` was its last message, for
-        copying the chat up to that point. Message `seq + 1` must exist."""
+        """Return the version that the context had just before message `seq + 1` was appended. That
+        message must exist.
+
+        Used when a chat is copied up to message `seq`.
+        """
         if not seq:
             return 0
         await self._store_rewrites()
@@ -345,11 +343,10 @@ class PastWindows:
         return prompt_seq
 
     def next_known_version(self, version: int) -> int:
-        """Return the first version of the context, at or after `version`, whose window can still be
-        rebuilt.
+        """Return the first version of the context, from `version` on, for which we can tell what
+        the window held.
 
-        A context lacks some past windows if it was copied from another, or restored from the
-        archive.
+        Some past windows are unknown in a context that was copied or restored from the archive.
         """
         store, context, found = self._replica.store, self._context, self._last_rewrite(version)
         while found is not None and read_rewrite(found.record).last_seq < 0:
@@ -377,17 +374,17 @@ class PastWindows:
     async def _base(
         self, meta: ContextMeta, branch: Branch, newest: NewestMessages, wanted: Wanted | None
     ) -> tuple[Rewritten, list[Rewritten], list[int]]:
-        """Choose the saved window from which to rebuild a chat's window as it was at an earlier
-        message.
+        """Choose a saved window as the starting point for reconstructing what the model saw earlier
+        in a chat.
 
-        `branch` is the conversation up to that message. A window saved with the `wanted` settings
-        is preferred.
+        `branch` is the conversation up to that point. `wanted` gives the preferred settings, such
+        as the token budget.
 
         Returns:
             - The chosen window.
-            - The newer saved windows whose settings did not match, newest first.
-            - The seqs at which the rebuild may become inexact, because a saved window is
-              missing or outdated.
+            - Newer windows that were passed over for having other settings, newest first.
+            - The seqs at which a saved window is missing or unusable. The reconstruction
+              may be inexact from there on.
         """
         undone = Branch(list(meta.history.hiding.undone if meta.history.hiding else ()))
         passed, skipped = list[Rewritten](), list[int]()
@@ -420,11 +417,12 @@ class PastWindows:
         return passed[position], passed[:position], skipped
 
     async def _rewrites_on(self, meta: ContextMeta, branch: Branch) -> AsyncIterator[Rewritten]:
-        """Yield the saved copies of a chat's past windows, newest first. Edits can split a chat
-        into several branches, and only the windows of `branch` are included.
+        """Yield the saved copies of a chat's past windows, newest first.
 
-        If the oldest copies were lost in a restore, the last item is a placeholder with a negative
-        `last_seq`.
+        Editing a message creates an alternative version of the chat, called a branch. Only the
+        windows of `branch` are yielded.
+
+        A final item with a negative `last_seq` means that older windows were lost in a restore.
         """
         seq = branch.head
         # It stopped being the head when a message followed it, or with a switch.
@@ -451,24 +449,24 @@ class PastWindows:
 
 def _serves(record: RewriteRecord, wanted: Wanted) -> bool:
     """Return whether a snapshot of an earlier window (`record`) can be reused with the `wanted`
-    token limits. The snapshot must be either untrimmed, or trimmed to the same limits."""
+    token limits. It cannot if it was shortened to fit different limits."""
     return not record.is_trimmed or wanted.limits.match(record.limits)
 
 
 def _uncut(extent: Extent) -> Extent:
-    """Reset a window entry to the original message, undoing changes such as truncation or pinning.
-    Other entries, such as summaries, are returned as they are."""
+    """Undo any truncation or pinning of a message in a window. If `extent` is not a modified
+    message, it is returned as it is."""
     return Unchanged(extent.seq, extent.seq) if type(extent) is Edited else extent
 
 
 async def _staying(
     meta: ContextMeta, plan: Plan, newest: NewestMessages
 ) -> Callable[[Summary], bool]:
-    """Return a function that says whether to keep a summary when a window is rebuilt, for example
+    """Return a predicate that says which summaries to keep when a window is rebuilt, for example
     for a larger budget.
 
-    A summary supplied by the app is always kept. One that the store generated is dropped if the
-    messages that it replaced now fit.
+    An automatic summary is dropped if the original messages now fit. A summary written by the app
+    is always kept.
     """
     start = 0
     if plan.strategy.compactor is not None:

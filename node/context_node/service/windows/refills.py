@@ -1,7 +1,7 @@
-"""Helpers that rebuild ("refill") a window from the chat's history after its settings have changed.
+"""Helpers that rebuild ("refill") a window from the chat's history after a change of settings.
 
-For example, a chat switches from model A to B and back. Its window is then rebuilt from the last
-one stored for A, plus the messages appended since.
+For example, after a switch to a model with a larger token limit, messages that were dropped may fit
+again.
 
 The main logic is in `PastWindows.at_message`. See "A window follows its settings" in
 docs/design/windows.md.
@@ -37,11 +37,8 @@ class Wanted(NamedTuple):
     plan: Plan
     limits: Limits
     is_change: bool = False
-    """Whether the window is being rebuilt because the context's settings have changed.
-
-    If the change goes back to earlier settings, the rebuild tries to restore the earlier window
-    too, because the provider may still have it cached.
-    """
+    """Whether the window is being rebuilt because the context's settings, such as its token budget,
+    have changed."""
 
     @property
     def reach_tokens(self) -> int:
@@ -90,11 +87,11 @@ class NewestMessages:
         self._size_bytes = 0
 
     async def start(self, tokens: int, down_to: int = 0) -> int:
-        """Find how far back in the chat a budget of `tokens` reaches. Return the seq of the newest
-        message that no longer fits.
+        """Read the chat backwards until its messages add up to more than `tokens`. Return the seq
+        of the message that crossed this limit.
 
-        If all the messages read fit, return the seq of the oldest. Reading goes back to about the
-        seq `down_to`, and is limited in count and bytes.
+        Reading also stops near the seq `down_to`, or after too much data. The result is then the
+        oldest seq read.
         """
         first = self.rows[-1].seq if self.rows else self._head + 1
         total = self._sums[-1] if self._sums else 0
@@ -134,12 +131,12 @@ def replacements_since(
     stays: Callable[[Summary], bool],
     present: Iterable[Replacement],
 ) -> list[Replacement]:
-    """Return the summaries written since a snapshot of a window was taken, so that a window rebuilt
-    from the snapshot can keep them.
+    """Return the summaries to carry over when a window is rebuilt from an older saved copy, which
+    lacks them.
 
     Args:
-        base: The snapshot's contents.
-        later: The newer snapshots, oldest first.
+        base: The contents of that copy.
+        later: The copies saved after it, oldest first.
         stays: Returns whether to keep a summary.
         present: The current window's summaries.
     """
@@ -158,10 +155,10 @@ def replacements_since(
 def without_replaced_entries(
     extents: Iterable[Extent], replacements: Iterable[Replacement], by_hand: Sequence[Range]
 ) -> list[Extent]:
-    """Remove outdated notes from a rebuilt window, and return its remaining contents.
+    """Return a window's contents without the notes that a client's own summary has superseded.
 
-    A policy can keep notes, such as ids, from messages that no longer fit. The notes are outdated
-    once a client has replaced that whole part of the chat with its own summary.
+    Notes are details, such as ids, that the window keeps from dropped messages. If a client has
+    summarized messages 1 to 20, the notes from those messages are removed.
 
     Args:
         extents: The window's contents.
@@ -180,9 +177,8 @@ def without_replaced_entries(
 
 
 def _made_in(rewrites: Iterable[Rewritten]) -> Iterator[tuple[Replacement, bool]]:
-    """Go through past versions of a window, and yield `(summary, is_copy)` for each summary that a
-    version added. `is_copy` is False if compaction wrote the summary at that point, and True if an
-    existing summary was reused."""
+    """Yield `(summary, is_copy)` for each summary that was added in these past versions of a
+    window. `is_copy` is True if the summary was reused rather than newly written."""
     for version, record in rewrites:
         made = [at for at in record.extents if type(at) is Summary and at.origin[0] == version]
         for replacement in replacements_in(made, record.extents):

@@ -45,8 +45,8 @@ THREAD_ABOVE_BYTES = 8 * SLICE_BYTES
 they do not block the event loop."""
 
 UNSENT_MAX = 1000
-"""The maximum number of unsendable messages that a window response lists under `omitted`. A message
-is unsendable if it is blank, or is a tool result without a call."""
+"""Windows leave out unusable messages, such as empty ones or tool results without a call. A
+response lists at most this many of them in its `omitted` field."""
 
 DIGEST_BYTES = 12
 
@@ -59,8 +59,8 @@ PACKED_BYTES_MIN = 16 * 1024
 worth the effort."""
 
 Prefix = tuple[int, bytes]
-"""A fingerprint of the start of a JSON array: `(n, hash of the first n elements)`. Clients send
-these to say which of a window's messages they already have."""
+"""Identifies the first n messages of a window, as `(n, hash of their JSON)`. A client that has
+cached those messages sends this, so that the node can leave them out of its response."""
 
 _PREFIX = Struct(f">I{DIGEST_BYTES}s")
 
@@ -79,8 +79,8 @@ class Variant(NamedTuple):
 
     format: str
     model: str | None = None
-    """The model to render the window for, or None for the context's own. If this is an alias, such
-    as a deployment name, `model_family` has the real name."""
+    """The name of the model that will receive the window, or None for the context's model. It may
+    be an alias, such as a deployment name."""
     model_family: str | None = None
     is_fitted: bool = False
     references_to: str | None = None
@@ -159,13 +159,11 @@ class Elements:
         self.name = name
         self.count = 0
         self._digests = bytearray(_empty_digest(name))
-        """The hashes of the first 0, 1, 2, … items of a list in a window response, such as
-        `messages`, concatenated. A client sends such a hash to avoid downloading items that it
-        already has."""
+        """Running hashes of a list such as a window's messages, stored back to back. Hash n covers
+        the first n items. They are used to check which items a client already has."""
         self._starts = packed_array("I")
-        """The byte offset at which each element starts in the encoded JSON, such as each of a
-        window's messages. It lets a response skip those that the client kept from its previous
-        read."""
+        """The byte offset of each item in an encoded JSON list, such as a window's messages. Used
+        to send only the end of the list to a client that already has the beginning."""
         self._chunks: list[bytes] = []
         self._chunk_starts = [0]
         """The byte offsets of the chunks in which a window's JSON is cached. The last offset
@@ -189,12 +187,8 @@ class Elements:
         return self._packed_count < len(self._chunks) or len(self._newest) >= PACKED_BYTES_MIN
 
     def digest(self, count: int) -> bytes:
-        """Return the hash of this array's first `count` elements, such as a window's first
-        messages. `count` must not exceed the array's length.
-
-        If a client presents the same hash from an earlier read, those elements need not be sent
-        again.
-        """
+        """Return a hash of the first `count` elements, such as a window's first messages. It is
+        used to check whether a client already has them. `count` must not exceed `self.count`."""
         start = count * DIGEST_BYTES
         return bytes(self._digests[start : start + DIGEST_BYTES])
 
@@ -214,8 +208,8 @@ class Elements:
                 self._end_chunk()
 
     def read(self, position: int) -> list[bytes]:
-        """Return this array's elements from index `position` on, as comma-separated JSON without
-        brackets. The bytes come in chunks for the caller to concatenate."""
+        """Return the cached JSON for a list, such as a window's messages, from index `position` on.
+        Joining the returned chunks gives the comma-separated elements, without brackets."""
         if position >= self.count:
             return []
         start = self._starts[position]
@@ -250,8 +244,8 @@ class Elements:
 class Array:
     """A JSON array in a window response, such as `messages`.
 
-    It is a view of the cached older elements (`finalized`), followed by the newest ones (`rest`).
-    The view becomes invalid when elements are added to `finalized`.
+    It joins already cached elements (`finalized`) and new ones (`rest`) without copying them. Do
+    not use it after `finalized` has changed.
     """
 
     def __init__(self, finalized: Elements, rest: Sequence[bytes]) -> None:
@@ -262,16 +256,16 @@ class Array:
         self._digests = list(accumulate(rest, _chained, initial=finalized.digest(finalized.count)))
 
     def digest(self, count: int) -> bytes:
-        """Return a hash of this array's first `count` elements. It is used to check whether a
-        client already has a window's first messages, so that they need not be sent again."""
+        """Return a hash of the window's first `count` messages. A client that presents the same
+        hash already has those messages, so they need not be sent again."""
         later = count - self._finalized.count
         return self._finalized.digest(count) if later < 0 else self._digests[later]
 
     def prefixes(self) -> list[Prefix]:
-        """Return hashes that spare a client from downloading a window's messages twice.
+        """Return `(n, hash of the first n messages)` for a few prefixes of the window.
 
-        Each is `(n, hash of the first n elements)` of a list such as `messages`. The client sends
-        them with its next read, and receives only the elements that it lacks.
+        A client sends these back with its next read. If one still matches, the node can leave those
+        n messages out of its response.
         """
         # A new message often changes the last element, but rarely a finalized one.
         counts = {self._finalized.count, max(self._finalized.count, self.count - 1), self.count}
@@ -313,11 +307,11 @@ class Document:
         self.etag = f'"{blake2b(b"".join([*digests, metadata]), digest_size=12).hexdigest()}"'
 
     def render(self, base: str | None) -> tuple[list[bytes], bool]:
-        """Build the body of a window response, and return `(chunks of JSON, is_patch)`. A patch
-        leaves out what the client already has.
+        """Build the JSON response to a request for a window, leaving out what the client already
+        has.
 
-        `base` is a token from the client's previous response, which describes its copy of the
-        window. If it is None, the client gets the whole window.
+        `base` identifies the window that the client received last time, or is None to send
+        everything. Returns the JSON in chunks, and whether anything was left out.
         """
         prefixes = _read_base(base) if base else []
         pieces: list[bytes] = [b"{"]
@@ -378,10 +372,11 @@ class RenderedWindow:
         sent."""
         self._origin: object = None
         self._given_count = 0
-        """The furthest that rendering has got in this window, as a number of messages.
+        """The largest number of the window's messages that have been converted to JSON so far.
 
-        Messages are rendered in batches, and rendering starts over if a batch changes earlier
-        output. The retry takes this many messages at once, to avoid an endless loop.
+        Conversion runs in batches, and restarts if a message changes the JSON of an earlier one.
+        After a restart, the first batch includes this many messages, so that the same message
+        cannot cause another restart.
         """
         self._begin_again()
 
@@ -395,9 +390,8 @@ class RenderedWindow:
         self._omitted = Elements("omitted")
         self._rest_bytes = 0
         self.file_keys: frozenset[str] = frozenset()
-        """A window's cached JSON has placeholders instead of attached files. These are the secret
-        strings that mark the real placeholders, so that look-alike text in a message is never
-        replaced with a file."""
+        """Secret tokens that identify the placeholders for attached files in the window's JSON.
+        They keep a user from forging a placeholder in a message's text."""
         self._finalized_keys: frozenset[str] = frozenset()
         self._finalized_file_bytes = 0
 
@@ -427,11 +421,11 @@ class RenderedWindow:
         self._omitted.pack()
 
     def resume(self, epoch: object, metadata: WindowMetadata) -> int:
-        """Prepare to render a window as JSON, and return how many of its leading messages are
-        already cached. Call this before `render`.
+        """Return how many of a window's first messages are already cached as JSON. Call this before
+        `render`.
 
-        `epoch` is a marker that the caller must change whenever the window is compacted or edited.
-        A change clears the cache.
+        `epoch` acts as the cache key. Pass a different value after the window is compacted or
+        edited, to clear the cache.
         """
         self.document = None
         # Cached output is valid only for the same writer arguments. `prefix_hash` covers the
@@ -450,16 +444,14 @@ class RenderedWindow:
         bodies: Sequence[bytes],
         sealed_count: int,
     ) -> bool:
-        """Render the window as JSON into `self.document`, reusing the cached output of earlier
-        reads.
+        """Render the window as JSON into `self.document`, and return whether that succeeded.
 
-        Call `resume` first to learn how many messages are cached. If this method returns False, the
-        cache was outdated: call both again.
+        Output from earlier reads is reused. Call `resume` first to learn how many messages are
+        already rendered, and pass the rest as `bodies`. False means that the earlier output was
+        outdated, so start over from `resume`.
 
-        Args:
-            bodies: The messages that are not cached.
-            sealed_count: How many of the window's first messages can no longer change,
-                and so may be cached.
+        The first `sealed_count` messages of the window are final, so their output may be kept for
+        the next read.
         """
         self.file_keys = self._finalized_keys
         if self.variant.format == formats.PARTS:
@@ -583,12 +575,8 @@ def may_block(messages: bytes) -> bool:
 
 
 def _slice_end(bodies: Sequence[bytes], start: int, end: int) -> int:
-    """Choose the next batch of messages to convert to a provider's format, and return the index at
-    which it ends.
-
-    The batch begins with `bodies[start:end]`, the leftovers of the previous batch, and continues
-    with new messages.
-    """
+    """Extend the batch of messages `bodies[start:end]`, and return its new end index. Long windows
+    are converted to a provider's format one batch at a time."""
     # The leftovers could not be cached, and are rendered again. Adding at least as many new bytes
     # keeps the total work linear.
     wanted = max(SLICE_BYTES, sum(map(len, bodies[start:end])))
@@ -618,17 +606,16 @@ def _chained(digest: bytes, element: bytes) -> bytes:
 
 
 def _empty_digest(name: str) -> bytes:
-    """Return the starting value for hashing the response field `name`. It depends on the name, so
-    that equal content in different fields gets different hashes."""
+    """Return the seed for hashing one field of a window response, such as `tools`. Each field
+    `name` has its own seed, so that two fields with equal content get different hashes."""
     return blake2b(name.encode(), digest_size=DIGEST_BYTES).digest()
 
 
 def _read_base(base: str) -> list[Prefix]:
-    """Decode the `base` parameter, with which a client says how much of a window it still has from
-    an earlier read.
+    """Decode the `base` query parameter, which describes the window that a client has cached.
 
-    Returns pairs of `(n, hash of the first n elements)` for lists such as `messages`. A malformed
-    value gives [], so the client gets the whole window.
+    Each pair in the result is the length and hash of a list that the client already has, such as
+    its messages. A malformed value gives [], so the client gets the whole window.
     """
     # Nodes of 0.2 append a dot and their rendering state, which this release does not use.
     prefixes = base.partition(".")[0]

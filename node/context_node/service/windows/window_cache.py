@@ -76,11 +76,10 @@ class OtherCount:
     sizes: Sizes = field(default_factory=Sizes)
 
     def exceeds(self, epoch: object) -> bool:
-        """Return whether an earlier token count already showed this window to be too large for the
-        requested model.
+        """Return whether this window is already known to be too large for the requested model.
 
-        `epoch` is the window's current cache key, which changes on anything but an append. A count
-        made under another key is ignored, because the window may have shrunk.
+        `epoch` is a marker that changes when the window is compacted or edited. After such a change
+        the result is False, because the window may have shrunk.
         """
         return self.has_exceeded and epoch == self.epoch
 
@@ -130,8 +129,8 @@ class WindowCache:
             ...  # Update `entry.rendered`.
         cache.account(entry)  # Record the entry's new size.
 
-    To stay within `bytes_max`, the cache first compresses entries, least recently used first, and
-    only then evicts any. Unloading a context from memory does not remove its entries.
+    When the cache exceeds `bytes_max`, it compresses the least recently used entries. If that is
+    not enough, it evicts entries.
     """
 
     def __init__(self, bytes_max: int) -> None:

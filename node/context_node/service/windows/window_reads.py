@@ -84,8 +84,8 @@ are fitted in a thread, because that can take up to 0.3 s."""
 
 # Text can take up to 3 times as many tokens, and a PDF page up to 12 times.
 GROWTH_MAX = 16
-"""We assume that another model counts at most this many times as many tokens for the same window.
-If the window would fit that model even then, there is no need to recount it."""
+"""The largest factor by which a window's token count is assumed to grow under another model. If the
+window would fit even then, it need not be counted again."""
 
 
 WINDOW_FILE_BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
@@ -93,8 +93,9 @@ WINDOW_FILE_BYTES_MAX = FILE_WEIGHT_DIVISOR * WINDOW_BYTES_MAX
 normally keeps a window below this; otherwise the read is refused."""
 
 REWRITES_MAX = 20_000
-"""The maximum number of a window's past changes, such as compactions, to examine when a client asks
-why messages were dropped. For messages dropped before those changes, the reason is `unknown`."""
+"""How far back to look when a client asks why messages are missing from a window. Only this many of
+the latest compactions and other changes are examined. Messages dropped earlier get the reason
+`unknown`."""
 
 
 class WindowView(msgspec.Struct):
@@ -115,8 +116,9 @@ class WindowView(msgspec.Struct):
     last_seq: int
     head_seq: int
     epoch: object
-    """A key for caching work done on this window. Appending or streaming a message leaves it the
-    same. Other changes, such as compaction, give it a new value."""
+    """A cache key for data computed from this window, such as its JSON. The key stays the same
+    while the window only grows at its end. Any other change, such as compaction, gives a new
+    key."""
     sealed_count: int
     format: str = "parts"
     """The message format in which the client wants the window, such as "openai". The default,
@@ -161,11 +163,11 @@ class WindowReads(Operations):
 
     @read(On.SHARD_REPLICA)
     async def window(self, context_id: str, request: ReadWindow) -> WindowJson:
-        """Return a context's window in the requested format. If the request says what the client
-        already has, only the changes are returned. If its ETag matches, there is no body at all.
+        """Return a context's window in the requested format. A client that has cached an earlier
+        window can ask for only the changes.
 
-        Raises `VersionConflict` if `if_version` does not match. A request for an earlier version
-        may also raise the errors of `PastWindows.at_version`.
+        Raises `VersionConflict` if the context's version is not `request.if_version`. Reading a
+        past window may also raise the errors of `PastWindows.at_version`.
         """
         replica, _ = await find_context(self.shards, context_id, request.local)
         return await self.read_on(replica, context_id, request)
@@ -291,8 +293,8 @@ class WindowReads(Operations):
     ) -> WindowView:
         """Return the window that `request` asks for, before conversion to a provider's format.
 
-        If the request has its own budget, or the policy has changed, a copy of the window is fitted
-        to the new limits. For the current window, `entry` caches that copy between reads.
+        If the request sets a different token budget, the result is a copy fitted to that budget.
+        `entry` is the context's cache entry, which saves repeating that work on the next read.
         """
         rules, budget_tokens = self.rules, request.budget_tokens
         has_new_default = replica.machine.has_new_default(context)
@@ -381,11 +383,11 @@ def present_view(replica: Replica, context: Context, rules: Rules) -> WindowView
 async def _with_new_default(
     view: WindowView, replica: Replica, own: Preamble, rules: Rules
 ) -> WindowView:
-    """Apply the cluster's new default policy to a window that is being read, and return the result.
+    """Return the window `view`, updated to use the cluster's new default policy.
 
-    This is needed because a stored context adopts a new default only on its next write. The
-    context's `own` instructions and tools override the policy's. `view` is modified, so pass a
-    copy.
+    Reads need this because a context adopts a new default only on its next write. `own` holds the
+    context's instructions and tools, which override the policy's. Pass a copy of `view`, because it
+    is modified.
     """
     machine, meta = replica.machine, view.meta
     meta.config = config = followed_config(meta.config, machine.policies)
@@ -420,10 +422,10 @@ async def _nearest_view(
 async def _past_view(
     past: PastWindows, replica: Replica, context: Context, rules: Rules, version: int
 ) -> WindowView:
-    """Return a context's window as it was at an earlier `version`.
+    """Return an earlier `version` of a context's window.
 
-    Old settings are not stored, so the result reports the current token budget. For the same
-    reason, the instructions and tools are left out if they have changed since.
+    Past settings are not stored. The result shows the current token budget, and omits the system
+    prompt and tools if they have changed since.
     """
     view = present_view(replica, context, rules)
     view.meta = meta = view.meta.copy()
@@ -439,10 +441,11 @@ async def _past_view(
 async def fitted(
     view: WindowView, budget_tokens: int | None, fitting: Fitting | None
 ) -> tuple[WindowView, Fitting]:
-    """Compact a copy of a window to fit `budget_tokens` (None means the context's own budget).
+    """Compact a copy of a window to fit `budget_tokens`, or the context's own budget if that is
+    None.
 
-    Returns the copy, and a `Fitting` that caches the work done. Pass that as `fitting` next time,
-    so that only new messages are processed.
+    Returns `(copy, cache)`. Pass the cache as `fitting` in the next call, so that only new messages
+    are processed.
     """
     plan = view.plan
     if budget_tokens is not None:
@@ -459,11 +462,11 @@ async def fitted(
 
 
 def _after_adoption(meta: ContextMeta, window: Window) -> Window:
-    """Return `window`, or a copy marked as entirely changed if the policy has new instructions or
-    tools since the context's last write.
+    """Account for a policy's new instructions or tools when a window is read.
 
-    Instructions and tools come first in a prompt, so changing them invalidates the provider's whole
-    prompt cache.
+    They come first in a prompt, so changing them invalidates the provider's whole prompt cache. If
+    they have changed since the context's last write, return a copy of `window` that reports this.
+    Otherwise return `window` itself.
     """
     if meta.window.preamble.version is not None:
         return window
@@ -475,8 +478,8 @@ def _after_adoption(meta: ContextMeta, window: Window) -> Window:
 
 
 def may_exceed(view: WindowView, model: str | None) -> bool:
-    """Estimate, without counting tokens, whether a window could be too large for `model`. Always
-    False for the context's own model and for models of unknown size."""
+    """Cheaply estimate whether a window that was built for one model could be too large for
+    another, `model`. Returns False if it is the same model, or if its token limit is unknown."""
     if not model or _is_own(view.meta.config, model):
         return False
     budget = model_profile(model).budget_tokens
@@ -555,10 +558,11 @@ async def _recounted(
 
 
 def _with_model(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMeta:
-    """Return a copy of a context's state `meta`, adjusted for a different model.
+    """Return a copy of a context's state, as if the context used a different model.
 
-    `wanted` gives that model's token budget and tokenizer. `sizes` gives its token counts for the
-    system prompt and the tool definitions.
+    Args:
+        wanted: The new model's token budget and tokenizer.
+        sizes: The tokens in the system prompt and tools, counted for the new model.
     """
     config = replace(
         meta.config,
@@ -580,10 +584,10 @@ def _with_sizes(meta: ContextMeta, sizes: Sizes) -> ContextMeta:
 
 
 def _whole_window_bytes(entry: Entry, context: Context, request: ReadWindow) -> int:
-    """Return how many bytes of memory to reserve for a read of the window.
+    """Return how many bytes of memory to reserve for reading a window.
 
-    This is normally the window's size. It is 0 for a cheap read, where the window is small or the
-    client needs only the newest messages.
+    This is the window's size, or 0 if the read is cheap. A read is cheap if the window is small, or
+    if only the changes since the client's last read must be sent.
     """
     size, document = window_bytes(context), entry.rendered.document
     if size < LARGE_WORK_BYTES:
@@ -595,12 +599,8 @@ def _whole_window_bytes(entry: Entry, context: Context, request: ReadWindow) -> 
 
 
 def _needs_items(entry: Entry, context: Context, request: ReadWindow) -> bool:
-    """Predict whether a read will have to load all messages of the current window, rather than use
-    the cached response in `entry`.
-
-    Loading is needed if the cache is outdated, or if the client asks why each message was kept or
-    dropped.
-    """
+    """Predict whether a read must load the current window's messages, because the cached response
+    in `entry` is not enough."""
     return request.at_version is None and (entry.epoch != context.epoch or request.explain)
 
 
@@ -705,8 +705,8 @@ async def _explained(replica: Replica, context: Context, view: WindowView) -> Wi
 
 
 class _Authorship(msgspec.Struct):
-    """The few fields of a stored message that are needed to tell whether it is a model's answer,
-    and from which version of the window it was generated."""
+    """The fields of a stored message that say who wrote it. For a model's answer, `window_version`
+    identifies the window that the model was given."""
 
     role: str
     seq: int | None = None

@@ -1,15 +1,12 @@
 """Removes copies of a deleted or hidden message from the user's other chats.
 
 Recall can copy text from one chat into the window of another, in any shard. So every shard is asked
-to remove such copies, with retries until all have done so. Erasing a message also erases those
-derived from it, such as extracted facts.
+to remove such copies, with retries until all have done so. See docs/promises.md for the guarantee.
 
 This cleanup is called a *withdrawal*. To wait for it, wrap the deletion:
 
     async with withdrawals.awaited(replica, [context_id]):
         await replica.propose(purge)
-
-See promise H8 in docs/promises.md.
 """
 
 import asyncio
@@ -69,16 +66,15 @@ class Withdrawals(Operations):
 
     tenants: Tenants
     erase_derived: Callable[[str, Erased], Awaitable[object]]
-    """A callback `(context_id, erased)` that carries an erasure over to another context. It erases
-    the messages there that were derived from the `erased` ones, such as extracted facts."""
+    """A callback `(context_id, erased)` that erases one context's copies of text that was erased
+    elsewhere. For example, a search tool's result may quote an erased message from another chat."""
 
     @asynccontextmanager
     async def awaited(self, replica: Replica, context_ids: Collection[str]) -> AsyncIterator[None]:
-        """Wait, at the end of an `async with` block, until text that the block deleted or hid is
-        gone from other chats too.
+        """A context manager to wrap around erasing or hiding messages in the chats `context_ids`.
 
-        Recall may have copied messages of the chats `context_ids` into the windows of a user's
-        other chats. Raises `OutcomeUnknown` if the removal of those copies cannot be confirmed.
+        Recall may have copied those messages into other chats' windows. On exit, this waits until
+        the copies are removed, and raises `OutcomeUnknown` if it cannot confirm that.
         """
         try:
             yield
@@ -98,12 +94,12 @@ class Withdrawals(Operations):
             raise OutcomeUnknown(LEFT, retry_after_s=1) from error
 
     async def confine(self, replica: Replica, context_id: str) -> Context:
-        """Make sure that a context's window has no text from another tenant's chats, and return the
-        context. Call this before showing a window. Raises `ContextNotFound`.
+        """Remove any text of other tenants from a context's window, and return the context. Call
+        this before showing a window. Raises `ContextNotFound`.
 
-        Recall copies excerpts only between chats of one tenant. But tenants are defined by the id
-        prefixes of API keys, so a new key can put two such chats in different tenants. The excerpts
-        are then removed here (promise S6 in docs/promises.md).
+        A window can hold text recalled from the same tenant's other chats. Such a chat may later
+        belong to another tenant, because creating an API key with a new id prefix can split a
+        tenant in two.
         """
         while (context := require_context(replica, context_id)).meta.sharing.received_in:
             own, quoted = self.tenants.of(context_id), _quoted(context.window_extents())
@@ -122,11 +118,11 @@ class Withdrawals(Operations):
         )
 
     async def keep_finishing(self) -> None:
-        """Periodically finish any interrupted removal of erased text from windows. Runs until
-        cancelled.
+        """Periodically retry unfinished cleanups after erasures, in the shards that this node
+        leads. Runs until cancelled.
 
-        Recall can copy a message's text into the windows of the user's other chats, so erasing the
-        message must remove those copies too. Each node does this for the shards that it leads.
+        Recall may have copied a message into other chats' windows before it was erased. The cleanup
+        removes those copies.
         """
         while True:
             await asyncio.sleep(FINISH_S)

@@ -1,11 +1,10 @@
 """Types for a model's answer while it is being streamed.
 
 The app saves the answer repeatedly as it grows, with `"unfinished": true` in its metadata. The
-final save replaces that field with an `ending`, such as `completed`. Both are ordinary metadata, so
-they survive format conversion, archiving and backups.
+final save replaces that field with an `ending`, such as `completed`.
 
-Between saves, the app can send new text straight to readers. It also renews a lease to show that it
-is still alive. Leases and unsaved text exist only in memory.
+Between saves, the app can send heartbeats, and new text for clients that are watching. The node
+keeps both only in memory.
 """
 
 from typing import Annotated, Any, Final, Literal
@@ -33,12 +32,12 @@ LEASE_S: Final = 12
 that it is presumed dead, and loses its right to write the answer."""
 
 RENEW_S: Final = LEASE_S // 2
-"""The seconds between an app's heartbeat requests while it streams an answer. This is also the
-longest that the server may hold such a request open before replying."""
+"""The seconds between the heartbeats that an app sends while it streams an answer. Heartbeats can
+be long polls, and this is also their maximum wait."""
 
 PIECE_CHARS_MAX: Final = 8192
-"""An app saves a streaming answer periodically, and text written between saves is relayed live to
-readers. At most this many characters are relayed; the rest appears with the next save."""
+"""The maximum number of unsaved characters that readers of a streaming answer see live. Any further
+text appears when the app next saves the answer."""
 
 
 class Piece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -60,21 +59,27 @@ class Piece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
 
 
 class Renewal(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """A heartbeat that an app sends while it streams an answer, to keep its exclusive right to
-    write that answer (its lease).
+    """A heartbeat that an app sends while it streams an answer. It renews the app's lease, the
+    exclusive right to write that answer.
 
-    It is also a long poll. Copy two fields from the previous response: `followed` (whether anyone
-    is watching) and `draft_seq` (the seq of the unfinished answer). The server responds when either
-    changes, when the lease ends, or after `wait_s` seconds.
+    The server waits up to `wait_s` seconds before it responds. It responds early if the lease ends,
+    or if one of these values changes:
+
+    - `followed`: whether anyone is watching the answer.
+    - `draft_seq`: the seq of the unfinished answer.
+
+    Copy both values from the previous response.
     """
 
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=RENEW_S)] = 0
     followed: bool = False
     draft_seq: Count = 0
     seq: Count = 0
-    """The seq of the latest message written as part of the answer, or else of the user's question.
-    The app sends it each time it reports that it is still answering, because a newly elected leader
-    would not know it."""
+    """The seq of the last message that the app has written while answering a question. Before it
+    has written any, this is the question's seq.
+
+    The app repeats it in every keep-alive request, so that a newly elected leader learns it too.
+    """
 
 
 LeaseStatus = Literal["held", "stopped", "lost"]

@@ -156,12 +156,11 @@ BY_CODE: Mapping[str, type[ApiError]] = {
 
 
 class Stale(Unavailable):
-    """A write was not applied, because the context changed while the write was being processed.
+    """A write was not applied, because it was prepared from outdated or incomplete data about the
+    context.
 
-    The leader normally retries. If it gives up, the client sees `Unavailable`.
-
-    This is also raised for a tool result whose call is no longer in the window. `details["calls"]`
-    then lists the tool calls to load before retrying.
+    For example, another write may have changed the context first. The leader normally prepares the
+    write again. If it gives up, the client sees `Unavailable`.
     """
 
 

@@ -33,8 +33,8 @@ class PatchedRow(NamedTuple):
 
 
 def row_bytes(members: bytes) -> int:
-    """Return how many bytes the edits to a message's metadata count towards the context's quota for
-    such edits. `members` is the JSON of the edited fields."""
+    """Return the storage size of one message's edited metadata: its JSON (`members`) plus a fixed
+    overhead. Each context has a limit on the total."""
     return ROW_BYTES + len(members)
 
 
@@ -47,10 +47,11 @@ def overlaid(appended: Mapping[str, Any], members: bytes) -> dict[str, Any]:
 
 
 def with_patch(appended: Mapping[str, Any], members: bytes, patch: Mapping[str, Any]) -> bytes:
-    """Apply a JSON merge patch to a message's metadata.
+    """Add a JSON merge patch to the edits of a message's metadata, and return the combined edits.
 
-    Edits are stored apart from the original metadata (`appended`), as a JSON object of the changed
-    fields. `members` is that object before the patch, and the result is that object after it.
+    Args:
+        appended: The message's original metadata, which never changes.
+        members: The edits so far, as a JSON object of the changed fields.
     """
     present, patched = overlaid(appended, members), msgspec.json.decode(members)
     for name, value in patch.items():

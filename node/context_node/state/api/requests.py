@@ -188,9 +188,8 @@ class PutContext(msgspec.Struct, frozen=True):
 class CallSettings(msgspec.Struct, frozen=True):
     """Settings, such as the model and budget, that a client sends along with an append or a read.
 
-    If the request creates the context, they become its own settings. Otherwise they are a temporary
-    override, which lasts until another request sends different ones. `retention` and
-    `default_metadata` are always saved permanently.
+    A new context is created with these settings. On an existing context, most of them only override
+    the saved settings until a request sends different ones.
     """
 
     given: PutContext | None = None

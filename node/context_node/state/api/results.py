@@ -70,8 +70,8 @@ class NodeNumber(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class Begun(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """The result of `BeginRun`, the Raft command that records the start of an attempt to summarize
-    a window. It has the attempt's `number`, and the window's `version` at that moment."""
+    """Confirms that an attempt to summarize a window has started. `number` identifies the attempt,
+    and `version` is the window's version at the start."""
 
     number: int
     version: int

@@ -19,9 +19,8 @@ Coverage = Literal["off", "complete", "partial", "unavailable"]
 
 
 def least_coverage(parts: Iterable[Coverage]) -> Coverage:
-    """Return how fully a merged search could use embeddings: the worst status among its parts. For
-    example, if all messages had embeddings in one part (`complete`) but only some in another
-    (`partial`), the result is `partial`."""
+    """Return the worst of several searches' statuses, for merging their results. A status says how
+    many of the searched messages had embeddings, such as all (`complete`) or some (`partial`)."""
     return max(parts, key=get_args(Coverage).index, default="off")
 
 
@@ -30,8 +29,8 @@ class SearchContexts(msgspec.Struct, frozen=True):
     `metadata`.
 
     `limit` caps the total number of results, and `per_context` the number from one context. Both
-    are in [1, 100]. Deleted contexts are skipped, and so are messages that are not on a chat's
-    current branch.
+    are in [1, 100]. The search skips deleted contexts, and messages that an edit or a regenerated
+    answer has superseded.
     """
 
     text: str
@@ -80,11 +79,8 @@ PROFILE_CHARS_MAX, ENTRY_CHARS_MAX = 4_000, 500
 
 
 class Source(msgspec.Struct, frozen=True):
-    """A reference to the message from which recalled text was taken.
-
-    It also records where a fact about a user was learned. In that case it stands for the whole chat
-    up to this message.
-    """
+    """Identifies the message that a piece of text came from, such as an excerpt that recall has
+    added to a window."""
 
     context_id: str
     seq: Seq
@@ -93,9 +89,9 @@ class Source(msgspec.Struct, frozen=True):
 class ProfileEntry(msgspec.Struct, frozen=True):
     """A fact that is remembered about a user across chats.
 
-    `sources` lists the chats in which the fact was learned or corrected, each as a context id and
-    its last seq at the time. If a message up to that seq is erased or purged from such a chat, the
-    fact is erased too.
+    `sources` says where the fact was learned or corrected. Each source has a chat's id and the seq
+    of its newest message at the time. Erasing or purging that message, or any before it, also
+    erases the fact.
     """
 
     id: Seq
@@ -141,17 +137,20 @@ added text is stored with the context."""
 
 
 class Recall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Settings for recall, which reminds the model of messages that have left the window. When a
-    user writes, the store searches those messages and quotes the best matches before the user's
-    message.
+    """Settings for recall, which reminds the model of messages that have left the window. The store
+    searches them for matches to each new user message, and adds the best ones to the window just
+    before it.
 
-    - `when` is `always`, `asked` (only for an append with `recall=true`) or `auto`, the default.
-    - `tokens` limits the size of the quotes. The default depends on the token budget.
-    - `ratio` is the threshold for `auto`: the best match outside the window must score more than
-      this many times the best match inside. The default is 1.5, or 1 for budgets of 8,000 and more.
-    - `scope` names a metadata field, such as `user`. Chats with the same value in it are searched
-      too. A chat's first question then also gets the facts remembered about that user. A chat opts
-      out with the metadata `"memory": false`.
+    - `when`: `always`, `asked` (only for an append with `recall=true`), or the default
+      `auto` (only if there is a good match).
+    - `tokens`: the maximum size of the added text. The default depends on the token budget.
+    - `ratio`: a match is good if it scores more than `ratio` times the best match already
+      in the window. The default is 1.5, or 1 for budgets of 8,000 tokens and more.
+    - `scope`: a metadata field that groups chats, so that they search each other too.
+
+    For example, the scope `user` searches all chats of the same user. Any facts that have been
+    saved about that user are also added before a chat's first question. To exclude a chat, give it
+    the metadata `"memory": false`.
     """
 
     when: When | None = None

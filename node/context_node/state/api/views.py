@@ -58,11 +58,11 @@ class PolicyView(msgspec.Struct, frozen=True):
 
 
 class CompactionView(msgspec.Struct, frozen=True):
-    """The status of the latest call to the summarizer or webhook that a context's policy uses to
-    shorten the window.
+    """The status of the latest attempt to summarize a context's old messages with a model or a
+    webhook.
 
-    A `running` call times out at `until`. `failures` counts the failed calls since the last
-    success, and `retry_at` is the earliest time of the next attempt.
+    A `running` attempt times out at `until`. `failures` counts the failures since the last success,
+    and `retry_at` is the earliest time of the next attempt.
     """
 
     state: Literal["running", "done", "failed"]
@@ -112,8 +112,8 @@ class ContextView(msgspec.Struct, frozen=True):
     last_message_at: Timestamp | None
     preview: str | None
     own_settings: JsonObject
-    """The context's permanent settings, which apply unless a request sends settings of its own. The
-    budget and tokenizer are omitted if they come from the model's defaults."""
+    """The settings saved on the context itself, without the overrides that individual requests can
+    send. The token budget and tokenizer are omitted if they are just the model's defaults."""
     model: str | UnsetType = UNSET
     model_family: str | UnsetType = UNSET
     model_known: bool | UnsetType = UNSET
@@ -129,8 +129,9 @@ class ContextView(msgspec.Struct, frozen=True):
     """Clearing a context hides its earlier messages from the model. This is the seq up to which the
     context has been cleared."""
     withheld_seq: Count | UnsetType = UNSET
-    """Recall never adds messages up to this seq to the windows of the user's other chats. They may
-    mention a fact about the user that has since been deleted or corrected in the store's memory."""
+    """Messages up to this seq are never recalled in the user's other chats. This is set when a
+    remembered fact about the user is deleted or corrected, so that recall cannot bring the old fact
+    back."""
 
 
 class StoredContext(NamedTuple):
@@ -242,13 +243,16 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     prefix_hash: str
     stable_through_seq: Count
     rewritten_version: Annotated[int, Meta(ge=0)]
-    """The most recent version in which existing content of the window changed, for example because
-    old messages were dropped. It is 0 if messages have only ever been appended."""
+    """The context's version number when content already in the window last changed, for example
+    because old messages were dropped. It is 0 if messages have only ever been appended."""
     rewrites: tuple[Rewrite, ...] | UnsetType = UNSET
-    """The messages before which the window may have changed since they were written, as `[first
-    seq, last seq, window version of the change]` ranges. For example, a summary may have replaced
-    the start of the chat. This matters because some providers reject a model's reasoning blocks
-    once the text before them has changed."""
+    """Where the window has changed other than by appends, for example because a summary replaced
+    old messages.
+
+    Each entry is `[first seq, last seq, version]`. It means that the text preceding those messages
+    may have changed in that version of the window. Some providers reject the model's reasoning
+    blocks in such messages.
+    """
     over_budget_reason: str | UnsetType | None = UNSET
     forced: bool | UnsetType = UNSET
     model: str | UnsetType = UNSET
@@ -257,9 +261,12 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     warnings: list[str] | UnsetType = UNSET
     explanation: list[Explained] | UnsetType = UNSET
     stale_thinking: list[Seq] | UnsetType = UNSET
-    """The seqs of messages whose reasoning (thinking) blocks the model would reject, because
-    earlier messages have changed. These blocks are omitted, except in Context Store's own message
-    format, `parts`. Present only if you read the window with `explain`."""
+    """The seqs of messages with outdated reasoning (thinking) blocks. Present only if you read the
+    window with `explain`.
+
+    The model would reject these blocks, because the messages before them have changed. Only Context
+    Store's own format (`format=parts`) still includes them.
+    """
     cache_breakpoints: str | UnsetType = UNSET
     """Which provider's style of prompt cache breakpoints the model accepts, such as `anthropic`.
     Present only if you read with `explain`."""
@@ -286,10 +293,10 @@ class WindowJson(msgspec.Struct, frozen=True, array_like=True):
     etag: str
     version: int
     file_keys: frozenset[str] = frozenset()
-    """Random secrets that prove that a file placeholder in the window's JSON is genuine.
+    """Random secrets that keep users from forging file attachments.
 
-    Placeholders are replaced with the attached files when the response is sent. Only those with one
-    of these secrets count, so a user cannot forge one.
+    The window's JSON has a placeholder for each attached file. When the response is sent, a
+    placeholder is replaced with its file only if it contains one of these secrets.
     """
 
     @property
@@ -316,8 +323,8 @@ class TrialResult(msgspec.Struct, frozen=True):
     """How many times the previewed policy changed the window's existing content, for example by
     dropping old messages. Appends do not count."""
     stable_share: Annotated[float, Meta(ge=0, le=1)]
-    """The estimated prompt cache hit rate under the previewed policy: the share of all input tokens
-    that could be reused from the preceding model call."""
+    """The estimated prompt cache hit rate if the chat had used this policy. It is the share of
+    input tokens that could be reused from the preceding model call."""
     window: Annotated[bytes, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
 
 

@@ -1,8 +1,7 @@
 """Appends messages to a chat's history and its window, and compacts the window if necessary.
 
-An append can also update an unfinished message that has the same id. This is how a streaming answer
-is saved as it grows. Such an update is cheap for the window's last message, but processes the whole
-window for an earlier one.
+Appending a message with the id of an unfinished one updates that message instead. This is how a
+streaming answer is saved as it grows.
 """
 
 import re
@@ -94,10 +93,10 @@ _BLANKS = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
 
 
 class Growth(NamedTuple):
-    """Describes how an append request overlaps with messages that are already stored.
+    """Describes which messages of an append request are already stored.
 
-    While an answer is streaming, a client may send it repeatedly, with more content or with new
-    messages after it.
+    Such overlap is normal, because a client saves a streaming answer by sending it again as it
+    grows.
     """
 
     rows: list[IdRow]
@@ -119,19 +118,20 @@ class Thinking(NamedTuple):
     """The version number of the window that was sent in the latest model call. An agent may make
     several calls for one answer."""
     overtaken_call: str | None = ""
-    """The id of the last tool call that the model made in this answer before the window was
-    compacted. Claude rejects reasoning from before a compaction, so the reasoning up to this call
-    is unusable.
+    """Marks how much of an answer's reasoning predates the last compaction. Claude rejects such
+    reasoning.
 
-    Special values: "" if all the reasoning is usable, and None if none is.
+    - "": none of it.
+    - A tool call's id: everything up to that call.
+    - None: all of it.
     """
 
     def overtaken_in(self, message: PreparedMessage) -> int:
-        """Return how many content blocks at the start of `message` were written before the window
-        was last compacted or edited.
+        """Return how many content blocks at the start of a streaming answer were written before the
+        window was last compacted or edited.
 
-        An agent's answer can span several model calls. If the window is shortened between two
-        calls, Claude rejects the reasoning blocks from the earlier ones.
+        Any reasoning in those blocks must not be sent again, because Claude rejects reasoning once
+        earlier messages have changed.
         """
         if self.overtaken_call == "":
             return 0
@@ -282,10 +282,10 @@ def _revise(
 
 
 def _prepare_revision(context: Context, row: IdRow) -> tuple["FormerRevision", Window]:
-    """Prepare to save a newer version of the streaming message that `row` identifies.
+    """Prepare to update a streaming message, which `row` identifies.
 
-    Returns the message's current state and the window. If the window ended with this message, the
-    returned window omits it, so that the caller can append the new version.
+    Returns `(the message's state before the update, the context's window)`. If the message is last
+    in the window, it is taken out so that the caller can append its new version.
     """
     meta, window, seq = context.meta, context.window, row.seq
     opened, (_, body, encoded) = meta.open_message(seq), context.recent_row(seq)
@@ -323,10 +323,10 @@ def _prepare_revision(context: Context, row: IdRow) -> tuple["FormerRevision", W
 
 
 def _check_found(command: AppendMessages, missing: list[str]) -> None:
-    """Check that an append of tool results comes with the earlier tool calls that they answer.
+    """Raise `Stale` if an append has tool results whose calls must first be fetched from the
+    history. The leader then fetches the calls into `command.found`, and retries.
 
-    `missing` has the ids of the calls that are not in the window. If `command.found` lacks any of
-    them, this raises `Stale`, which makes the leader look them up in the history and retry.
+    `missing` lists the ids of the required calls that are not in the window.
     """
     if not {found.call_id for found in command.found}.issuperset(missing):
         raise Stale("A tool call has left the window.", calls=missing)
@@ -378,13 +378,16 @@ class FormerRevision(NamedTuple):
     """The number of window entries that were removed when a streaming message's old content was
     taken out, to be replaced by its new content."""
     shortened: MessageItem | None
-    """The previous version of a streaming message as compaction shortened it, or None if it was not
-    shortened. Used to shorten the new version in the same way."""
+    """If compaction had shortened the message that is being updated, this is the shortened form.
+    The updated message is then shortened in the same way."""
 
 
 class Resent(NamedTuple):
-    """The range of stored messages that a client has sent again, for example to update a streaming
-    answer. `tokens` is the token count of the messages that were resent without changes."""
+    """The messages in an append request that were already stored, such as a streaming answer that
+    is being updated.
+
+    `tokens` is the total token count of those whose content has not changed.
+    """
 
     first_seq: int
     last_seq: int
@@ -402,9 +405,9 @@ def _carry_out_append(
     """Store the messages of a validated append, and compact the window if necessary.
 
     Args:
-        late: The seqs of tool calls that had left the window, and were put back because
-            their results have now arrived.
-        former: If the append updates a streaming message, that message's previous state.
+        late: The seqs of old tool calls that this append has brought back into the
+            window by supplying their results.
+        former: The previous state of the streaming message being updated, if any.
         resent: Any messages in the request that were already stored.
     """
     meta, window = context.meta, context.window
@@ -464,8 +467,10 @@ def _compact_after_append(
     """Fit the window to its budget after `items` were appended, and apply recall if the command
     asks for it. Returns `(compaction outcome, recall result or None)`.
 
-    `earlier_ms` is the time of the previous message, or 0. It is used to detect a pause in the
-    chat.
+    Args:
+        former: If the command updates a streaming message, that message's previous state.
+        earlier_ms: The time of the previous message, or 0. After a long pause, the
+            provider's prompt cache has expired, and a policy may compact early.
     """
     position = None if command.recall is None else question_position(command.messages)
     # The last revision of an open message has its place in the window already.
@@ -492,9 +497,8 @@ def _add_messages(
 
     Args:
         former: If the command updates a streaming message, that message's previous state.
-        late: An output list of the seqs at which the window changed before its end. For
-            example, a delayed tool result is placed next to its call, and the call's seq
-            is added here.
+        late: An output list. If a message is inserted in the middle of the window, such as
+            a delayed tool result next to its call, the seq at that place is added.
     """
     meta, window, items = context.meta, context.window, []
     first_seq, replaced = meta.last_seq + 1, former
@@ -547,8 +551,10 @@ def _charge(
     """Add an answer's billed tokens to the usage statistics.
 
     A streaming answer is saved repeatedly, so only the increase since its previous save (`former`)
-    counts. Call this before the answer joins the window, while the window is still the one that the
-    model saw.
+    counts.
+
+    Call this before adding the answer to the window. The statistics include the tokens that
+    compaction saved, which depends on the window that the model saw.
     """
     usage = message.usage
     assert usage is not None
@@ -562,12 +568,12 @@ def _charge(
 
 
 def _saved_tokens(context: Context, billed: int, own: int) -> int:
-    """Estimate the input tokens saved by sending the model the window instead of the whole chat.
+    """Estimate the input tokens that one model call saved by using the window instead of the whole
+    chat.
 
     Args:
-        billed: The input tokens that the provider reported for the call.
-        own: The tokens of the call's answer that are already stored in the chat.
-            They are subtracted, because they were not part of the input.
+        billed: The call's input tokens, as reported by the provider.
+        own: How many of the chat's tokens are this call's output, and so were not input.
     """
     meta, preamble = context.meta, extra_tokens(context.meta)
     window = whole = context.window.tokens - own
@@ -589,13 +595,13 @@ def _note_provider_summary(context: Context, item: Item) -> None:
 def _mark_changes(
     state: ShardState, context: Context, former: FormerRevision | None, late: list[int]
 ) -> None:
-    """Record which existing messages an append has changed. A summary that was started before the
-    change must not replace them.
+    """Record which existing messages an append has changed, so that a summary of their old content
+    is rejected. Also close any streaming messages that have timed out.
 
-    `former` is the previous state of an updated streaming message, if any. `late` has the seqs of
-    other changed messages, such as an old tool call whose result has just arrived.
-
-    Also marks abandoned streaming messages as final.
+    Args:
+        former: If the append updated a streaming message, its previous state.
+        late: The seqs of other affected messages, such as an old tool call whose
+            result has just arrived.
     """
     meta = context.meta
     if meta.opened and meta.opened[0].seq < meta.last_seq:
@@ -619,8 +625,8 @@ def _note_extension(
     former: FormerRevision | None,
     needs_record: bool,
 ) -> None:
-    """Record that messages were appended to a window, and save a snapshot of the window if it could
-    not be rebuilt from the chat's history.
+    """Update a window's bookkeeping after an append. If necessary, save a snapshot so that this
+    window can be looked up later.
 
     Args:
         added: The appended messages.
@@ -656,8 +662,8 @@ def _record_message(
 
     Args:
         former: The message's previous state, if this is an update.
-        precedes: Usually 0. If `message` is an answer and the user wrote again while
-            it was being generated, the seq of that user message.
+        precedes: The seq of a user message that arrived while the model was still
+            generating `message`, or 0 if there is none.
     """
     meta, history = context.meta, context.meta.history
     fields, digest, pinned = message.fields, message.digest, message.pinned
@@ -715,10 +721,10 @@ def _record_message(
 def _place_in_history(
     meta: ContextMeta, message: PreparedMessage, former: FormerRevision | None
 ) -> tuple[int, int, bool]:
-    """Give a message its position in the chat's history. Return (its seq, the seq of the message
-    that it follows, whether it is part of the system prompt).
+    """Assign a seq to a message that is being appended. Returns `(seq, the preceding message's seq,
+    whether it belongs to the system prompt)`.
 
-    When updating an existing message, pass its old state as `former`. It then keeps its position.
+    If the append updates an existing message (`former`), that message's seq is reused.
     """
     history = meta.history
     if former is None:
@@ -775,16 +781,15 @@ def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
 def _window_version_fields(
     version: int, message: PreparedMessage, former: FormerRevision | None
 ) -> bytes:
-    """Return extra JSON fields for an answer, which later tell whether its reasoning can be sent
-    back to the model.
+    """Return JSON fields to store with an answer, for detecting when its reasoning is outdated.
 
-    Claude rejects reasoning if the messages before it have changed. Either field may be absent:
+    Claude rejects its own earlier reasoning if the messages before it have changed. The fields
+    record which version of the window the model saw, and how much of the answer is already
+    outdated.
 
-    - `window_version`: the context's version when the model's prompt was read.
-    - `overtaken`: how many of the answer's leading content blocks are already outdated.
-
-    `version` is the context's version after this append. `former` is the previous save of a
-    streaming answer, if any.
+    Args:
+        version: The context's version after this append.
+        former: The answer's previous state, if it is being streamed.
     """
     thinking = None if former is None else former.thinking
     answered, fields = message.window_version, b""
@@ -806,11 +811,11 @@ def _window_version_fields(
 def find_growth(
     meta: ContextMeta, messages: Sequence[PreparedMessage], rows: Mapping[str, IdRow], now_ms: int
 ) -> Growth | None:
-    """Detect an append that continues a streaming message. A client does this by resending the
-    message's id, with new content or with further messages after it.
+    """Detect whether an append continues an answer that is still streaming. Returns None if it does
+    not, or if it is only a retry.
 
-    `rows` holds the stored record of each resent id. The result lists those records, and says which
-    message has changed, if any. Returns None for any other append, including a retry.
+    A client continues an answer by sending it again under the same message id. `rows` has the
+    database row for each id in `messages` that is already stored.
     """
     known = [rows[each.id] for each in messages[: len(rows)] if each.id in rows and each.id]
     # The known messages must come first in the append, and be consecutive on their branch.
@@ -826,8 +831,8 @@ def find_growth(
 
 
 class _Revision(msgspec.Struct):
-    """A partial schema for decoding a stored assistant message. It reads only the fields needed to
-    tell whether the window has changed since the model saw it."""
+    """The fields of a stored answer that tell whether its reasoning can still be sent back to the
+    model. Claude rejects reasoning if earlier messages have changed."""
 
     window_version: int = 0
     overtaken: int = 0
@@ -837,10 +842,10 @@ _revisions = msgspec.json.Decoder(_Revision)
 
 
 def read_thinking(window: Window, own: Sequence[MessageItem], row: IdRow) -> Thinking:
-    """Find the reasoning in a streaming answer that can no longer be sent back to the model.
+    """Find out how much of a streaming answer's reasoning is outdated. Claude rejects its own
+    reasoning once earlier messages have changed, for example through compaction.
 
-    Claude rejects reasoning if the messages before it have changed, as in a compaction. `row`
-    identifies the answer, and `own` is the answer as it appears in `window`.
+    `row` is the answer's database record. `own` holds the answer's entries in `window`, if any.
     """
     if (item := next(iter(own), None)) is None:  # It is blank, or has left the window.
         return Thinking(row.version - 1, None if row.version <= window.rewritten_version else "")
@@ -852,12 +857,11 @@ def read_thinking(window: Window, own: Sequence[MessageItem], row: IdRow) -> Thi
 
 
 def without_message(window: Window, seq: int) -> tuple[Window, bool]:
-    """Copy a window without its newest message, `seq`, so that an updated version can be appended.
+    """Copy a window without the streaming message `seq`, so that the message's next version can be
+    appended.
 
-    Returns `(copy, changed)`. `changed` is true if the removal affected the rest of the window, for
-    example by leaving a tool call without its result.
-
-    The caller must call `window.unload_closed(seq)` immediately before.
+    Returns the copy, and whether the removal changed anything else in the window. Must be called
+    right after `window.unload_closed(seq)`.
     """
     items, unloaded = window.recent, window.unloaded.totals.count
     before = window.count_before(seq) - unloaded

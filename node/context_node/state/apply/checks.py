@@ -1,13 +1,11 @@
 """The checks that a Raft command must pass before it is applied. They raise `ApiError`, and never
 change state.
 
-Some limit the content that cannot be evicted from a window: system messages, pinned messages and
-tool calls that wait for results. Without these limits, one client could make every access to its
-context take seconds.
+Size checks limit the content that compaction cannot remove from a window, such as system messages.
+Without them, a window could grow until every access took seconds.
 
-Others detect stale commands. A context can change while the leader is preparing a command for it,
-so the command lists its assumptions in a `Basis`. If they no longer hold, the command is refused,
-and the leader prepares it again.
+Staleness checks refuse a command if its context changed while the leader was preparing it. The
+leader then prepares the command again.
 """
 
 from collections.abc import Sequence
@@ -111,11 +109,11 @@ def conflict(context: Context, message: str) -> VersionConflict:
 
 
 def check_unevictable(window: Window, command: AppendMessages, *, is_beginning: bool) -> None:
-    """Raise `Unprocessable` if an append would overfill the window with content that cannot be
-    dropped. Such content is the system prompt, pinned messages, and tool calls that await results.
+    """Raise `Unprocessable` if an append would overfill the window with content that compaction
+    cannot drop, such as pinned messages or the system prompt.
 
-    `is_beginning` means that the chat has only system messages so far. New system messages then
-    count as part of the system prompt.
+    `is_beginning` means that the chat has only system messages so far, so further ones extend the
+    system prompt.
     """
     messages = command.messages
     parts = 0
@@ -161,11 +159,10 @@ def model_basis(config: Config) -> Basis:
 
 
 def window_basis(context: Context) -> Basis:
-    """Return a fingerprint that changes when a context's window is compacted or edited, or its
-    model is switched. Merely appending messages does not change it.
+    """Return a fingerprint of a context's window, used to reject updates that were computed from an
+    outdated window.
 
-    An update to the window carries the fingerprint that it was computed from, and is refused if
-    that no longer matches.
+    Compaction, edits and a change of model all alter the fingerprint. Appending messages does not.
     """
     meta = context.meta
     return Basis(
@@ -174,12 +171,8 @@ def window_basis(context: Context) -> Basis:
 
 
 def version_basis(context: Context) -> Basis:
-    """Return a precondition for a Raft command: the context's window must still be exactly as it is
-    now.
-
-    Use it when even an append would invalidate the command, as when the command carries a token
-    count for every message.
-    """
+    """Return a precondition that makes a Raft command fail if the context's window changes at all
+    before the command is applied. Even an appended message counts as a change."""
     return replace(window_basis(context), version=context.meta.version)
 
 

@@ -1,7 +1,6 @@
-"""Applies the Raft command that adds text to a streaming message without resending all of it.
+"""Applies the Raft command that adds text to the end of a streaming message.
 
-Only release 0.2 writes that command, so this module can go when support for 0.2 ends. Some of the
-command's token counts are estimates, which `count_cuts` corrects later.
+Only release 0.2 writes that command, so this module can go when support for 0.2 ends.
 """
 
 from msgspec.structs import replace
@@ -24,12 +23,12 @@ from context_windows.window.items import message_items
 def check_base(
     context: Context, row: IdRow | None, base_version: int, delta_digest: bytes, now_ms: int
 ) -> Appended | None:
-    """Validate a request to add text to a streaming message.
+    """Check that a request may add text to a message that is still streaming.
 
-    Returns None for a valid new request. For a retry, recognized by the request hash
-    `delta_digest`, returns the first attempt's result.
+    Returns None if it may. If the request is a retry, returns the original result instead.
+    `delta_digest` is the request's hash, used to detect retries.
 
-    Raises `ApiError` if the message is missing, is finished, or was not last saved at
+    Raises `ApiError` if the message is missing or finished, or if its version is not
     `base_version`.
     """
     if row is None:
@@ -86,11 +85,8 @@ def grow(state: ShardState, index: int, command: GrowMessage, found: Found) -> C
 
 
 def count_cuts(state: ShardState, command: CountCuts) -> None:
-    """Replace a streaming message's estimated token counts with exact ones.
-
-    These are the counts for truncated versions of the message, which compaction needs in order to
-    shorten it.
-    """
+    """Store how many tokens a streamed message would have if it were truncated to fit a window.
+    These exact counts replace the estimates made while the message was growing."""
     context = state.existing(command)
     meta, window = context.meta, context.window
     opened = meta.open_message(meta.open_seq)

@@ -1,11 +1,10 @@
-"""Erases one message of a context, along with its summaries and any excerpts that recall has made
-of it. Saved earlier windows are cleaned too.
+"""Erases one message from a context's history, and from its current and past windows.
 
-When a summary is removed, the window is refilled as far as the budget allows: first with older,
-unaffected summaries, then with original messages, newest first.
+Any summary or quotation of the message is removed too. The gap that a summary leaves is filled with
+older summaries and original messages, as far as the token budget allows.
 
-The caller must flush pending changes to the database both before and directly after an erasure,
-which works on the stored rows. See docs/design/erasure.md.
+An erasure works directly on the database, so the caller must write out buffered changes both before
+and right after it. See docs/design/erasure.md.
 """
 
 from collections.abc import Iterator, Sequence
@@ -75,9 +74,11 @@ class Derived(Protocol):
 
 
 class ErasureScope(NamedTuple):
-    """Says which messages must change when one is erased: the message itself (`seq`), and any
-    answers that may repeat its text because the model provider embedded a summary of the chat in
-    them."""
+    """The messages that are affected by erasing message `seq`.
+
+    Some model providers embed a summary of the chat in their answers. Such a summary could repeat
+    the erased text, so those answers are affected too.
+    """
 
     seq: int
     provider_summaries: tuple[int, ...]
@@ -97,16 +98,19 @@ class ErasureScope(NamedTuple):
 
     @property
     def seqs(self) -> tuple[int, ...]:
-        """The seqs of all messages that this erasure changes, starting with the erased one.
+        """The seqs of all messages that this erasure changes.
 
-        Some providers embed a summary of the chat in an answer. Such answers are included, because
-        the summary could repeat the erased text.
+        The erased message comes first. The rest are answers in which the model's provider included
+        a summary of the chat, which could repeat the erased text.
         """
         return self.seq, *[at for at in self.provider_summaries if at != self.seq]
 
     def on(self, branch: Branch) -> "ErasureScope | None":
-        """Return a copy of this erasure that lists only the affected messages on `branch`, one
-        version of an edited chat. Returns None if the erased message itself is not on it."""
+        """Narrow the set of messages that an erasure affects to those on `branch`. Return None if
+        the erased message is not on that branch.
+
+        A chat gets a new branch when a message is edited or regenerated.
+        """
         if self.seq not in branch:
             return None
         return ErasureScope(
@@ -126,11 +130,11 @@ class ErasureScope(NamedTuple):
 
 
 def redacted_extents(extents: Sequence[Extent], scope: ErasureScope) -> list[Extent]:
-    """Return a saved window's entries (`extents`) without the summaries and quotes that could
-    reveal an erased message.
+    """Return a saved window's contents (`extents`) without any summaries or recalled text that
+    could reveal an erased message.
 
-    The entry for the erased message itself is kept, because it is skipped whenever the window is
-    read.
+    A reference to the message's seq may remain. That is harmless, because reads skip erased
+    messages.
     """
     return _without_derived(extents, scope, _holds_any(extents, scope.provider_summaries))
 
@@ -138,11 +142,11 @@ def redacted_extents(extents: Sequence[Extent], scope: ErasureScope) -> list[Ext
 def _without_derived(
     extents: Sequence[Extent], scope: ErasureScope, is_discounted: bool
 ) -> list[Extent]:
-    """Return a window's entries (`extents`) without those that may repeat an erased message's text,
-    such as summaries.
+    """Return a window's contents (`extents`) without anything that may repeat an erased message,
+    such as a summary of it.
 
-    Set `is_discounted` when erasing a summary that the model provider wrote. Messages behind such a
-    summary count as zero tokens, so their real counts must be restored.
+    Set `is_discounted` if the model provider's own summary of the chat is being erased too. The
+    messages that it replaced then count towards the token budget again.
     """
     kept: list[Extent] = []
     for extent in extents:
@@ -167,7 +171,8 @@ def _without_derived(
 
 
 def uncovered(extents: Sequence[Extent], scope: ErasureScope) -> list[Range]:
-    """Return the sorted seq ranges that a window no longer summarizes after messages are erased.
+    """Return the gaps that an erasure leaves in a window by removing summaries, as sorted seq
+    ranges.
 
     For example, erasing message 5 also removes a summary of messages 1 to 20, so the result is
     `[(1, 20)]`. `extents` is the window's content before the erasure.
@@ -208,9 +213,9 @@ def redacted_window(
 ) -> list[Item]:
     """Return a context's window as it should be after the message `scope.seq` is erased.
 
-    The message is removed, along with any summary of it. The freed space is filled with older
-    messages from the database (`rows`) or the archive (`archived`). If these were stored for a
-    different model, the caller must recount their tokens.
+    The message is removed, along with any summary of it. Older messages from the database (`rows`)
+    or the archive (`archived`) fill the freed space. If the chat has switched models, the caller
+    must recount their tokens.
     """
     history = _History(context, scope, rows, archived)
     old = context.window.items
@@ -258,18 +263,19 @@ def uncounted(context: Context, items: Sequence[Item]) -> list[Item]:
 
 
 def _count_key(item: Item) -> tuple[object, ...]:
-    """Identify a message or summary together with its token count. Comparing these keys with the
-    current window's shows which items may need their tokens counted again."""
+    """Return a key for checking whether a message or summary is already in the window with the same
+    token count. If so, it need not be counted again."""
     return type(item), item.seq, item.tokens, item.origin if type(item) is SummaryItem else None
 
 
 def past_records(
     context: Context, rows: StoredRows, first: int = 0, last: int | None = None
 ) -> Iterator[tuple[int, int, RewriteRecord]]:
-    """Yield up to `REWRITES_MAX` saved snapshots of a context's window, newest first.
+    """Yield snapshots of a context's past windows, newest first, as `(window version, seq of its
+    last message, snapshot)`.
 
-    Each result is (the context's version at the time, seq of the chat's last message at the time,
-    snapshot). Only versions from `first` through `last` are included.
+    `first` and `last` are inclusive bounds on the version. At most `REWRITES_MAX` snapshots are
+    read.
     """
     head, last = 0, context.meta.version if last is None else last
     for version, encoded in reversed(rows.rewrites(context.ordinal, first, last)):
@@ -300,8 +306,8 @@ class _History:
     archived: Sequence[StoredMessage]
 
     def read(self, ranges: list[Range]) -> list[StoredMessage]:
-        """Return the messages in these seq ranges, oldest first. A message that exists only in the
-        Postgres archive is skipped unless it was fetched beforehand."""
+        """Return the messages in these seq ranges, oldest first. This never queries the Postgres
+        archive, so any messages needed from there must already be in `self.archived`."""
         stored = self.rows.messages(self.context.ordinal, ranges)
         found = {row[0]: self.scope.redacted(StoredMessage(*row)) for row in stored}
         for each in self.archived:
@@ -324,8 +330,8 @@ class _History:
 def _earlier_summaries(context: Context, scope: ErasureScope, rows: StoredRows) -> list[Item]:
     """Find older summaries to fall back on when a message is erased.
 
-    Any summary that includes the message must leave the window. Earlier versions of the window may
-    have summaries that fill part of the gap without including it. The newest are preferred.
+    For example, erasing message 80 removes a summary of messages 1 to 100 from the window. An older
+    summary of 1 to 50 is still safe to use.
     """
     lost = [
         each for each in context.window_extents() if type(each) is Summary and scope.reaches(each)
@@ -358,11 +364,10 @@ def _has_system_summary(items: Sequence[Item]) -> bool:
 
 
 def _fitting(items: Iterator[Item], room: int, plan: Plan, needs_one: bool) -> list[Item]:
-    """Return as many leading `items` as fit in `room` tokens and the window's other size limits.
-    They refill a window after an erasure.
+    """Take messages from `items` until `room` tokens are used up, to refill a window after an
+    erasure.
 
-    Set `needs_one` if the window would otherwise be empty. At least one message that a model can
-    respond to is then taken, even if it does not fit.
+    With `needs_one`, go over the limit if necessary to get one message that a model can respond to.
     """
     taken: list[Item] = []
     size = 0
@@ -451,11 +456,11 @@ def _erase_past(
     scope: ErasureScope,
     rows: StoredRows,
 ) -> None:
-    """Remove the traces of an erased message from the context's saved earlier windows, which may
-    have summarized or quoted it.
+    """Remove summaries and quotes of an erased message from the stored history of a context's
+    windows.
 
-    Also wipe the hashes of the requests that contained the message. They are stored to recognize
-    retries, but would let someone confirm a guess at its text.
+    Also wipe the request hashes that are kept to detect retries, if the request contained the
+    message. Someone could use such a hash to confirm a guess at the erased text.
     """
     versions: set[int] = set()  # of the rewrites that gave an erased summary
     records = past_records(context, rows, command.first_version, command.last_version)
@@ -477,14 +482,13 @@ def _erase_past(
 def _had_text(
     result: CommandResult, scope: ErasureScope, versions: set[int], *, was_patched: bool
 ) -> bool:
-    """Return whether an earlier request may have contained text that is now being erased.
-
-    Requests are hashed to detect retries. A hash of erased text must be wiped too.
+    """Return whether an earlier request may have contained text that is now being erased. If so,
+    the request's hash, which is stored to detect retries, must be wiped too.
 
     Args:
         result: What the earlier request returned.
         scope: The messages being erased.
-        versions: The context's version after each summary of those messages.
+        versions: The window versions that were created by summarizing those messages.
         was_patched: Whether those messages' metadata was ever edited.
     """
     match result:
@@ -529,10 +533,10 @@ def _rewrite_window(
 
 
 def _counted(context: Context, items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
-    """Return a window's entries with token counts for the context's current model.
+    """Return a window's messages and summaries (`items`) with up-to-date token counts.
 
-    Counts made for an earlier model are replaced with those in `recounts`. Where a new count is
-    missing, an upper bound is used.
+    Counts go stale when a chat switches models. The new ones come from `recounts`, and any that are
+    missing are estimated on the high side.
     """
     known = by_item(recounts)
     # If the leader sent no count, use an upper bound, so that the erasure need not be retried.

@@ -38,8 +38,8 @@ def apply_file_command(state: ShardState, command: FileCommand) -> CommandOutcom
 
 
 def end_upload(state: ShardState, name: bytes) -> Event | None:
-    """Stop tracking the upload `name` of a file or context, and delete any uploaded data that ended
-    up unused. Returns a `discarded` event if anything was deleted, otherwise None."""
+    """End the upload called `name`, and delete any of its data that no context uses. Returns a
+    `discarded` event if anything was deleted, otherwise None."""
     upload = state.uploads.pop(name, None)
     if upload is None:
         return None

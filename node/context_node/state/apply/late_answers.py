@@ -1,8 +1,7 @@
 """Decides where in the window an answer belongs if it arrives after the user's next question.
 
-Suppose that a user sends A and then B, and only then does the answer to A arrive. The answer says
-which version of the window the model was given, so we know that the model has not seen B. The
-window therefore becomes: A, the answer, B. The chat's history keeps the order of arrival.
+Suppose that a user sends B while the model is still answering A. The history stores the order of
+arrival: A, B, answer. But the model had not seen B, so the window shows: A, answer, B.
 """
 
 import msgspec
@@ -25,11 +24,11 @@ def unread_question(meta: ContextMeta, window_version: int) -> int:
 
 
 def later_question(context: Context, window_version: int, first_seq: int) -> int:
-    """Return the seq of a user message that arrived while the model was still answering the
-    previous one, or 0. The window must show the answer before that message.
+    """Check whether the user asked a second question while the model was answering the first.
+    Returns the second question's seq, so that the answer can be placed before it, or else 0.
 
     Args:
-        window_version: The version of the window that the model was given.
+        window_version: Identifies the window that the model was given.
         first_seq: The seq of the first message now being appended.
     """
     meta, window = context.meta, context.window

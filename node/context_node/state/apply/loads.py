@@ -1,14 +1,12 @@
-"""Copies whole contexts into a shard: from a backup, from the archive, or from another context (a
-fork).
+"""Copies whole contexts into a shard, to restore them or to duplicate a chat.
 
-The database rows arrive in numbered batches, one per Raft log entry. These rules hold:
+Their database rows arrive in numbered batches, one per Raft log entry. These rules hold:
 
 - Each batch is applied once and in order. A refused command changes nothing.
-- A replica writes the rows to its database before it applies a command that reads them. Otherwise
-  replicas could diverge (promise W5 in docs/promises.md).
-- Clients never see an incomplete copy. While a backup is restored, the shard refuses their
-  requests. Other copies stay invisible until the `FinishLoad` command.
-- Clients never see an erased message, even if the copy's source still contained it.
+- Rows are written to the database before any command reads them. Otherwise replicas
+  could diverge (promise W5 in docs/promises.md).
+- Clients never see an incomplete copy.
+- An erased message stays erased, even if a backup still contains it.
 """
 
 import dataclasses
@@ -94,11 +92,11 @@ def load_rows(state: ShardState, command: LoadRows) -> None:
 
 
 def waiting_load(state: ShardState, part: LoadPart, start: Upload | None) -> Upload | None:
-    """Find or begin the multi-part upload by which a context is being restored or copied.
+    """Return the upload that `part` belongs to, or None if the part was already received.
 
-    Returns the upload that `part` continues, or a copy of `start` for the first part. Returns None
-    for a duplicate part. Raises `Stale` if the upload was interrupted, and `Unprocessable` if a
-    part was skipped.
+    A context that is restored or copied arrives in numbered parts. Part 1 begins a new upload, with
+    `start` as its initial state. Raises `Stale` if the upload was interrupted, and `Unprocessable`
+    if a part was skipped.
     """
     load = state.uploads.get(part.name.encode())
     if load is None:
@@ -158,8 +156,8 @@ def exists(context_id: str) -> ContextExists:
 
 
 def _check_policy(state: ShardState, config: Config) -> None:
-    """Check that this shard has received the policy that `config` refers to, including the token
-    count of its instructions. Raises `Unavailable` if not."""
+    """Raise `Unavailable` if this shard cannot use the policy named in `config` yet. The shard
+    needs a copy of the policy, and a token count for the policy's system prompt."""
     if (ref := config.policy.ref) is not None and ref not in state.policies:
         raise Unavailable(
             f"The policy {ref!r} has not reached this shard yet; try again shortly.",
@@ -170,10 +168,9 @@ def _check_policy(state: ShardState, config: Config) -> None:
 
 
 def _hand_over(state: ShardState, load: Upload, end: ContextEnd, config: Config) -> None:
-    """Make a restored or forked context the owner of the rows and files that were copied for it.
+    """Finish restoring or copying a context by making its uploaded rows and files permanent.
 
-    Until now they were temporary data of the copy operation, `load`, which is reset here for its
-    next context.
+    `load` tracks the upload, and is reset so that it can receive the next context.
     """
     files = state.changes.files
     for digest, file in end.files:
@@ -207,7 +204,7 @@ def _finish_restored(
     """Finish restoring a context from the archive.
 
     The archive may still hold messages that a user had erased, so this erases them again. Returns
-    an event that tells subscribers of the last such erasure, or None if there was none.
+    an event for the chat's subscribers, or None if nothing was erased.
     """
     meta, event = context.meta, None
     for opened in meta.opened:
@@ -254,8 +251,8 @@ def _rebuild(state: ShardState, context: Context, rules: Rules, rows: StoredRows
 
 
 def begin_restore(state: ShardState, index: int, command: BeginRestore) -> None:
-    """Close the shard to clients in order to restore a backup. Raises `Unprocessable` if the shard
-    is no longer empty, or another restore is running."""
+    """Close the shard to clients while a backup is restored into it. Raises `Unprocessable` if the
+    shard is not empty, or another restore is running."""
     if state.restore.backup == command.backup:
         return
     if command.backup == CANCELLED:

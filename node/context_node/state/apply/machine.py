@@ -1,13 +1,14 @@
 """The Raft state machine of a shard, which applies commands in log order.
 
-The caller handles storage. Before a command, it loads the contexts, idempotency key and message ids
-that the command refers to. Afterwards, it saves `Machine.changes`.
+The caller handles storage. It loads the data that a command needs, and saves `Machine.changes`
+afterwards.
 
 The state machine guarantees that:
 
 - The same log produces the same stored bytes on every replica.
 - An invalid command returns an error instead of raising one.
-- A command adds at most 1 to a context's version, or 2 if it both switches branches and appends.
+- A command raises a context's version number by at most 1. One that rewinds the chat
+  and then appends, as an edit does, may raise it by 2.
 """
 
 from collections.abc import Sequence

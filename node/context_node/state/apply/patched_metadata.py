@@ -1,7 +1,6 @@
 """Applies edits to the metadata of stored messages, such as a user's feedback on an answer.
 
-Such an edit increments the context's general change counter (`revision`). It does not affect the
-window, the window's version, or the context's timestamps.
+These edits do not affect the context's window or timestamps.
 """
 
 from collections.abc import Iterable

@@ -1,7 +1,7 @@
-"""Pins messages so that they stay in the window, and brings dropped messages back into it.
+"""Pins messages so that compaction keeps them in the window.
 
-Pinning a dropped message brings it back. A dropped tool call also comes back when its result
-arrives. A call and its results always return together, as one *unit*.
+This module also brings back messages that compaction has already dropped. That happens when a
+client pins one, or sends the result of a dropped tool call.
 """
 
 from collections.abc import Container, Iterable, Sequence
@@ -71,10 +71,10 @@ def check_may_pin(meta: ContextMeta, seq: int) -> None:
 def _with_pinned_unit(
     items: Sequence[Item], seq: int, restored: Sequence[StoredMessage]
 ) -> list[Item]:
-    """Return a window's `items` with the dropped message `seq` put back and pinned, so that
-    compaction keeps it.
+    """Put the dropped message `seq` back into a window, and pin it so that it stays. Returns the
+    window's new items.
 
-    `restored` holds the messages to insert: that one, and its matching tool calls or results.
+    `restored` holds the message, along with any tool calls or results that belong to it.
     """
     if not any(each.seq == seq for each in restored):
         raise Stale(f"Message {seq} has just left the window.")
@@ -99,11 +99,10 @@ def _has_parts(message: StoredMessage) -> bool:
 
 
 def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> list[StoredMessage]:
-    """Return message `seq` from `rows` together with its matching tool calls or results, because
-    providers reject one without the other.
+    """Return message `seq` from `rows`, together with its matching tool calls or results. Providers
+    reject a call without its result, and vice versa.
 
-    If the message has several tool calls, `call_id` can select just one. If no model could accept
-    the message, it is returned alone with all its content marked as `skipped`.
+    If the message has several tool calls, `call_id` can select just one.
     """
     by_seq = {row.seq: row for row in rows}
     members = unit_items(map(restored_item, rows), seq, call_id)
@@ -127,11 +126,13 @@ def newest_callers(rows: Iterable[StoredMessage], call_ids: Container[str]) -> d
 def with_unit(
     items: Sequence[Item], restored: Sequence[StoredMessage], pinned_seq: int = 0
 ) -> list[Item] | None:
-    """Return the window's `items` with a dropped message put back. `restored` holds that message,
-    and the tool calls and results that must accompany it. Pass its seq as `pinned_seq` to keep it
-    from being dropped again.
+    """Put a dropped message back into a window, and return the window's new entries. Returns None
+    if that would make tool call ids clash.
 
-    Returns None if the tool call ids would clash with others in the window.
+    Args:
+        items: The window's current entries.
+        restored: The message, with any tool calls and results that belong to it.
+        pinned_seq: The message's seq, if it must not be dropped again.
     """
     rows = filter(_has_parts, restored)
     unit = [edited(restored_item(row), skipped=row.skipped) for row in rows]

@@ -1,8 +1,8 @@
-"""Quotes relevant old messages in the window when a user asks a question. This is called *recall*.
+"""The last step of recall: adds old messages that match a user's new question to the window.
 
-The shard's leader searches the history first, and attaches the matches to the append command. This
-module picks which of them to quote. That cannot be done earlier, because it depends on which
-messages the append pushes out of the window.
+The shard's leader has already searched the history, and sends the matches along with the question.
+This module chooses among them while the question is appended. Only then is it known which messages
+are still in the window.
 """
 
 from collections.abc import Sequence, Set
@@ -38,8 +38,8 @@ PROFILE_DIVISOR = 3
 tokens."""
 
 SURE_DIVISOR = 4
-"""Recalled messages may push recent messages out of a window, but only to fill `1 / SURE_DIVISOR`
-of its available tokens. Beyond that, they get only unused space."""
+"""Recall may take up to `1 / SURE_DIVISOR` of a window's available tokens, even if recent messages
+must be dropped to make room. It can take more only if the space is free."""
 
 
 def question_position(messages: Sequence[PreparedMessage]) -> int | None:
@@ -62,8 +62,11 @@ def question_position(messages: Sequence[PreparedMessage]) -> int | None:
 
 
 def is_worth_a_block(best_outside: float, best_inside: float, ratio: float) -> bool:
-    """Return whether recalling old messages is worthwhile for a user's question. It is if the best
-    search score outside the window exceeds `ratio` times the best score inside it."""
+    """Return whether recall has found a match good enough to add to the window.
+
+    The arguments are the best search scores among the messages outside and inside the window, and
+    the factor by which the outside score must win.
+    """
     return best_outside > ratio * best_inside
 
 

@@ -42,11 +42,11 @@ def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]
 
 
 def recounted_item(item: Item, recounts: list[Recount]) -> Item:
-    """Return a window's message or summary with its token counts replaced, for example after a
-    change of model.
+    """Return a window's message or summary with the new token counts in `recounts[0]`, for example
+    after a change of model.
 
-    The new counts come from `recounts[0]`. For a summary, that entry is also popped from the list,
-    because the next entry may belong to another summary with the same seq.
+    Several summaries can share one `recounts` list, so each summary removes the entry that it has
+    used.
     """
     if recounts and type(item) is ListItem:
         return list_item(recounted_entries(item.entries, recounts.pop(0).counts))
@@ -71,11 +71,10 @@ def upper_bound(item: Item) -> Recount:
 
 
 def recounted_entries(entries: Sequence[ListEntry], counts: Sequence[int]) -> tuple[ListEntry, ...]:
-    """Return `entries` with new token counts. Entries are key-value pairs, such as an order id,
-    that a window keeps from dropped messages.
+    """Return `entries` with new token counts.
 
-    `counts` has two numbers per entry: the tokens of its key, then of its value. If the lengths do
-    not match, upper bounds are used instead.
+    An entry is a detail, such as `order_id: 123`, that stays in the window after its message is
+    dropped. `counts` has two numbers per entry: the tokens of its key, then of its value.
     """
     if len(counts) != 2 * len(entries):
         counts = [cost for each in entries for cost in count_pair(each.key, each.value)]

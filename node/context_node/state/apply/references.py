@@ -1,13 +1,9 @@
-"""Keeps Raft log entries small when a command puts many old messages back into a window.
+"""Keeps Raft log entries small by leaving out message bodies that the replicas already have. This
+matters when a command puts many old messages back into a window.
 
-The leader strips the messages' bodies from the command, and each replica reads them from its own
-database:
-
-    data = encode_command(by_reference(command, context))
-    ...
-    command = with_messages(command, list(referred(command, context, rows)))
-
-If the messages are erased or moved to the archive in between, the command is refused as stale.
+The leader strips the bodies with `by_reference`. Each replica reads them from its own database with
+`referred`, and puts them back with `with_messages`. If a message has meanwhile been erased or moved
+to the archive, the command is refused.
 """
 
 from collections.abc import Iterator, Sequence
@@ -41,12 +37,8 @@ def has_references(command: Command) -> bool:
 
 
 def by_reference(command: AnyReturning, context: Context | None) -> AnyReturning:
-    """Shrink a large Raft command by replacing the stored messages in it with references.
-
-    Some commands, such as rebuilding a window, carry old messages that each replica can read from
-    its own database instead. Messages that are only in the archive, or may still change, stay in
-    the command.
-    """
+    """Shrink a large Raft command by leaving out the content of messages that every replica already
+    stores. Each replica reads those messages from its own database instead."""
     messages = returning(command)
     if sum([len(message.body) for message in messages]) <= CARRIED_BYTES_MAX:
         return command
@@ -65,11 +57,10 @@ def by_reference(command: AnyReturning, context: Context | None) -> AnyReturning
 
 
 def referred(command: Returning, context: Context, rows: Rows) -> Iterator[StoredMessage]:
-    """Yield the full stored messages that a Raft command needs to rebuild a window. Yields nothing
-    if the context has changed in a way that invalidates the command.
+    """Yield the stored messages that a Raft command refers to, using `rows` to load their content
+    from the database. Yields nothing if the command is outdated.
 
-    The command may give only a message's seq. Its content is then read from the database with
-    `rows`, so flush pending writes first. Raises `RowsGone` if it is not there.
+    Flush pending writes first. Raises `RowsGone` if a message is not in the database.
     """
     assert command.basis is not None
     try:
@@ -86,11 +77,10 @@ def referred(command: Returning, context: Context, rows: Rows) -> Iterator[Store
 
 
 def with_messages(command: AnyReturning, messages: Sequence[StoredMessage]) -> AnyReturning:
-    """Return a copy of a command that rebuilds a window, with its list of messages replaced by
-    `messages`.
+    """Return a copy of `command` that carries `messages` instead of its own.
 
-    This is used to strip the messages' bodies before the command enters the Raft log, and to fill
-    them in again afterwards.
+    This is used to keep the Raft log small. Messages that are already stored are logged without
+    their bodies, which are filled in again later.
     """
     if isinstance(command, RebuildWindow):
         return replace(command, messages=tuple(messages))

@@ -71,8 +71,11 @@ from context_windows.window.window import Window, joined
 
 
 def replace_messages(state: ShardState, context: Context, command: RewriteWindow) -> CommandOutcome:
-    """Replace some or all of a window's messages with others, such as a summary. If a client
-    removes messages without replacing them, they are also hidden from recall."""
+    """Replace some or all of a window's messages with others, such as a summary.
+
+    If a client sends an empty replacement, the messages leave the window and recall will not bring
+    them back.
+    """
     version = context.meta.version + 1
     if (covers := command.covers) is not None:
         items = _replaced_range(context, command, covers, version)
@@ -137,11 +140,11 @@ def rebuild(state: ShardState, context: Context, command: RebuildWindow) -> Comm
 def finish_rewrite(
     state: ShardState, context: Context, outcome: Outcome, reason: str, *, is_trimmed: bool = False
 ) -> CommandOutcome:
-    """Record an edited window as a new version of its context. Return the response for the client
-    and the event for subscribers.
+    """Finish an edit to a window by saving the result as a new version. Return the client's
+    response and the event for subscribers.
 
-    `reason` names the edit, such as "pin". Set `is_trimmed` if messages were left out for lack of
-    room.
+    `reason` is the name of the operation that made the edit. Set `is_trimmed` if it dropped
+    messages for lack of room.
     """
     context.meta.version += 1
     state.note_rewrite(context, outcome, reason, is_trimmed=is_trimmed)
@@ -317,14 +320,11 @@ def _replaced_whole(
 
 
 def _waiting_units(context: Context, links: Links, summaries: Sequence[Item]) -> set[int]:
-    """Find the unfinished messages that must stay when a client replaces the whole window with
-    `summaries`.
+    """Find the messages that must stay when a client replaces the whole window with `summaries`: a
+    streaming answer, and tool calls that await results.
 
-    These are a streaming answer and any tool calls that await results. A call is exempt if
-    `summaries` contains a copy of it.
-
-    `links` groups the messages that belong together, such as a call and its results. Returns the
-    Python `id()` of each group to keep.
+    Related messages, such as a call and its results, form a group in `links`. Returns the Python
+    `id()` of each group to keep.
     """
     items = context.window.items
     given = {part.call_id for item in summaries for part in item.parts if opens_call(part)}
@@ -442,12 +442,11 @@ def check_result(context: Context, items: Sequence[Item], *, may_evict: bool = F
 
 
 def _check_provider_summary(before: Sequence[Item], after: Sequence[Item]) -> None:
-    """Refuse a window edit that removes a provider's summary but keeps the messages that it covers.
-    Raises `Unprocessable`.
+    """Raise `Unprocessable` if a window edit removes a summary written by the model's provider, but
+    keeps the summarized messages.
 
-    Some model providers put a summary of the earlier messages into an answer. We then count those
-    messages as zero tokens. Without the summary they would take up room again, and the window could
-    exceed its budget.
+    While such a summary is present, the messages before it cost no tokens. Removing only the
+    summary could push the window over its budget.
     """
     found = find_provider_summary(before)
     if found is None or find_provider_summary(after) is not None:
@@ -478,8 +477,8 @@ def rebuilt(
 ) -> Window:
     """Rebuild a context's window from its history, and fit it to the budget.
 
-    `messages` is the history up to `through_seq`. Later messages are carried over from the current
-    window. So is anything that must always stay, such as the system prompt and pinned messages.
+    `messages` supplies the history up to `through_seq`. The current window supplies the newer
+    messages and the system prompt.
     """
     items = without_blocks(context.window.items)
     fresh = {restored.seq for restored in messages}

@@ -1,9 +1,8 @@
-"""Applies the Raft command that switches a chat to another branch, for example from a regenerated
-answer back to the original.
+"""Replaces a chat's window with one that the shard's leader has prepared.
 
-The old window has messages of the wrong branch, so it is replaced by one that the shard's leader
-has prepared. The same code replaces the window when messages are hidden or unhidden, or the
-context's settings change.
+This is needed when the chat switches to another version of its history (a branch), for example from
+a regenerated answer back to the original. It is also used for other changes, such as a new token
+budget.
 """
 
 import dataclasses
@@ -67,13 +66,13 @@ def switch_branch(state: ShardState, context: Context, command: SwitchBranch) ->
 def prepare_switch(
     state: ShardState, context: Context, head: NewHead, rules: Rules, hiding: Hiding | None = None
 ) -> Switch | None:
-    """Compute the window that a chat would have after switching branches, as when a user goes back
-    to an earlier version of an answer. The context is not modified.
+    """Compute the window for another version (branch) of a chat, such as the one before an edit.
+    The context is not modified. Returns None if nothing would change.
 
-    `head` names the target branch and carries the messages that its window needs. `hiding`
-    optionally changes which messages are hidden from the model.
-
-    Returns None if nothing would change. Raises `Stale` if `head` lacks a needed message.
+    Args:
+        head: The target branch, with the messages for its window. Raises `Stale` if one
+            is missing.
+        hiding: Which messages to hide from the model, if that changes too.
     """
     if head.seq == context.meta.head_seq and hiding is None:
         return None
@@ -83,17 +82,16 @@ def prepare_switch(
 def head_window(
     context: Context, head: NewHead, hiding: Hiding | None = None, *, is_recounted: bool = False
 ) -> Window:
-    """Build the window for a chat that switches to another branch of its history, for example after
-    a user edits a question.
+    """Build a chat's new window when it switches to another branch of its history, as after a user
+    edits a question.
 
     Args:
-        head: Describes the new window, and supplies messages that the current one lacks.
+        head: The layout of the new window, and the messages fetched for it.
         hiding: Which messages to hide from the model, or None for no change.
-        is_recounted: Whether the chat also changes its model. Text recalled from other
-            chats is then dropped.
+        is_recounted: Whether the chat changes its model at the same time.
 
     Raises:
-        Stale: A required message is neither in `head` nor in the current window.
+        Stale: `head` is out of date, and lacks a message that the window needs.
     """
     messages = whole_messages(context.window.items)
     messages.update((each.seq, (each.body, recent_info(each.info))) for each in head.messages)
@@ -121,8 +119,8 @@ def compacted_switch(
     rules: Rules,
     hiding: Hiding | None = None,
 ) -> Switch:
-    """Prepare to switch to another branch of an edited chat, by compacting that branch's `window`
-    to fit the budget.
+    """Compact `window` to fit the budget, in preparation for making it the context's new window,
+    for example after a user edits a message.
 
     The context is unchanged until the result is passed to `carry_out_switch`.
     """
@@ -217,12 +215,15 @@ def told_ranges(items: Iterable[Item]) -> list[Range]:
 
 
 def _with_own_summaries(extents: Iterable[Extent], base_version: int, version: int) -> list[Extent]:
-    """Return a window's entries, with the summaries made after context version `base_version`
-    relabelled as made at `version`.
+    """Return a window's entries with its recent summaries marked as new, so that their text is
+    saved again.
 
-    The relabelling causes their text to be saved again. This is needed when a chat switches to
-    another branch, such as a regenerated answer. A later copy of only that branch would otherwise
-    lack the text.
+    Editing a message starts a new branch of the chat. A branch can be copied on its own, so it must
+    not rely on text saved with another branch.
+
+    Args:
+        base_version: Summaries made after this context version count as recent.
+        version: The context version to mark them with.
     """
     positions = count()
     return [

@@ -29,11 +29,8 @@ SCOPES_MAX = 256
 
 
 def share(state: ShardState, command: ShareContext) -> None:
-    """Record that recall may copy this context's messages into the user's other chats. A later
-    erasure then knows to look for such copies.
-
-    The context's revision and timestamps do not change.
-    """
+    """Record that recall may copy this context's messages into the user's other chats. If a message
+    is later erased, this record tells the node to look for copies."""
     context = state.existing(command)
     sharing = context.meta.sharing
     if command.scope not in sharing.shared_in and command.scope.has(context.meta.metadata):
@@ -59,11 +56,10 @@ def withhold(state: ShardState, command: WithholdMessages) -> None:
 
 
 class SharedState(NamedTuple):
-    """The properties of a chat that decide which of its messages recall may quote in the user's
-    other chats.
+    """The properties of a chat that control what recall may copy from it into other chats.
 
-    They are compared before and after a write, to detect that text quoted earlier is no longer
-    allowed.
+    Comparing them before and after a write shows whether existing copies must be removed, for
+    example because a message was erased.
     """
 
     status: int
@@ -74,11 +70,11 @@ class SharedState(NamedTuple):
 
 
 def shared_state(context: Context | None) -> SharedState | None:
-    """Capture the state that determines which of this chat's messages other chats may recall.
-    Comparing it before and after a write shows whether recalled text must be removed from their
-    windows.
+    """Return a snapshot of what this chat shares with the user's other chats through recall, or
+    None if it has never shared anything.
 
-    Returns None if this chat was never shared with others.
+    Compare the snapshots before and after a write, such as an erasure. If they differ, other chats
+    may hold copied text that must now be removed.
     """
     if context is None or not (scopes := (meta := context.meta).sharing.shared_in):
         return None
@@ -90,11 +86,11 @@ def shared_state(context: Context | None) -> SharedState | None:
 
 
 def note_withdrawal(state: ShardState, index: int, context: Context, before: SharedState) -> None:
-    """Schedule the removal of text that other chats have recalled from this one, if a command has
-    made that necessary, for example by erasing a message.
+    """Schedule a cleanup of other chats if a Raft command has erased or hidden messages in this
+    one. Recall may have copied those messages into the other chats' windows.
 
-    Call this after applying the command at Raft log `index`. `before` is what
-    `shared_state(context)` returned before the command.
+    Call this after applying the command at log `index`. Pass `shared_state(context)` from before
+    the command as `before`.
     """
     meta, now = context.meta, shared_state(context)
     assert now is not None
@@ -124,11 +120,11 @@ def begin_withdrawal(state: ShardState, index: int, command: BeginWithdrawal) ->
 
 
 def check_not_withdrawn(state: ShardState, context: Context, shared: Shared) -> None:
-    """Check that text recalled from the user's other chats (`shared`) may still be added to this
-    context's window.
+    """Raise `Stale` if search results from the user's other chats (`shared`) may no longer be added
+    to this context's window.
 
-    Raises `Stale` if the search that found the text is out of date. That happens if messages have
-    since been erased or hidden, or if this context has lost access to those chats.
+    This happens if messages were erased or hidden during the search, or if the context lost access
+    to those chats.
     """
     index = state.withdrawn_indexes.get(_key(shared.scope), state.withdrawn_index)
     if shared.searched_index < index or not state.recalls_in(context.meta, shared.scope):
@@ -140,10 +136,10 @@ def _key(scope: RecallScope) -> int:
 
 
 def withdraw_quotes(state: ShardState, command: WithdrawQuotes) -> Event | None:
-    """Remove the excerpts of certain other chats (`command.sources`) from a context's window.
+    """Remove text that recall has copied into a context's window, for example because the original
+    was erased. `command.sources` names the chats that the text came from.
 
-    Recall adds such excerpts, and they must go when, for example, the original text is erased.
-    Their removal does not count as activity, so an idle context still expires on time.
+    Returns an event for subscribers, or None if the window had no such text.
     """
     context, gone = state.existing(command), set(command.sources)
     items = context.window.items

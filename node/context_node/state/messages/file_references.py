@@ -1,8 +1,8 @@
-"""Lets clients refer to an attached file by a path, `/v1/contexts/{id}/files/{sha256}`, instead of
-transferring its content.
+"""Lets clients refer to an attached file by a URL path, `/v1/contexts/{id}/files/{sha256}`, instead
+of transferring its content.
 
-A stored message has a placeholder (a *stub*) for each file. This module converts between those
-placeholders and paths. Paths are recognised only in fields meant for files, never in ordinary text.
+Files are stored apart from their messages, which keep only a placeholder, or *stub*. This module
+converts stubs to URL paths and back. A path in a message's ordinary text is left alone.
 """
 
 import re
@@ -26,12 +26,15 @@ _REFERENCE = re.compile(r"/v1/contexts/[^/\s]{1,768}/files/([0-9a-f]{64})")
 
 
 def for_clients(json: bytes, keys: Container[str], references_to: str | None = None) -> bytes:
-    """Prepare stored messages' JSON for a client, by removing the secret `file_key` fields whose
-    values are in `keys`.
+    """Prepare stored messages' JSON for sending to a client.
 
-    The JSON has a placeholder for each attached file. To turn placeholders into download paths,
-    pass the context's id as `references_to`. If the result still has placeholders, the caller must
-    fill in the files' content.
+    Stored messages have placeholders instead of attached files. The caller must replace any
+    placeholders left in the result with the files' content.
+
+    Args:
+        keys: The secret strings that mark genuine placeholders. The `file_key` fields
+            that hold them are removed.
+        references_to: The context's id, if placeholders should become download paths.
     """
     json = without_keys(json, keys)
     if references_to is None or not inline_bytes(json, keys):
@@ -45,11 +48,11 @@ def for_clients(json: bytes, keys: Container[str], references_to: str | None = N
 
 
 def find_references(messages: Any) -> list[tuple[FileField, bytes]]:
-    """Find the references to stored files in `messages`, as `(field, the file's SHA-256)` pairs.
+    """Find the attachments in `messages` that refer to an already uploaded file. Returns `(JSON
+    field, the file's SHA-256)` pairs.
 
-    To avoid uploading a file again, a client can put its download path where the base64 data would
-    go. Raises `FormatError` if such a path is used as a URL instead, because the model provider
-    could not fetch it.
+    A reference is the file's download path, sent in place of its base64 data. Raises `FormatError`
+    if a reference is in a URL field, because model providers cannot fetch it.
     """
     found = []
     for holder, name in file_fields(messages):

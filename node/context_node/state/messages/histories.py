@@ -68,10 +68,10 @@ def _tool_names(messages: Sequence[Message]) -> dict[str, str]:
 
 
 def _by_message(turns: Sequence[Turn]) -> Iterator[list[Turn]]:
-    """Group conversation turns by the stored message that they came from.
+    """Group consecutive `turns` that were parsed from the same stored message.
 
-    A turn is a stretch of content from one speaker. One message can hold several turns, such as an
-    answer with several rounds of tool calls.
+    For example, one stored answer can hold a tool call, the tool's result and a final reply. Each
+    change of speaker starts a new `Turn`.
     """
     group: list[Turn] = []
     for turn in turns:
@@ -88,8 +88,8 @@ def _said(turn: Turn) -> list[Piece]:
 
 
 def _derived(grouped: GroupedTurns, format: str) -> Iterator[Traced]:
-    """Convert a group of stored messages to an SDK's format. Yields `(stored message, converted
-    message)` pairs, since the conversion is not always one to one."""
+    """Convert a group of stored messages to an SDK's format. Yields `(source, converted message)`
+    pairs. One stored message can be the source of several converted ones."""
     speaker = _said(grouped.turns[0])[0].message
     results = [result for turn in grouped.turns for result in turn.results]
     body = find_dialect(format).build_body(grouped, HISTORY, Omissions())

@@ -1,14 +1,8 @@
 """Extracts base64 files from a request's JSON before it is parsed, and encodes them again for
 responses.
 
-    for found in find_files(body, rest_bytes_max):
-        if found is not None:
-            ...    # body[found.start : found.end] is the base64 of b"".join(found.content)
-
-Any long run of base64 counts as a file, so this works for every SDK's format. Whether the model
-receives it as a file or as text is decided later, by `file_fields`.
-
-A file is extracted only if encoding it again gives exactly the string that the client sent.
+`find_files` treats any long run of base64 as a file, so it works for every SDK's format. Nothing is
+lost: a file is extracted only if encoding it again gives exactly the string that the client sent.
 """
 
 import re
@@ -114,8 +108,8 @@ def split_at_stubs(json: bytes, keys: Container[str] | None = None) -> list[byte
     """Split the JSON of stored messages at the placeholders for attached files. Returns `[bytes,
     Stub, bytes, ...]`, with a `Stub` for each placeholder.
 
-    A user's text could imitate a placeholder. To accept only real ones, pass `keys`, the secret
-    `file_key` values of the messages.
+    Real placeholders are marked with a secret key, so that users cannot forge them. If `keys` is
+    given, only placeholders with one of those keys count.
     """
     pieces: list[bytes | Stub] = []
     end = 0
@@ -182,10 +176,10 @@ def written(content: Iterable[bytes], spelling: Spelling) -> Iterator[bytes]:
 
 
 def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFile | None]]:
-    """Decode a file that is embedded in `json` as base64, beginning at offset `start`.
+    """Decode the base64 file that begins at offset `start` of a message's JSON.
 
-    Returns `(end offset, file)`. The file is None if the base64 is invalid, or short enough to stay
-    in its message. Yields None at intervals, so that the caller can let other tasks run.
+    Returns `(end offset, file)`. The file is None if it is invalid, or too small to be worth
+    storing separately. This is a generator so that the caller can run other tasks between chunks.
     """
     first_line = _FIRST_LINE.match(json, start)
     line_chars = len(_unescaped(first_line[1])) if first_line else 0

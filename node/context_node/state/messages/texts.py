@@ -1,12 +1,9 @@
-"""Extracts the text of a stored message, for search and for models to read.
+"""Extracts the text of a stored message: `message_text` for search, and `plain_text` for a model to
+read.
 
-    passages([{"type": "text", "text": "Hello"}])    # one `Passage` of the kind TEXT
-    message_text(body)                               # for search and embeddings
-    plain_text(message)                              # for a model to read
-
-By default this includes tool calls and their results, but no ids, signatures or files. A provider's
-reasoning and summaries are left out too, because they could repeat a message that is later erased.
-See docs/promises.md (H8) for what erasure guarantees.
+By default, tool calls and their results count as text, but attached files do not. A model's
+reasoning and summaries are left out, because they could repeat a message that is later erased
+(promise H8 in docs/promises.md).
 """
 
 import re
@@ -42,10 +39,9 @@ from context_windows.messages.parts import (
 from context_windows.messages.shapes import Message, Part, as_text, compact
 
 OWN_KINDS: Final = frozenset({TEXT, CALL, RESULT, CALL_AND_RESULT, MEDIA, HOSTED, UNSEEN, OTHER})
-"""The kinds of content block that count as a message's own text, for example in a search.
+"""The kinds of content block to include when extracting a message's text, for example for a search.
 
-The model's reasoning and the provider's summaries are left out, because they may repeat text from
-other messages.
+Reasoning and summary blocks are left out, because they may repeat text from other messages.
 """
 ALL_KINDS: Final = OWN_KINDS | {REASONING, PROVIDER_SUMMARY}
 
@@ -164,10 +160,11 @@ def waits_for_approval(part: Mapping[str, Any]) -> bool:
 
 
 def read_as_text(message: Message) -> tuple[set[bytes], set[bytes]]:
-    """Find which of the base64 blobs extracted from a message will reach the model as text.
+    """Find the base64 data in a message that the model reads as text, rather than as an image or
+    other media.
 
-    Returns two sets of SHA-256 digests. The first has blobs that were part of a text, such as a
-    tool call's arguments. The second has attached text files.
+    Such data is stored separately, under its SHA-256 hash. Returns two sets of hashes: one for
+    base64 embedded in text, and one for attached text files.
     """
     texts: list[Any] = []
     files: list[str] = []

@@ -100,11 +100,11 @@ def with_meanings(
 
 
 def neighbour_scores(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
-    """Return bonus scores, by seq, for the messages just before and after those that match a
-    search. The bonus falls with distance.
+    """Give a share of each search match's score to the messages around it. Closer messages get
+    more.
 
-    `own` maps the seq of each matching message to its score. `branch` lists the messages of the
-    conversation, and must include all matches.
+    `own` has the matches' scores and the result has their neighbours', both by seq. `branch` lists
+    the conversation's seqs, and must include every match.
     """
     *starts, count = _starts(branch)
     shares = [
@@ -152,8 +152,8 @@ def by_length(score: float, size: int) -> float:
 def for_results(own: Mapping[int, float], branch: Branch) -> dict[int, float]:
     """Boost the search scores of messages that are close to other matches in the chat.
 
-    `own` and the result both map seqs to scores. `branch` is the sequence of messages along which
-    distance is measured.
+    `own` maps seqs to their original scores, and the result maps them to the boosted ones. `branch`
+    lists the conversation's seqs in order.
     """
     seqs = sorted(own)
     positions = _positions(seqs, branch)

@@ -60,8 +60,8 @@ _TOPIC: Final = re.compile(
     r"|[ -](?:manager|vault|polic[yi]|hash|generator|rule|field|strength)",
     re.IGNORECASE,
 )
-"""Matches what follows a word like "password" in harmless phrases, such as "password manager" or
-the plural "passwords". This keeps general talk from being mistaken for a secret."""
+"""Recognizes harmless mentions of a word like "password", so that they are not treated as
+introducing a secret. It matches right after the word, as at " manager" in "password manager"."""
 _NAME: Final = re.compile(r"\d?[A-Za-z]+[.!?]?")
 """Matches words that could be product names, such as "KeePassXC" or "iCloud". It helps the password
 detector avoid false alarms."""
@@ -150,11 +150,10 @@ def _near_label(text: str, start: int, end: int) -> Iterator[str]:
 
 
 def _is_name(word: re.Match[str], is_topic: bool) -> bool:
-    """Return whether a suspected password is only a name, like "iCloud" in "my passwords are in
-    iCloud". Names are not redacted.
+    """Return whether a word that looks like a password is only a name, and so need not be redacted.
+    An example is "iCloud" in "my passwords are in iCloud".
 
-    `is_topic` says that the surrounding text discusses passwords in general, which makes a name
-    more likely.
+    `is_topic` is true if the surrounding text is about passwords in general.
     """
     before, after = word.string[: word.start()][-16:], word.string[word.end() :]
     is_spelled = bool(_NAME.fullmatch(word[0]))

@@ -153,10 +153,10 @@ def query_terms(text: str, *, is_typed: bool = False) -> list[str]:
 
 
 def term_share(term: str) -> float:
-    """Return a search term's share of its word's weight, 0.5 or 1.
+    """Return the factor, 0.5 or 1, by which to scale a search term's score.
 
-    Longer words are searched for twice: by their stem, and by their first letters with a wildcard.
-    Each term then gets half, so that the word does not count double.
+    A long word in a query becomes two terms: its stem, and a wildcard prefix. Each gets 0.5, so
+    that the word does not count double.
     """
     return 0.5 if term.endswith("*") or _prefix(term) else 1.0
 

@@ -1,11 +1,9 @@
-"""The entries of the audit log, which records who erased data or administered the cluster, and
-when.
+"""The audit log, which records who erased data or administered the cluster, and when.
 
-An erasure and its entry are written atomically. A restore uses the entries to repeat the erasures,
-so that an old backup does not bring the data back (see `backup/erasures.py`).
+An erasure is logged atomically with the deletion itself. After a backup is restored, the logged
+erasures are repeated, so that the data stays gone.
 
-Entries never contain text from a chat. Context ids are stored only as hashes, because they often
-name a person.
+The log never contains text from a chat. Context ids are hashed, because they often name a person.
 """
 
 from hashlib import sha256
@@ -65,11 +63,11 @@ class AuditEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """When the affected context was created. This tells it apart from other contexts with the same
     id, even after a restore."""
     reached_ms: int = 0
-    """If the shard's clock ever ran ahead and was set back, the latest time that it showed, in Unix
-    milliseconds.
+    """The highest time (Unix ms) that the shard's clock showed before it was set back, or 0 if it
+    never was.
 
-    A restore repeats the erasures that were made after its backup. This value lets it find them
-    even if the backup is wrongly dated in the future.
+    It shows that this event happened after any backup dated up to that time, even if the event's
+    own timestamp is earlier.
     """
 
 

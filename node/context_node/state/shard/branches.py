@@ -1,12 +1,13 @@
 """Tracks the branches of a chat, which arise when a user edits a question or regenerates an answer.
 
-The messages form a tree. A message's parent is normally the message with the previous seq, and the
-first message has the parent 0. A parent always has a lower seq than its children.
+The messages form a tree, and a branch is the path from the start to one message. A parent always
+has a lower seq than its children. The first message has the parent 0.
 
-    branch = meta.tree.branch(9)     # the messages from the first one to message 9
-    branch.ranges                    # [(1, 2), (5, 6), (9, 9)]
-    4 in branch                      # False
-    meta.tree.siblings([5])          # {5: [3, 5]}
+For example, a chat has four messages, and the user edits message 3. The edit is stored as message
+5, and its answer as 6:
+
+    tree.branch(6).ranges    # [(1, 2), (5, 6)]
+    tree.siblings([5])       # {5: [3, 5]}
 """
 
 from bisect import bisect_right
@@ -23,8 +24,8 @@ BRANCHES_MAX = 10_000
 """The maximum number of branches that edits and regenerated answers may add to one chat. Each takes
 about 7 bytes to store."""
 LEFT_MAX = 1_000
-"""The maximum number of inactive branches per chat whose windows can be restored. Editing a message
-starts a new branch of the chat, and the user may later switch back to the old one."""
+"""How many earlier branches of a chat can get their old window back when the user returns to them.
+A branch is a variant of the conversation, created by editing a message."""
 
 _first = itemgetter(0)
 
@@ -118,9 +119,8 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
     switch.
     """
     pins: tuple[int, ...] = ()
-    """The seqs of pinned messages that cannot be in the window for now, because they are hidden or
-    on an inactive branch of the chat. They are remembered so that they are still pinned (protected
-    from compaction) when they return."""
+    """The seqs of pinned messages that are out of the conversation for now, for example after an
+    edit. If they return, they are pinned again, which protects them from compaction."""
     omitted: tuple[Range, ...] = ()
     """The seq ranges that hold only empty placeholders.
 
@@ -191,11 +191,10 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         return {seq: family for seq, family in found.items() if len(family) > 1}
 
     def newest_leaf(self, seq: int, last_seq: int) -> int:
-        """Return the seq of the newest message that continues the conversation from message `seq`,
-        or `seq` itself if none does.
+        """Return the seq of the newest descendant of message `seq`, or `seq` itself if it has none.
 
-        Edits and regenerated answers split a chat into branches, so this need not be the chat's
-        newest message, `last_seq`.
+        A chat's messages form a tree, which branches at each edit or regenerated answer. `last_seq`
+        is the highest seq in the whole tree.
         """
         # A run of consecutive messages is under `seq` if its parent is.
         ends = [first - 1 for first, _ in self.parents] + [last_seq]
@@ -216,10 +215,11 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         return replace(self, parents=(*self.parents, (seq, self.head)), head=None)
 
     def switched(self, head: int, last_seq: int, version: int) -> "Tree":
-        """Return a copy of this tree in which the active branch ends at message `head`.
+        """Return a copy of this tree, switched to the branch that ends at message `head`.
 
-        A chat gets a new branch when a message is edited or regenerated. `last_seq` is the newest
-        seq on any branch. `version` is the context's version after the switch.
+        A chat's messages form a tree because editing or regenerating one starts a new branch.
+        `last_seq` is the newest seq on any branch. `version` is the context's version number after
+        the switch.
         """
         old = last_seq if self.head is None else self.head
         left = [*(each for each in self.left if each[0] != head), (old, version - 1)]
@@ -229,11 +229,11 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def up_to(self, last_seq: int, head: int, version: int) -> "Tree":
-        """Return a copy of this record of a chat's edits and regenerated answers, rolled back to an
-        earlier `version` of the chat.
+        """Return the chat's tree of messages as it was at an earlier `version` of the chat. The
+        tree branches wherever a message was edited or regenerated.
 
-        `last_seq` is the newest message to keep. `head` is the message at which the visible
-        conversation should end.
+        `last_seq` is the newest message to keep. `head` is the last message of the branch to make
+        active.
         """
         left = [(seq, at) for seq, at in self.left if seq <= last_seq and at <= version]
         return Tree(

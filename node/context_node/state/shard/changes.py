@@ -60,12 +60,11 @@ class StoredRows(Protocol):
         ...
 
     def rewrites(self, ordinal: int, first: int, last: int) -> Sequence[tuple[int, bytes]]:
-        """Read saved snapshots of a context's earlier windows, as (version, encoded window) pairs,
-        oldest first.
+        """Read the saved copies of a context's past windows, from window version `first` through
+        `last`. `ordinal` is the context's database key.
 
-        A window's version number rises with each change. This reads the versions `first` through
-        `last`, or only the newest `REWRITES_MAX` snapshots among them. `ordinal` is the context's
-        database key.
+        Returns `(version, encoded window)` pairs in ascending order. If there are more than
+        `REWRITES_MAX`, the earliest are left out.
         """
         ...
 
@@ -99,10 +98,10 @@ NOTHING_FOUND = Found()
 
 
 class LoadedBatch(NamedTuple):
-    """One batch of rows of a copied or restored chat, waiting to be written to the database.
+    """A piece of a chat that is being copied or restored, waiting to be written to the database.
 
-    `ordinal` is the new context's primary key. Only the final batch has `meta`, the context's
-    settings and counters.
+    `ordinal` is the new context's primary key. `meta` holds its settings and counters, and is None
+    except in the last piece.
     """
 
     ordinal: int
@@ -131,18 +130,25 @@ class Changes:
     """Window snapshots that have not been written to the database yet, as (context's database key,
     context's version, encoded snapshot)."""
     keys_below: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """The cutoffs for deleting old idempotency keys at the next database write, as `{context's row
-    id: (serial number, Unix milliseconds)}`. A key is deleted if it is below either cutoff."""
+    """The old idempotency keys to delete at the next database write, by their context's row id.
+
+    A context numbers its keys in order of arrival. Each value is `(lowest number to keep, earliest
+    Unix milliseconds to keep)`.
+    """
     expired_keys: list[tuple[int, int, int]] = field(default_factory=list)
-    """Pending deletions of expired idempotency keys, as `(first, last, cutoff_ms)` tuples. `first`
-    to `last` is a range of contexts, by database id. Their keys from before `cutoff_ms` are
-    deleted."""
+    """Pending deletions of expired idempotency keys. `(first, last, cutoff_ms)` means: in the
+    contexts with database ids `first` to `last`, delete the keys older than `cutoff_ms`."""
     erased_ids: list[tuple[int, int]] = field(default_factory=list)
-    """The erased messages whose hashes must still be wiped from the database, as (context's primary
-    key, seq) pairs. A leftover hash could be used to confirm a guess at the erased text."""
+    """The newly erased messages, as (context's primary key, seq) pairs. The database still holds a
+    hash of each one's content. That hash must be wiped, because it could confirm a guess at the
+    text."""
     erased_keys: list[tuple[int, bytes]] = field(default_factory=list)
-    """The requests whose content has been erased, as (context's primary key, idempotency key)
-    pairs. The database holds a hash of each request, which has yet to be wiped."""
+    """The idempotency keys of requests that wrote now-erased messages, as (context's primary key,
+    idempotency key) pairs.
+
+    Each key is stored with a hash of its request. That hash must still be wiped, or it could
+    confirm a guess at the erased text.
+    """
     purged: list[int] = field(default_factory=list)
     """The primary keys of the contexts to delete in the next database write. This includes
     half-built contexts that an interrupted copy or restore has left behind."""
@@ -160,8 +166,11 @@ class Changes:
     then by seq."""
     loaded: list[LoadedBatch] = field(default_factory=list)
     audit: list[tuple[AuditEvent, str]] = field(default_factory=list)
-    """The audit events not yet written, as (event, context id) pairs. Only erasures have a context
-    id. The id stays out of the stored event, because it could identify a person."""
+    """The audit events waiting to be written, as (event, context id) pairs.
+
+    The id says which context an erasure affected, and is empty for other events. It is only for
+    logging, and stays out of the stored event because it could identify a person.
+    """
     restored_events: list[RestoreEvents] = field(default_factory=list)
     charges: list[Charge] = field(default_factory=list)
     files: FileChanges = field(default_factory=FileChanges)

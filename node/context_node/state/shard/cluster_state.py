@@ -72,8 +72,8 @@ class MarkNode(msgspec.Struct, frozen=True, array_like=True, tag="node-mark/1"):
     """A command that marks a node as cordoned (gets no new replicas), draining (gives up its
     replicas) or removed. None leaves a flag unchanged.
 
-    `epoch` locks out replaced operators: the command is refused if the cluster has seen a higher
-    epoch. 0 skips this check.
+    `epoch` is a fencing token: the command is refused if the cluster has seen a higher one. 0 skips
+    this check.
     """
 
     at_ms: int
@@ -103,11 +103,11 @@ class RaiseLevel(msgspec.Struct, frozen=True, array_like=True, tag="level-raise/
 
 
 class AdvanceEpoch(msgspec.Struct, frozen=True, array_like=True, tag="epoch-advance/1"):
-    """A Raft command that keeps a replaced Kubernetes operator from changing the cluster. It is
-    sent before a change such as moving a replica.
+    """A Raft command that stops an old instance of the Kubernetes operator from acting after a new
+    one has taken over.
 
-    A newer operator has a higher `epoch`. The cluster remembers the highest one that it has seen,
-    and refuses this command if its `epoch` is lower.
+    Each new instance has a higher `epoch`, which it sends before changing the cluster. The command
+    is refused if the cluster has already seen a higher one.
     """
 
     at_ms: int

@@ -117,40 +117,42 @@ class Basis(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """How many of the context's messages had been erased when the leader prepared this write. If
     another is erased before the write is applied, the write is refused as stale."""
     epoch: tuple[int, int] | None = None
-    """The value of `Context.epoch` when this command was prepared. The command is refused if the
-    value has changed since, which means that the context was recreated or its window was compacted
-    or edited."""
+    """Identifies the window for which this command was prepared (see `Context.epoch`).
+
+    The command is refused if that window has since been compacted or edited, or if the context has
+    been recreated.
+    """
     version: int | None = None
     trimmed_seq: int | None = None
-    """The seq up to which messages had been archived and deleted from the nodes when this command
-    was prepared. The command is refused if that seq has advanced, because messages that it needs
-    may be gone."""
+    """Nodes may delete old messages once those are archived. This is the last seq that they had
+    deleted when the command was built.
+
+    If more have been deleted since, the command is refused, because it may need them.
+    """
 
 
 class Recount(msgspec.Struct, frozen=True, array_like=True):
     """New token counts for one message or summary, after its context has switched to another model.
 
-    `counts` has one number per content part, such as a text or a tool call. Parts left out of the
-    window are counted too.
+    `counts` has a number for every content part of the full message, such as a text or a tool call.
     """
 
     kind: int
     seq: int
     counts: tuple[int, ...]
     cut_tokens: tuple[tuple[int, ...], ...] = ()
-    """Precomputed token counts for shortened versions of the message. A window can cut long content
-    to one of several preset lengths, and `cut_tokens[i][j]` is the size of content block i at
-    preset j."""
+    """The message's token counts after truncation. `cut_tokens[i][j]` is the count for its i-th
+    content block when cut to the j-th of several preset lengths."""
     bare_tokens: tuple[int, ...] = ()
     """How many tokens each content part of the message would take with its images and other media
     removed. Empty if the message has no media."""
 
 
 class StoredMessage(msgspec.Struct, frozen=True, array_like=True):
-    """A message from a chat's history, included in a Raft command so that replicas can put it back
-    into the window.
+    """A copy of a stored message, carried in a Raft command. Replicas need it when an old message
+    returns to the window, for example after the budget is raised.
 
-    `body` is the message's JSON. `info` is its encoded metadata, such as its role and token counts.
+    `body` is the message's JSON. `info` encodes details such as its role and token counts.
     """
 
     seq: int
@@ -177,29 +179,26 @@ class FoundCall(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NewHead(msgspec.Struct, frozen=True, array_like=True):
-    """The point from which a chat continues after switching branches, as when a user returns to an
-    answer that they had regenerated.
-
-    `seq` is the message that becomes the end of the chat. The other fields describe the new window.
-    """
+    """The message from which a chat will continue, and the window to use from there. For example,
+    when a user goes back to an earlier answer, `seq` is that answer's seq."""
 
     seq: int
     extents: list[Extent] | None = None
-    """The message ranges and summaries of the new window when a chat switches branches, for example
-    from a regenerated answer back to the original. None if no switch is needed."""
+    """The contents of the chat's new window, as message ranges and summaries. None if the current
+    window stays."""
     messages: tuple[StoredMessage, ...] = ()
     """The messages that the window gains when a chat switches branches, for example from a
     regenerated answer back to the original."""
     prompt_seq: int = 0
-    """The seq of the last system message at the start of the chat, or 0 if there is none. An edited
-    chat has several branches, and this refers to the one that is becoming active."""
+    """The seq of the last of the system messages that open the conversation, or 0 if there are
+    none."""
     base_version: int = 0
-    """When a chat switches branches, for example to undo an edit, its new window may be built from
-    an earlier one. This is that earlier window's version, or 0 if none was used."""
+    """The version of the saved window from which the chat's new window was built, or 0 if none was
+    used. For example, undoing an edit can reuse the window from before the edit."""
     rewrites: tuple[Rewrite, ...] = ()
     changed_seq: int | None = None
-    """When a chat goes back to an earlier point, its window is rebuilt from a snapshot. This is the
-    first seq at which the result differs from the snapshot, or None.
+    """The first seq at which a rewound chat's window differs from what the model originally saw, or
+    None.
 
     The model's stored reasoning from that seq on may be invalid, because it was written for a
     different prompt.
@@ -211,8 +210,8 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
     """The seq ranges of the messages dropped to make the window fit when a chat switches branches,
     for example back to the version before an edit."""
     skipped: tuple[Range, ...] = ()
-    """The seq ranges that the policy filtered out when the window was rebuilt, for example after a
-    switch to another version of an answer. These messages will not be summarized."""
+    """The seq ranges of the messages that the policy's filters excluded from a rebuilt window.
+    Unlike messages dropped for lack of room, they will not be summarized."""
     too_old: tuple[Range, ...] = ()
     """When a window is rebuilt, for example after a user edits a question, these are the seq ranges
     of the old messages that do not fit into it."""
@@ -222,8 +221,8 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Shared(msgspec.Struct, frozen=True, array_like=True):
-    """The part of an append command that supports memory across a user's chats. It carries the
-    facts remembered about the user, and says which chats recall has searched."""
+    """The data that an append carries when a user's chats share memory, such as the remembered
+    facts about the user to put into the window."""
 
     scope: RecallScope
     searched_index: int
@@ -239,18 +238,18 @@ class Shared(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Candidates(msgspec.Struct, frozen=True, array_like=True):
-    """Older messages that may help the model answer a new user message.
+    """The older messages that recall has found for a new question.
 
-    The leader finds them by searching, and sends them with the append command. When the command is
-    applied, the best of them may be quoted in the window.
+    They travel in the Raft command that appends the question, so that every replica adds the same
+    excerpts to the window.
     """
 
     skipped: Skipped | None = None
     """Why recall was skipped for an appended question, such as `timeout`, or None if it was not.
     The reason is reported to the client."""
     quotes: tuple[Quote, ...] = ()
-    """The earlier messages that recall has found for a new question, best match first. This
-    includes some that are still in the window, in case appending the question pushes them out."""
+    """The earlier messages that recall has found for a new question, best match first. Messages
+    that are still in the window can be among them, because compaction may be about to drop them."""
     incarnation: int = 0
     tokens_max: int = 0
     frame_tokens: int = 0
@@ -261,9 +260,11 @@ class Candidates(msgspec.Struct, frozen=True, array_like=True):
     old messages are recalled only if the best one has 1.5 times the search score of the window's
     best message. 0 disables the check."""
     other_score: float = 0
-    """A baseline for recall: how well the window already matches the user's question. It is the
-    best search score of any message in the window, except those that are themselves candidates for
-    recall (`quotes`)."""
+    """The best search score among the window's messages, not counting those in `quotes` (the search
+    results).
+
+    It is used to skip recall when the window already matches the user's question well.
+    """
     embeddings: Coverage = "off"
     shared: Shared | None = None
     is_partial: bool = False
@@ -298,10 +299,10 @@ class SwitchBranch(ContextWrite, frozen=True, tag="branch/1"):
 class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     """A command that appends messages to a context.
 
-    `create`, if set, holds the settings with which to create the context if it is missing.
+    If the context is missing and `create` is set, it is created with those settings.
 
-    `found` holds old tool calls to put back into the window, because this append brings their
-    results.
+    A tool's result can arrive after its call has left the window. `found` holds such calls, so that
+    they can be put back.
     """
 
     messages: tuple[PreparedMessage, ...]
@@ -317,9 +318,8 @@ class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     recall: Candidates | None = None
     basis: Basis | None = None
     extra_tokens: int | None = None
-    """The provider's count of a model call's input tokens minus our own count, used to correct
-    future estimates. The client reports the provider's count with the last message of the
-    append."""
+    """How far our token count was off for the model call that produced these messages: the
+    provider's count of input tokens minus ours. Used to correct future estimates."""
     payer: Payer | None = None
     """The tenant and API key to which the messages' token usage is attributed."""
 
@@ -342,22 +342,19 @@ class GrowMessage(ContextWrite, frozen=True, tag="grow/1"):
     """A hash of the client's request to add text to a streaming message, used to recognise a
     retry."""
     has_cut_bounds: bool = False
-    """Whether the token counts for truncated copies of this message are only upper bounds.
-
-    These counts are stored in case a long message has to be shortened to fit a window. They may be
-    estimated while the message is streaming. A later `CountCuts` command makes them exact.
-    """
+    """A long message records how many tokens it would have if truncated to fit a window. This flag
+    is true if those counts are only upper bounds, to be made exact later by a `CountCuts`
+    command."""
     found: tuple[FoundCall, ...] = ()
     basis: Basis | None = None
 
 
 class CountCuts(ContextWrite, frozen=True, tag="cuts/1"):
-    """A command that replaces estimated token counts of a streamed message with exact ones.
+    """A command that stores how many tokens a streamed message would have if it were truncated to
+    fit a window. These exact counts replace earlier estimates.
 
-    A long message may have to be truncated to fit a window, so the sizes of its truncated forms are
-    stored with it. While the message grows, those sizes may be only estimates.
-
-    The command is refused if the message has changed since version `base_version` of the context.
+    `base_version` identifies the version of the message that was counted. The command is refused if
+    the message has changed since.
     """
 
     incarnation: int
@@ -366,11 +363,10 @@ class CountCuts(ContextWrite, frozen=True, tag="cuts/1"):
 
 
 class PutConfig(ContextWrite, frozen=True, tag="put/1"):
-    """A command that creates a context or changes its settings. A field that is None leaves its
-    setting unchanged.
+    """A Raft command that creates a context or changes its settings. A field that is None leaves
+    its setting unchanged.
 
-    To change the model, put it in `defaults` and set `sets_model`. When the model or tokenizer
-    changes, `recounts` supplies new token counts for the window's messages.
+    The model is an exception: it changes to `defaults.model` if `sets_model` is true.
     """
 
     defaults: Defaults
@@ -395,9 +391,8 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     """A replacement window that the leader has built to suit the context's new settings, or None if
     the current window can stay."""
     is_override: bool = False
-    """Whether the new settings override the context's permanent ones only temporarily, instead of
-    replacing them. This is the case when a client includes settings in a request to append messages
-    or read the window."""
+    """Whether the new settings are temporary, so that the context's permanent settings are kept
+    too. True for settings that a client sends along with an append or a window read."""
     settings_hash: str = ""
     """A hash that the client computed of the context's settings. In later requests, the client can
     send just this hash instead of repeating the settings."""
@@ -405,8 +400,8 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     """Whether the command may create the context if it does not exist, or reactivate it if it was
     soft-deleted."""
     sets_window: bool = True
-    """Whether the command sets an option that affects the window, such as the token budget. If so,
-    it also clears any temporary overrides of the context's settings that earlier requests made."""
+    """Whether the command changes a window setting, such as the token budget. Such a change also
+    ends any temporary override of the context's settings."""
 
 
 class PatchMetadataCommand(ContextWrite, frozen=True, tag="patch/1"):
@@ -422,8 +417,8 @@ class PatchMessageMetadata(ContextWrite, frozen=True, tag="patch-message/1"):
     incarnation: int
     seq: int
     appended: bytes
-    """The metadata that the message was first stored with, as JSON. The command carries it because
-    a replica may no longer have the message, once that has moved to the archive."""
+    """The message's original metadata, as JSON, which replicas need in order to apply the patch.
+    They cannot always look it up, because the message may have moved to the archive."""
     patch: bytes
     key: KeyUse | None = None
 
@@ -465,9 +460,8 @@ class ResetTimes(ContextWrite, frozen=True, tag="reset-times/1"):
 class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     """A command that erases a message's content and leaves an empty placeholder.
 
-    If the message was summarized, the summary is deleted too, and the other messages that it
-    covered return to the window. `archived` supplies any that are no longer stored on the nodes,
-    but only in Postgres.
+    Any summary that covers the message is deleted too, and the other summarized messages return to
+    the window. If some of those exist only in Postgres, the command carries them in `archived`.
     """
 
     incarnation: int
@@ -476,18 +470,18 @@ class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     actor: Actor = Actor()
     basis: Basis | None = None
     recounts: tuple[Recount, ...] = ()
-    """Token counts for the old messages that return to the window when this erasure deletes their
-    summary. They are needed if the chat has switched to a model that counts tokens differently."""
+    """Erasing a message can bring older messages back into the window. These are new token counts
+    for them, needed if the chat has switched models since they were stored."""
     first_version: int = 0
-    """The oldest window snapshot to erase the message from, identified by its version.
-
-    A context keeps snapshots of its past windows. If there are many, the erasure is split over
-    several commands.
-    """
+    """An erased message must also be removed from the chat's saved past windows, which can take
+    several commands. This command handles the windows from this version number on."""
     last_version: int | None = None
-    """If set, this command only removes the message from saved past windows, up to this window
-    version. This lets a large erasure run as several commands. The final command has None here, and
-    erases the message itself."""
+    """Splits a large erasure into several commands.
+
+    An erased message must also be removed from the saved snapshots of the chat's window. If this is
+    set, the command only cleans the snapshots up to this version number. The final command has
+    None, and erases the message itself.
+    """
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):
@@ -587,11 +581,11 @@ class FailRun(ContextWrite, frozen=True, tag="run-failed/1"):
 
 
 class FinishLoad(ContextWrite, frozen=True, tag="load-end/1"):
-    """A command that finishes copying a context from the archive or from another context. The copy
-    then becomes visible to clients.
+    """A command that finishes restoring or copying a context, and makes it visible to clients.
 
-    Earlier commands have sent the database rows in batches, and `parts` says how many batches to
-    expect. `completion` holds the rest of the context's state, which the leader has validated.
+    Earlier commands have uploaded the messages in batches. `parts` is the number of those batches.
+    `completion` holds the rest, such as the settings and the window, already validated by the
+    leader.
     """
 
     name: str
@@ -626,10 +620,10 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
     retention: str = ""
     recall: Recall | None = None
     retention_since_ms: int = 0
-    """The start of a grace period that keeps a policy change from deleting old chats at once.
+    """When this policy last changed its `retention`, or became or ceased to be the default. A grace
+    period starts then, so that the change does not delete old chats at once.
 
-    It is reset when `retention` or the policy's default flag changes. Policies written by release
-    0.2 have 0.
+    0 for policies written by release 0.2.
     """
     default_until_ms: int = 0
     """When this policy last stopped being the default policy, in Unix milliseconds, or 0 if that
@@ -657,11 +651,11 @@ class DeletePolicyCommand(msgspec.Struct, frozen=True, array_like=True, tag="pol
 
 
 class CopyPolicy(msgspec.Struct, frozen=True, array_like=True, tag="policy-copy/1"):
-    """A command that copies a cluster-wide policy into one shard. It has no effect if the shard has
-    a newer version.
+    """A command that copies a cluster-wide policy into one shard, unless the shard has a newer
+    version.
 
-    `sizes` maps tokenizers to the token counts of the policy's instructions and tools. The same
-    version can be sent again to add a tokenizer.
+    `sizes` gives the token counts of the policy's instructions and tools, by tokenizer. To add
+    counts for another tokenizer, send the command again.
     """
 
     at_ms: int
@@ -697,10 +691,11 @@ class ShareContext(ContextWrite, frozen=True, tag="share/1"):
 
 
 class BeginWithdrawal(msgspec.Struct, frozen=True, array_like=True, tag="withdrawal-begin/1"):
-    """A command that invalidates running searches, so that recall cannot copy a just erased or
-    hidden message into another chat's window. It is the first step in cleaning up such copies.
+    """A command that discards the results of recall searches in progress, after a message has been
+    erased or hidden.
 
-    `scopes` selects the affected chats, such as all chats of one user.
+    Such a search may already have found the message, and would otherwise copy it into another
+    chat's window. `scopes` selects the affected chats, such as all chats of one user.
     """
 
     at_ms: int
@@ -718,11 +713,11 @@ class WithdrawQuotes(ContextWrite, frozen=True, tag="withdraw/1"):
 
 
 class WithholdMessages(ContextWrite, frozen=True, tag="withhold/2"):
-    """A command that keeps this chat's messages, up to `through_seq`, from being recalled in the
-    user's other chats. It is used when they may mention a fact that should be forgotten.
+    """A command that keeps recall from showing a chat's messages in other chats. It is used when
+    the user wants a fact forgotten.
 
-    `last_seq` is the chat's newest seq when the command was created. If more messages have arrived
-    since, the command covers every message so far, to be safe.
+    It covers the messages up to `through_seq`. `last_seq` is the newest seq that the sender knew
+    of. If the chat has grown since, all its messages are covered, to be safe.
     """
 
     through_seq: int
@@ -784,9 +779,8 @@ PreparedCommand = (
 """The Raft commands that the leader computes from a context's current state. They are rejected if
 that state changes before they are applied."""
 KeyedWrite = SwitchBranch | PatchMetadataCommand | ReportUsage | RewriteWindow | RebuildWindow
-"""The Raft commands that get the same two checks before they are applied. If the idempotency key
-shows a retry, the original result is returned. Otherwise, the command fails if its context has been
-deleted."""
+"""The Raft commands that share the code for handling idempotency keys. A retry of one returns the
+original result. A first attempt fails if the context has been deleted."""
 PolicyCommand = PutPolicyCommand | DeletePolicyCommand | CopyPolicy | RestorePolicies
 Command = (
     ContextCommand
@@ -815,10 +809,10 @@ _GROWN_FIELDS: Final = {
     CopyPolicy: ("record", record_encoder(PolicyRecord)),
     RestorePolicies: ("records", record_encoder(list[PolicyRecord])),
 }
-"""Encoders that keep Raft commands compatible with release 0.2, by omitting newer fields that are
-unused.
+"""Special encoders for the command attributes that have gained fields since release 0.2, as
+`{command type: (attribute name, encoder)}`.
 
-Maps a command type to `(attribute name, encoder for that attribute)`.
+They omit the new fields when those are unused, so that nodes still on 0.2 can read the commands.
 """
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
@@ -889,11 +883,10 @@ def check_rules(command: Command) -> None:
 
 
 def returning(command: Command) -> Sequence[StoredMessage]:
-    """Return the earlier messages that a Raft command carries in order to rebuild a window, for
-    example after the user edits a question.
+    """Return the old messages that `command` puts back into a window, for example when the user
+    edits an earlier question.
 
-    A message's `body` may be empty to keep the command small. The caller must then read it from the
-    database.
+    If a message's `body` is empty, the caller must read it from the database.
     """
     if type(command) is AppendMessages:
         return () if command.parent is None else command.parent.messages

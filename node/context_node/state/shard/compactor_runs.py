@@ -1,8 +1,7 @@
 """Tracks a context's calls to the model or webhook that summarizes its messages.
 
-A `Run` records which messages are being summarized, and when the next call is allowed. It is
-replicated, so that a new leader does not summarize them a second time. A run ends when its messages
-are replaced, when it fails, or at its deadline.
+Each attempt is recorded as a `Run`. The record is replicated, so that a new leader does not
+summarize the same messages again.
 """
 
 import msgspec
@@ -17,8 +16,8 @@ overflows, its oldest ranges are dropped and never summarized.
 """
 
 GIVE_UP_FAILURES = 8
-"""How many times in a row summarizing may fail before the messages in question are skipped.
-Otherwise, one message that the summarizer always rejects would block the chat's later summaries."""
+"""The number of failed attempts in a row after which a range of messages is left without a summary.
+This keeps one bad message from blocking all of a chat's later summaries."""
 
 LATE = "There was no response in time."
 
@@ -93,11 +92,10 @@ def failed(run: Run, error: str, retry_at_ms: int) -> Run:
 
 
 def rewritten(run: Run | None, covers: tuple[int, int]) -> Run | None:
-    """Mark an attempt to summarize messages (`run`) as finished if any of them have just been
-    replaced in the window, for example by a summary.
+    """End a pending summary job (`run`) if its messages have just been replaced in the window.
 
-    `covers` is the replaced range of seqs. Returns an updated copy, or `run` itself if it is
-    unaffected.
+    `covers` is the seq range that was replaced. If it overlaps the job's range, returns a copy of
+    `run` marked as finished. Otherwise returns `run` unchanged.
     """
     if run is None or not run.until_ms or run.covers[0] > covers[1] or run.covers[1] < covers[0]:
         return run

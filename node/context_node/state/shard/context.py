@@ -60,11 +60,9 @@ from context_windows.window.window import Totals, UnloadedPrefix, Window
 ACTIVE, TOMBSTONED = 0, 1
 
 LONG_ITEMS, STEP_ITEMS = 1_000, 200
-"""Limits that keep long windows from blocking the event loop.
-
-A window with more than `LONG_ITEMS` messages and summaries is processed either in a thread or in
-batches of `STEP_ITEMS`. One item takes 20 to 60 microseconds to read.
-"""
+"""A window counts as long if it has more than `LONG_ITEMS` messages and summaries. Reading each
+takes 20 to 60 microseconds. To keep the event loop free, a long window is processed in a thread, or
+`STEP_ITEMS` at a time."""
 LONG_BYTES = 4 << 20
 """Windows larger than this many bytes are processed in a thread when a write is applied, so that
 they do not block the event loop."""
@@ -122,11 +120,10 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
     retention: str = ""
     """Its own; see `retention.py`."""
     sources: Sources | None = None
-    """The context's own settings and defaults, before they were merged with its policy. Kept so
-    that they can be merged again when the policy changes.
+    """The inputs from which this config was computed, such as the budget that a client asked for.
+    They allow recomputing the config when the context's policy changes.
 
-    None for contexts created by release 0.2, which keep their original budget and compaction
-    thresholds.
+    None for contexts created by release 0.2, which did not store them.
     """
 
     @property
@@ -166,11 +163,11 @@ class HistoryMeta(msgspec.Struct, array_like=True):
     """The total size of the chat's history. It counts the JSON of all messages, even archived ones,
     and the saved snapshots of earlier windows."""
     tokens: int = 0
-    """The total token count of the chat's messages. If the chat began as a copy of another, only
-    the copied messages that were in its window are counted."""
+    """The total token count of the chat's messages. In a copy of another chat, this leaves out the
+    messages that were outside the window when the copy was made."""
     usage: Sums = ()
-    """The tokens that providers have billed for this chat, totalled per model over all branches. A
-    context that was forked from another does not inherit its usage."""
+    """The tokens that providers have billed for this chat, per model. This includes answers that
+    were later regenerated. A copy of a chat starts again from zero."""
     prompt_seq: int = 0
     """The seq at which the chat's opening run of system messages ends. Empty messages within that
     run are ignored."""
@@ -184,11 +181,9 @@ class HistoryMeta(msgspec.Struct, array_like=True):
     """The seq of the latest answer that kept streaming after another message had followed it, or 0
     if none did. This happens when the user writes again before the answer is finished."""
     questions: tuple[tuple[int, int], ...] = ()
-    """A (seq, window version on arrival) pair for each recent user message.
-
-    A user may ask a second question before the first is answered. These pairs help to place each
-    answer after the right question.
-    """
+    """The recent user messages, each as (its seq, the context's version number when it arrived).
+    They are used to match answers to questions when a user asks again without waiting for an
+    answer."""
     erasures: tuple[Erasure, ...] = ()
     erased_version: int = 0
     """The context's version after the latest erasure of a message, or 0 if there was none. Windows
@@ -220,8 +215,8 @@ class WindowMeta(msgspec.Struct, array_like=True):
     """The version of the context's named policy that was last applied to its window. If the policy
     has changed since, the window must be compacted again."""
     extras: tuple[int, int, int] = (0, 0, 0)
-    """The error in the node's token estimate for each of the last three reported model calls: the
-    provider's input count minus the node's. Later estimates are corrected by the median."""
+    """How far off our token estimate was in each of the last three model calls, as the provider's
+    input count minus ours. The median is used to correct later estimates."""
     run: Run | None = None
     """The state of the latest attempt to summarize this context's old messages, or None if there
     has been no attempt."""
@@ -238,11 +233,10 @@ class WindowMeta(msgspec.Struct, array_like=True):
     """The sorted seq ranges that a client has explicitly replaced in the window, for example with
     its own summary. These messages stay out even if the token budget grows."""
     earlier_extras: tuple[tuple[int, tuple[int, int, int]], ...] = ()
-    """Token count corrections for the models and prompts that this context used before, kept in
-    case it switches back.
+    """How far our token counts differed from the provider's, for each model and prompt that the
+    context used earlier. Kept to correct our counts if the context switches back.
 
-    A correction is the difference between the provider's count and ours. Each entry is (checksum of
-    the model and prompt, last three corrections), oldest entry first.
+    Each entry is `(checksum of the model and prompt, last three differences)`.
     """
 
     def note_by_hand(self, covers: Range) -> None:
@@ -264,11 +258,10 @@ class WindowMeta(msgspec.Struct, array_like=True):
 
 
 class KeyRange(msgspec.Struct, array_like=True):
-    """Tracks which of a context's idempotency keys are still valid.
+    """Tracks which of a context's idempotency keys have not expired.
 
-    Keys are numbered in order of use. Those from `first` to `newest` are valid, unless they were
-    used before `since_ms`. An expired key stays expired, even if the node is later configured to
-    keep keys longer.
+    Keys are numbered in order of use. A key is valid if its number is from `first` to `newest` and
+    it was used no earlier than `since_ms`. An expired key never becomes valid again.
     """
 
     newest: int = 0
@@ -280,16 +273,17 @@ class ArchivePosition(msgspec.Struct, array_like=True):
     """Tracks how much of a context has been copied to the Postgres archive."""
 
     epoch: int = 0
-    """The serial number of the archive database to which the context was copied. When the shard
-    switches to a new database, this number no longer matches, so the context is copied again."""
+    """Identifies the Postgres database to which the context was archived. If the archive is
+    switched to another database, this number no longer matches, and the context is archived
+    again."""
     seq: int = 0
     """The seq of the newest message that has been copied to the archive."""
     revision: int = 0
     """Which revision of the context's settings and window the Postgres archive holds. A context's
     revision number grows whenever the context changes."""
     trimmed_seq: int = 0
-    """The seq up to which messages have been deleted from the nodes' disks, and exist only in the
-    archive. Messages that are in the window are exempt, and stay on disk."""
+    """Messages up to this seq are kept only in the archive, unless the window still needs them. The
+    nodes have deleted their own copies."""
 
 
 class SideRows(msgspec.Struct, array_like=True):
@@ -297,9 +291,8 @@ class SideRows(msgspec.Struct, array_like=True):
     the archive use the counters to copy only what has changed."""
 
     preamble_revision: int = 0
-    """The value of the context's change counter, `revision`, when its system instructions or tool
-    definitions last changed. 0 if they were never set. Those inherited from a policy do not
-    count."""
+    """The context's revision number when its own system instructions or tool definitions last
+    changed, or 0 if they were never set. Backups use it to avoid copying them again."""
     patched_revision: int = 0
     """The context's revision number at the latest edit of a message's metadata, or 0 if there has
     been no such edit."""
@@ -378,11 +371,10 @@ class ContextMeta(msgspec.Struct, array_like=True):
         return self.tree.branch(self.head_seq)
 
     def hidden(self, prompt_seq: int | None = None) -> list[Hidden]:
-        """Return the ranges of messages that a user has hidden from the model, one by one or by
-        clearing the chat.
+        """Return the ranges of messages that a user has hidden from the model.
 
-        Clearing does not hide the system messages that open the chat. `prompt_seq` is the seq of
-        the last of those, and is looked up if omitted.
+        Clearing a chat hides all its messages except the system prompt. `prompt_seq` overrides the
+        seq at which that prompt ends.
         """
         history = self.history
         if history.hiding is None:
@@ -393,9 +385,10 @@ class ContextMeta(msgspec.Struct, array_like=True):
     def visible(self, head: int | None = None, prompt_seq: int | None = None) -> Branch:
         """Return the seqs of the chat's messages that are not hidden from the model.
 
-        Edits and regenerated answers split a chat into branches. By default, the current branch is
-        used. For another, pass the seqs at which that branch ends (`head`) and its system prompt
-        ends (`prompt_seq`).
+        Args:
+            head: The last seq of the conversation. Pass it to look at an alternative
+                history, such as the one before an edit. Defaults to the current one.
+            prompt_seq: The last seq of that conversation's system prompt.
         """
         branch = self.branch if head is None else self.tree.branch(head)
         return Branch(without(branch.ranges, spans(self.hidden(prompt_seq))))
@@ -431,10 +424,10 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
     @property
     def seals_at_ms(self) -> int | None:
-        """When the chat's oldest unfinished message will time out and be marked as finished.
+        """The time at which the chat's oldest streaming message will be closed as abandoned.
 
-        The timeout applies only once a newer message follows it. Until then, or if all messages are
-        finished, this is None.
+        None if no message is streaming. Also None if only the chat's last message is, because that
+        one never times out.
         """
         first = self.opened[0] if self.opened else None
         return first.saved_at_ms + OPEN_MS if first and first.seq < self.last_seq else None
@@ -451,8 +444,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
 def extra_tokens(meta: ContextMeta) -> int:
     """Return the tokens that a model request needs besides its messages.
 
-    These are for instructions, tools and the chat template. A correction is added if the provider
-    has recently counted more tokens than we did.
+    This covers the system prompt, tool definitions and the model's chat template. If the provider's
+    usage reports show that we have been counting too few tokens, the difference is added too.
     """
     return meta.window.preamble.sizes.tokens + opening_tokens(meta.config) + calibration(meta)
 
@@ -472,11 +465,8 @@ def calibration(meta: ContextMeta) -> int:
 
 
 def calibration_max(meta: ContextMeta) -> int:
-    """Return the largest correction allowed to a window's token count: half of the budget for
-    messages.
-
-    Our count is an estimate, which is corrected when the model's provider reports the real usage.
-    """
+    """Return the most tokens by which our estimate of a window's size may be adjusted to match the
+    model provider's count. The limit is half of the tokens available for messages."""
     return (
         max(
             0,
@@ -489,11 +479,11 @@ def calibration_max(meta: ContextMeta) -> int:
 
 
 def adopt_preamble(meta: ContextMeta, preamble: Preamble) -> None:
-    """Store the hash and token counts of a system prompt and tool definitions (`preamble`) in a
-    context's state (`meta`).
+    """Update a context's state (`meta`) with the hash and token counts of `preamble`, its system
+    prompt and tools.
 
-    Changing the prompt or tools in mid-chat changes the window. The caller must then record the new
-    window with `ShardState.note_rewrite`.
+    If the preamble has changed and the chat already has messages, the caller must also save a
+    snapshot of the window with `ShardState.note_rewrite`.
     """
     old, digest = meta.window.preamble, preamble.digest()
     # The measured differences from the provider's counts may stem from instructions or tools that
@@ -525,10 +515,10 @@ def reconfigure(meta: ContextMeta, config: Config, preamble: Preamble, is_recoun
 
 
 def _counted_with(meta: ContextMeta) -> int:
-    """Return a checksum of a context's model, tokenizer, instructions and tools.
+    """Return a checksum of the settings that affect a context's token count: its model, tokenizer,
+    instructions and tools.
 
-    The node corrects its token counts with the usage that the LLM provider reports. That correction
-    is valid only while this checksum stays the same.
+    If the checksum changes, token counts that the LLM provider reported earlier no longer apply.
     """
     named = f"{meta.config.model} {meta.config.tokenizer} ".encode()
     return crc32(named + meta.window.preamble.digest)
@@ -554,8 +544,8 @@ class WindowRecord(msgspec.Struct, array_like=True):
     rewritten: list[tuple[int, int, int]]
     rewritten_floor: int
     closed: Totals
-    """The number of entries, tokens and bytes in the part of the window that stays on disk when the
-    context is loaded. With these totals, an append needs only the newest entries in memory."""
+    """The size of the window's older part, in entries, tokens and bytes. This lets an append work
+    out the whole window's size without loading that part from disk."""
     prefix_hash: bytes
     rewrites: tuple[Rewrite, ...] = ()
 
@@ -569,8 +559,11 @@ class IdRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
     version: int
     estimate: int
     digest: bytes
-    """The hash of the message's content, used to recognise a retried append. For a message that was
-    updated while streaming, the hashes of its recent versions follow."""
+    """The hash of the message's content, used to recognise a retried append.
+
+    A streamed answer is saved many times. In that case, this holds the hashes of its recent
+    versions concatenated, starting with the current one.
+    """
 
 
 class CopiedMessage(msgspec.Struct, frozen=True, array_like=True):
@@ -594,10 +587,10 @@ class Record(msgspec.Struct, array_like=True):
     meta: ContextMeta
     window: msgspec.Raw
     unsealed: Sequence[CopiedMessage] = ()
-    """The end of the chat, starting at the first message that is still streaming.
+    """An answer that is still streaming, and all messages after it.
 
-    Used only in the Postgres archive. Its messages table accepts only final messages, so these are
-    saved with the context instead.
+    Set only when the context is archived to Postgres, where the table of messages accepts only
+    finished ones.
     """
 
 
@@ -649,11 +642,8 @@ POOR_CACHE_TOKENS_MIN = 50_000
 hit rate. Below that, the waste is negligible."""
 
 REWRITTEN_MAX = 256
-"""The maximum length of a context's log of recent changes to its window.
-
-The log is used to reject a summary whose messages changed while it was being written. A summary
-that was begun before the log's oldest entry is rejected too.
-"""
+"""How many recent changes to its window a context remembers. They are used to detect that a summary
+became outdated while a model was writing it."""
 
 
 class KeyRow(msgspec.Struct, frozen=True, array_like=True):
@@ -791,16 +781,23 @@ class Context:
         self.window.mark_stable(self.meta.stable_seq, self.meta.open_seq)
 
     def mark_grown(self, version: int, seq: int) -> None:
-        """Record that more of the streaming message `seq` was saved, so that a summary based on its
-        earlier text is rejected. `version` is the context's version after the save."""
+        """Record that the streaming message `seq` has gained text. `version` is the context's new
+        version.
+
+        A summary of the chat may be in progress. If it used the message's shorter text, this record
+        causes it to be rejected.
+        """
         # Consecutive saves share one entry, or a long answer would push all other entries out.
         if self.rewritten and self.rewritten[-1][1:] == (seq, seq):
             self.rewritten.pop()
         self.mark_rewritten(version, seq, seq)
 
     def mark_rewritten(self, version: int, from_seq: int, to_seq: int) -> None:
-        """Record that window version `version` changed the messages `from_seq` through `to_seq`. If
-        a model is summarizing those messages right now, its summary will be refused as outdated."""
+        """Record that the messages `from_seq` through `to_seq` have changed in the window, so that
+        any summary of them still in progress is refused as outdated.
+
+        `version` is the window's version number after the change.
+        """
         self.rewritten.append((version, from_seq, to_seq))
         if len(self.rewritten) > REWRITTEN_MAX:
             self.rewritten_floor = self.rewritten.pop(0)[0]
@@ -816,8 +813,8 @@ class Context:
         self.meta.window.give_up(from_seq, to_seq)
 
     def was_rewritten_since(self, version: int, from_seq: int, to_seq: int) -> bool:
-        """Return whether the part of the window from `from_seq` through `to_seq` has changed since
-        window version `version`. Pinning and summarizing are examples of such changes.
+        """Return whether messages `from_seq` through `to_seq` have been summarized or otherwise
+        changed in the window since the context had this `version`.
 
         Only recent changes are remembered, so a very old `version` always gives True.
         """
@@ -829,10 +826,10 @@ class Context:
         )
 
     def note_joined(self, count_before: int, left: int = 0) -> None:
-        """Bring the cached list of the window's seq ranges up to date after an append.
+        """Update the cached record of which seqs are in the window, after an append.
 
-        `count_before` is the index of the first new message in the window. `left` is how many
-        messages at the window's end were replaced, as when a streaming answer is saved again.
+        The new messages start at index `count_before` of the window. `left` is the number of
+        messages that they replaced, as when a streaming answer is saved again.
         """
         if (extents := self.window.extents) is not None:
             drop_last(extents, left)
@@ -854,8 +851,8 @@ class Context:
     def record(self, unsealed: Sequence[CopiedMessage] = ()) -> bytes:
         """Serialize the context's settings, counters and window.
 
-        In the Postgres archive, this record also carries the messages that are not final yet, such
-        as a streaming answer. Pass those as `unsealed`.
+        `unsealed` lists any unfinished messages to include, such as a streaming answer. This is how
+        they get into the Postgres archive.
         """
         self.meta.window.tokens = self.window.tokens
         window = self.window
@@ -879,8 +876,8 @@ def encode_record(
 ) -> bytes:
     """Encode a context's settings, counters and window for storage. `read_record` decodes them.
 
-    In the archive, the record also holds `unsealed`: an answer that is still streaming, and all
-    messages after it.
+    When encoding for the Postgres archive, pass any unfinished answer and the messages after it as
+    `unsealed`, so that they are saved too.
     """
     return _encode(Record(meta, msgspec.Raw(_encode_window(window)), unsealed))
 
@@ -964,10 +961,11 @@ def read_meta(record: bytes) -> ContextMeta:
 
 
 def read_unsealed(record: bytes) -> Sequence[CopiedMessage]:
-    """Decode an archived context's `record`, and return the messages embedded in it.
+    """Return the messages that are stored inside a context's own archive `record`, rather than in
+    the archive's table of messages.
 
-    Most messages are archived in a separate table. Only a message that was still streaming, and
-    those after it, are kept in the record. Raises `msgspec.MsgspecError` if the record is invalid.
+    These are an answer that was still streaming when the context was archived, and any later
+    messages. Raises `msgspec.MsgspecError` if the record is invalid.
     """
     return _records.decode(record).unsealed
 

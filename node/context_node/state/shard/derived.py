@@ -1,10 +1,8 @@
-"""Traces copied text to its source, so that erasing a message erases its copies too (promise H8 in
-docs/promises.md).
+"""Traces copied text to its source, so that erasing a message erases its copies too.
 
 Text is copied when a model searches the chat history with a tool, or remembers a fact about the
-user. Each copy cites its sources by context id and seq:
-
-    named_sources(body, "chat-2")    # {Source("chat-2", 3), Source("chat-1", 12)}
+user. Each copy cites its sources by context id and seq, and `named_sources` extracts these
+citations.
 """
 
 import re
@@ -24,15 +22,15 @@ MADE_FROM: Final = "made_from"
 """The metadata key that lists the chat messages from which a fact about a user was learned."""
 
 _EARLIER: Final = "earlier_sources"
-"""A metadata key that release 0.1 set when it updated a fact remembered about a user. It lists the
-messages from which the fact's earlier versions were learned.
+"""A legacy metadata key on facts remembered about a user, written by release 0.1.
 
-Erasing one of those messages must still erase the fact.
+It lists the source messages of a fact's earlier versions. We still read it, because erasing any of
+those messages must erase the fact.
 """
 
 RANGES_MAX: Final = 64
-"""A context lists the messages that contain text taken from other messages, so that an erasure can
-find the copies. This is the maximum length of that list, in seq ranges. Beyond it, the two oldest
+"""The maximum length of a context's list of messages that quote other messages, counted in seq
+ranges. Erasure uses the list to find copies of the erased text. When it is full, its two oldest
 ranges are merged."""
 
 _FIELD: Final = b'"%b":' % MADE_FROM.encode()
@@ -70,14 +68,10 @@ def may_be_derived(body: bytes) -> bool:
 
 
 def named_sources(body: bytes, own_id: str) -> set[Source]:
-    """Return the (context id, seq) of each message from which a given message took its text.
+    """Return the `(context id, seq)` of each message that the message `body` draws on. For example,
+    a search tool's result draws on the messages that it found.
 
-    For example, the result of a search tool takes text from the messages that it found. Most
-    messages have no such sources.
-
-    Args:
-        body: The message to examine, as JSON.
-        own_id: The id of the context that contains it.
+    `body` is JSON, and `own_id` is the id of its context.
     """
     if not may_be_derived(body):
         return set()
@@ -93,13 +87,13 @@ def named_sources(body: bytes, own_id: str) -> set[Source]:
 
 
 def is_lost(source: Source, erased: Collection[int], own_id: str) -> bool:
-    """Return whether an erasure must cascade to a derived message, such as a fact learned from a
-    chat.
+    """Return whether a message must be erased because the text that it was based on has been
+    erased. For example, a search tool's result is based on the messages that it quotes.
 
     Args:
-        source: The message from which it was derived.
-        erased: The seqs erased from the source's context. 0 means the whole context.
-        own_id: The id of the context that holds the derived message.
+        source: The original message.
+        erased: The seqs erased from the original's context. 0 stands for all of them.
+        own_id: The id of the dependent message's context.
     """
     # A fact in a profile may come from any message up to its source.
     if is_profile(own_id):
@@ -108,8 +102,8 @@ def is_lost(source: Source, erased: Collection[int], own_id: str) -> bool:
 
 
 def entry_sources(entry: Mapping[str, Any]) -> list[Source]:
-    """Return the messages from which a remembered fact about a user was learned. If several are in
-    one chat, only the newest is returned. `entry` is the stored fact, as decoded JSON."""
+    """Return where a fact about a user was learned, as the newest source message in each chat.
+    `entry` is the stored fact, as decoded JSON."""
     found = list[Source]()
     for field in _EARLIER, MADE_FROM:
         with suppress(msgspec.ValidationError):  # An app has written something else there.
@@ -127,10 +121,10 @@ def latest_sources(sources: Iterable[Source]) -> list[Source]:
 
 
 def _results(value: Any, depth: int) -> Iterator[str]:
-    """Yield the excerpts of chat history that a tool's output (`value`) contains.
+    """Yield the excerpts of old messages that a tool's output (`value`) contains.
 
-    Models get such excerpts by calling the store's tools for looking up old messages. An SDK may
-    wrap them in objects or JSON strings, so the search is recursive.
+    Context Store offers tools with which a model can search the chat history. An SDK may wrap their
+    output in objects or JSON strings, so these are unpacked recursively.
     """
     if isinstance(value, str) and value.startswith(_SIGN):
         yield value

@@ -3,8 +3,8 @@ looks like this:
 
     {"seq": 3, "parts": [], "erased": true}
 
-Some model providers embed a summary of the chat in an answer. That summary could repeat the erased
-text, so it is removed too. The rest of the answer stays.
+If a later answer contains a summary of the chat, that summary is removed too, because it could
+repeat the erased text.
 """
 
 from collections.abc import Iterable, Sequence
@@ -19,11 +19,11 @@ from context_windows.messages.parts import PROVIDER_SUMMARY, describe_part, enco
 from context_windows.window.items import Info
 
 ERASED_DIGEST: Final = bytes(16)
-"""Replaces a message's stored hash when the message is erased.
+"""The value that replaces a message's content hash when the message is erased. The real hash would
+let someone confirm a guess at the erased text.
 
-The store keeps content hashes to recognize retried requests, but a hash could confirm a guess at
-the erased text. This value counts as matching any content, so a late retry cannot store the text
-again.
+The check for duplicate appends treats this value as matching anything, so a late retry cannot store
+the text again.
 """
 
 _KEPT: Final = ("seq", "revision", "parent", "id", "role")
@@ -42,11 +42,9 @@ class Erasure(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The value of the context's change counter just after the message was erased. An archived copy
     with a lower value still contains the erased text."""
     is_whole: bool = True
-    """Whether the whole message was erased, rather than just a summary inside it.
-
-    Some model providers embed a summary of the chat in an answer. Erasing an earlier message must
-    erase that summary too.
-    """
+    """True if the whole message was erased. False if it lost only a summary block, which some model
+    providers add to their answers. Such a block is removed when a message that it summarizes is
+    erased."""
 
 
 def erased_seqs(erasures: Iterable[Erasure]) -> list[int]:

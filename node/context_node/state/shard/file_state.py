@@ -1,10 +1,10 @@
 """Tracks the files attached to a shard's messages, and defines the commands that store them.
 
-A file is stored once per shard, under its SHA-256, for as long as a context or an upload refers to
-it.
+Identical files are stored once per shard, under their SHA-256. A file is kept while a context or an
+upload refers to it.
 
-A file is uploaded in full even if the leader already has it, because another replica may have
-deleted its unused copy. This also keeps a tenant from learning which files others have stored.
+Uploads of duplicates are never skipped, for two reasons. Some replica may already have deleted its
+copy. And skipping would reveal to a tenant that someone else has stored the same file.
 """
 
 from dataclasses import dataclass, field
@@ -30,8 +30,8 @@ The value is part of the storage format."""
 
 
 class Upload(msgspec.Struct, array_like=True):
-    """The progress of an upload that is split over several Raft log entries because of its size.
-    The data is either attached files, or the rows of a context that is being forked or restored."""
+    """The progress of an upload that spans several Raft log entries, such as a large attachment or
+    a chat being restored."""
 
     context_id: str
     """The id of the context that receives the uploaded data. It is empty when a whole backup is
@@ -69,8 +69,8 @@ class StoreChunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk/1"):
 
 
 class EndUpload(msgspec.Struct, frozen=True, array_like=True, tag="upload-end/1"):
-    """A command that ends a transfer of attached files to a shard, and deletes any transferred data
-    that no context uses. It follows an upload, or the copying or restoring of a chat."""
+    """A command that ends an upload to a shard, and deletes any uploaded data that no context
+    uses."""
 
     at_ms: int
     upload: bytes

@@ -1,10 +1,7 @@
 """Tracks the messages that a user has hidden from the model, one by one or by clearing the chat.
 
-    hiding = Hiding().with_hidden([(3, 4)], version=10, newest_seq=8)  # hide messages 3 to 4
-    hiding = hiding.with_shown([(4, 4)], version=12)                   # now only 3 is hidden
-
-A hidden message stays in the chat's history. But no new window, on any branch, may contain,
-summarize or quote it. See docs/design/windows.md for the reasons.
+A hidden message stays in the chat's history, but no new window may contain, summarize or quote it.
+See docs/design/windows.md for the reasons.
 """
 
 from collections.abc import Iterable, Sequence
@@ -24,11 +21,8 @@ RANGES_MAX = 1_000
 takes about 12 bytes to store."""
 
 UNDONE_MAX = 64
-"""The maximum number of entries in `Hiding.undone`.
-
-Messages can be hidden from the model and later shown again. Each entry records one such period,
-because windows saved during it may lack those messages.
-"""
+"""A chat keeps a list of the past periods during which some of its messages were hidden from the
+model (`Hiding.undone`). Only this many of the latest periods are kept."""
 
 
 class Hidden(NamedTuple):
@@ -40,11 +34,8 @@ class Hidden(NamedTuple):
     """The context's version when these messages were hidden from the model. Only summaries from
     before this version can contain their text."""
     newest_seq: int = 0
-    """The chat's newest seq at the time this range of messages was hidden from the model.
-
-    Some providers embed a summary of the chat in an answer, which could leak the hidden text. Such
-    answers are hidden too, up to this seq.
-    """
+    """The seq of the chat's newest message when a client hid these messages from the model. Answers
+    up to this seq may have been written with the hidden text in view."""
 
 
 class Hiding(msgspec.Struct, frozen=True, array_like=True):
@@ -52,12 +43,14 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
 
     hidden: tuple[Hidden, ...] = ()
     cleared: tuple[Hidden, ...] = ()
-    """The seq ranges that the user has hidden from the model by clearing the chat. Together they
-    cover everything from seq 1 to the latest clearing. The system prompt stays visible even so."""
+    """The seq ranges that are hidden from the model because the user cleared the chat. They start
+    at seq 1 and have no gaps. Clearing never hides the system prompt."""
     undone: tuple[Range, ...] = ()
-    """The periods during which messages were temporarily hidden from the model, as ranges of
-    context versions. A window saved in such a period may lack messages that are now visible
-    again."""
+    """The past periods during which some messages were hidden from the model. A window saved in
+    such a period may lack messages that are now visible again.
+
+    Each period is a range of the context's `version`, a counter of its changes.
+    """
 
     @property
     def cleared_seq(self) -> int:
@@ -98,8 +91,8 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return replace(self, hidden=hidden, undone=undone)
 
     def with_cleared(self, seq: int, version: int, newest_seq: int) -> "Hiding":
-        """Return a copy in which the chat is cleared: all messages up to `seq` are hidden from the
-        model. If the chat had been cleared beyond `seq`, that part is undone.
+        """Return a copy that hides all messages up to `seq` from the model, as when a user clears
+        the chat. `seq` replaces any previous cutoff, even a higher one.
 
         `version` and `newest_seq` are the context's current version and last seq.
         """
@@ -113,11 +106,12 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
     def _without(
         self, entries: Sequence[Hidden], ranges: Sequence[Range], version: int
     ) -> tuple[tuple[Hidden, ...], tuple[Range, ...]]:
-        """Compute the effect of making the hidden messages in `ranges` visible to the model again.
+        """Remove the seqs in `ranges` from `entries`, the list of messages that are hidden from the
+        model.
 
-        Returns `(entries that stay hidden, past periods of hiding)`. A period is a range of context
-        versions. For example, hiding a message at version 5 and showing it at `version` 9 adds (5,
-        8).
+        Returns the remaining entries and the new value for `self.undone`, which records when
+        messages used to be hidden. For example, a message hidden at version 5 of the context and
+        shown again at `version=9` adds `(5, 8)`.
         """
         kept, undone, ranges = list[Hidden](), list(self.undone), merged(ranges)
         for each in entries:
@@ -128,11 +122,9 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         return tuple(kept), tuple(merged(undone)[-UNDONE_MAX:])
 
     def up_to(self, last_seq: int, version: int) -> "Hiding":
-        """Return this record of hidden messages, trimmed for a copy of the chat that ends at
-        message `last_seq`.
+        """Return the hidden messages for a copy of the chat that ends at message `last_seq`.
 
-        The record also notes the chat's version number at the time each message was hidden. Those
-        numbers are capped at `version`.
+        No seq in the result exceeds `last_seq`, and no version number exceeds `version`.
         """
 
         def cut(entries: Iterable[Hidden]) -> tuple[Hidden, ...]:
@@ -150,9 +142,9 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         cleared the chat.
 
         Args:
-            prompt_seq: The last seq of the system prompt, which survives clearing.
-            provider_summaries: The seqs of the answers that contain a summary of the
-                chat. Those that could reveal a hidden message are hidden too.
+            prompt_seq: The seq at which the system prompt ends. Clearing does not hide it.
+            provider_summaries: The seqs of messages in which the model summarized the chat.
+                A summary that could repeat hidden text is hidden too.
         """
         entries = [*self.hidden]
         for each in self.cleared:
@@ -185,14 +177,15 @@ def may_reveal(summary: Summary, hidden: Iterable[Hidden]) -> bool:
 def without_derived(
     extents: Sequence[Extent], hidden: Sequence[Hidden], provider_summaries: Sequence[int] = ()
 ) -> tuple[list[Extent], list[Range]]:
-    """Remove a window's summaries and excerpts of messages that are now hidden from the model. The
-    caller must remove the messages themselves.
+    """Remove from a window any summary or excerpt that could reveal the `hidden` messages to the
+    model. The caller must remove the messages themselves.
 
-    Returns the remaining entries, and the seq ranges that have lost their summary.
+    Returns the window's remaining contents, and the seq ranges that have lost their summary.
 
     Args:
-        extents: The window's entries, as stored.
-        provider_summaries: The seqs of summaries that the LLM provider wrote itself.
+        extents: The window's contents.
+        provider_summaries: The seqs of answers in which the model's provider included
+            its own summary of the chat.
     """
     gone, held = Branch(spans(hidden)), Branch(held_ranges(extents))
     # Messages before a provider's summary count as zero tokens. Without it, they count again.

@@ -1,10 +1,9 @@
-"""Computes the index keys that make it fast to filter a list of contexts, for example by user.
+"""Computes the index keys, called *terms*, that make it fast to filter a list of contexts.
 
-A context gets a key, or *term*, for each property that it can be found by: a metadata value, a
-prefix of its id, or a problem such as being over budget. Terms are 64-bit hashes, so the index
-reveals no metadata.
+A term is a 64-bit hash of one property of a context, such as the metadata `user=42` or the id
+prefix `acme:`. Hashing keeps the metadata itself out of the index.
 
-Keep the terms few, because every new message updates all of its context's index entries.
+Add terms sparingly, because every append updates all of the context's index entries.
 """
 
 import math

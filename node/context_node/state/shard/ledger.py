@@ -52,11 +52,10 @@ def difference(before: TokenUsage, after: TokenUsage) -> TokenUsage:
 
 
 def with_report(known: bytes, key: str) -> bytes | None:
-    """Remember the idempotency key of a request that reports token usage, so that a retry is not
-    counted twice.
+    """Return `known` with the hash of `key` appended, or None if that hash is already present.
 
-    `known` holds the hashes of recent keys, concatenated. Returns it with the hash of `key` added,
-    or None if that hash was already there.
+    `known` holds the hashed idempotency keys of recent token usage reports. This keeps a retried
+    report from being counted twice.
     """
     digest = blake2b(key.encode(), digest_size=REPORT_BYTES).digest()
     return None if digest in known else (known + digest)[-REPORTS_MAX * REPORT_BYTES :]

@@ -15,8 +15,8 @@ ROW_BYTES = 50
 batches in which a context is restored or copied."""
 
 PART_MESSAGES_BYTES_MAX = 2 << 20
-"""The maximum uncompressed bytes of messages per Raft log entry when a context is restored or
-copied. The last message may go over. Larger entries would block a replica for too long."""
+"""A context is restored or copied in batches, one per Raft log entry. A batch is full once its
+messages reach this many uncompressed bytes. Larger batches would block a replica for too long."""
 
 IdRow = tuple[bytes, int, int, int, bytes]
 """A database row that remembers a message's id, so that a retried append is not stored twice.
@@ -81,7 +81,7 @@ class LoadPart(msgspec.Struct, frozen=True, array_like=True):
     """One chunk of the rows that are written to a shard when chats are restored or copied. Each
     chunk is one Raft log entry, and `number` counts them from 1.
 
-    An empty chunk marks the end of a backup. The shard then serves clients again.
+    An empty chunk tells the shard that a restore is complete.
     """
 
     name: str
@@ -105,8 +105,8 @@ class Completion(msgspec.Struct, frozen=True, array_like=True):
     """Whether the restored context's window must be rebuilt from its newest messages, because some
     of its messages were lost."""
     erasures: tuple[int, ...] = ()
-    """The seqs of the messages to erase once the context is restored. Users had erased them after
-    they were archived, so the restore could otherwise bring them back."""
+    """The seqs of messages that users have erased, but that the archive may still contain. They are
+    erased again once the context has been restored from the archive."""
 
 
 class ShardRestore(msgspec.Struct, frozen=True):
@@ -140,8 +140,8 @@ class LoadRows(msgspec.Struct, frozen=True, array_like=True, tag="load/1"):
     at_ms: int
     part: LoadPart
     start: Upload | None = None
-    """Identifies the new context when a chat is copied, or restored from the archive. The chat's
-    rows arrive in batches, and only the first batch sets this field."""
+    """Says which context to create when a chat is copied or restored from the archive. The chat
+    arrives as a series of `LoadRows` commands, and only the first sets this field."""
 
 
 CANCELLED = "cancelled"
@@ -156,12 +156,11 @@ class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
     backup: str = ""
     is_running: bool = False
     incarnation_base: int = 0
-    """An offset that keeps incarnation numbers unique after a restore. These numbers tell apart
-    contexts that have used the same id.
+    """An offset that keeps incarnation numbers unique after a restore.
 
-    A context's number is normally the Raft log index of its creation, but a restored cluster's log
-    starts over. So this offset, taken from the clock, is added. Restored contexts get the offset
-    alone.
+    An incarnation number tells a context apart from deleted ones with the same id. It is the Raft
+    log index of the context's creation, plus this offset. The index alone could repeat, because a
+    restore starts a new log.
     """
 
 
@@ -169,32 +168,29 @@ class BeginRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-beg
     """A command that starts restoring a backup into an empty shard, and closes the shard to
     clients.
 
-    `next_ordinal` is the database key that the shard's next context is expected to get. If it does
-    not match, a context was created in the meantime, and the command is refused.
-
-    With `backup=CANCELLED`, the command starts to undo an unfinished restore instead.
+    `backup` is the backup's id, or `CANCELLED` to undo an unfinished restore. `next_ordinal` is the
+    shard's next free primary key, as the sender last saw it. The command is refused if a context
+    has been created since then.
     """
 
     at_ms: int
     backup: str
     next_ordinal: int
     reached_ms: int = 0
-    """Normally 0. If a wrong clock dated the backup in the future, this is that date in Unix
-    milliseconds.
+    """The backup's timestamp in Unix milliseconds, if a wrong clock put it in the future. Otherwise
+    0.
 
-    It lets data erased after this restore be recognised as erased after the backup, despite the
-    dates.
+    Later erasures are treated as newer than this time. If they looked older than the backup,
+    restoring it again would bring the erased data back.
     """
 
 
 class EndRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-end/1"):
     """A command that finishes restoring a backup into a shard, and reopens the shard to clients.
+    The restored rows must be flushed to the database before it is applied.
 
-    `parts` is the number of data batches that were sent. If `is_cancelled` is set, the restore is
-    abandoned, and a later attempt starts over.
-
-    Write pending changes to the database before applying this command, or the restored contexts
-    cannot be read.
+    `parts` is the number of data batches that were sent. With `is_cancelled`, the restore is
+    abandoned instead.
     """
 
     at_ms: int

@@ -61,8 +61,8 @@ def first_result(
 
 
 def _follows(tree: Tree, before: IdRow, row: IdRow) -> bool:
-    """Return whether one append request could have stored the messages `before` and `row` back to
-    back. If not, a request that repeats both ids is not a retry."""
+    """Return whether the message `row` could have come right after `before` in a single append
+    request. Used to recognize a retry of such a request."""
     # If the append updated the first message, other messages may lie between the two.
     is_revised = len(before.digest) > DIGEST_BYTES and before.version == row.version
     return tree.parent(row.seq) == before.seq or (is_revised and before.seq < row.seq)
@@ -80,9 +80,11 @@ DIGESTS_BYTES_MAX = DIGEST_BYTES + FORMER_MAX * _FORMER.size
 
 
 def is_id_digest(digest: bytes) -> bool:
-    """Return whether `digest` has a valid length for the value that is stored with a message id to
-    recognize retries. That value is a hash of the message, followed by hashes of any earlier
-    versions."""
+    """Return whether `digest` has a valid length for a message's fingerprint, which is used to
+    detect retried appends.
+
+    A fingerprint is the message's hash, followed by the hashes of any earlier versions.
+    """
     return len(digest) <= DIGESTS_BYTES_MAX and len(digest[DIGEST_BYTES:]) % _FORMER.size == 0
 
 
@@ -107,12 +109,12 @@ def with_delta(row: IdRow, delta_digest: bytes) -> IdRow:
 
 
 def find_revision(row: IdRow, digest: bytes) -> IdRow | None:
-    """Detect a retried append: return the record of the earlier write whose content hash was
-    `digest`, or None.
+    """Detect a retried append, and return the original write's result. Return None if the content
+    is new.
 
-    `row` holds the hashes that were stored under one message id. There can be several, because a
-    streamed message is saved repeatedly. An erased message matches any hash, so that a retry cannot
-    bring it back.
+    `digest` is the hash of the incoming message. `row` records the earlier writes with the same
+    message id. If the message was erased, every append counts as a retry, so that the text cannot
+    come back.
     """
     if row.digest[:DIGEST_BYTES] in (digest, ERASED_DIGEST):
         return row

@@ -4,10 +4,10 @@ appending again with the same id.
 A message stays open until one of these happens:
 
 - The client marks it as final.
-- It times out. A chat's newest message never does, because a person may take days to
-  approve a tool call in it.
-- Too much is appended after it. All those later messages must stay in memory, and be
-  backed up and archived repeatedly, for as long as it is open.
+- It times out. The timeout applies only once a newer message exists, because a chat
+  may wait for days until a person approves a tool call.
+- Too much is appended after it. This limits memory use, because everything after an
+  open message is kept in memory.
 """
 
 import msgspec
@@ -20,9 +20,11 @@ OPEN_MS = 600_000
 has no such time limit."""
 
 FOLLOWERS_MAX, FOLLOWER_BYTES_MAX = 100, 4 << 20
-"""A streaming message stops accepting updates once too many newer messages, or bytes, have been
-appended to its chat. These limits bound memory use, because the newer messages stay in memory until
-the streaming one is final."""
+"""How many messages, and how many bytes, may be appended after an answer that is still streaming.
+Beyond either limit, the answer can no longer be updated.
+
+This bounds memory use, because those later messages stay in memory until the answer is finished.
+"""
 
 
 class OpenMessage(msgspec.Struct, array_like=True):
@@ -37,18 +39,14 @@ class OpenMessage(msgspec.Struct, array_like=True):
     """The billed token usage reported for this streaming message so far. It is already included in
     the context's totals, so a later save must not count it again."""
     is_late: bool = False
-    """Whether the user sent a second message while waiting for this answer. The window then puts
-    the answer before that second message, although it was stored later."""
+    """Whether the user sent another message while waiting for this answer. If so, the window shows
+    the answer first, because the model had not seen that message."""
     is_recorded: bool = False
-    """Whether this streaming message, as last saved, is part of a snapshot of the window. If so,
-    updating the message requires a new snapshot.
-
-    Snapshots let clients look up what a window held in the past.
-    """
+    """Whether a snapshot of the window was taken since this streaming message was last saved. If
+    so, the message's next update must take another, to keep the window's history accurate."""
     has_cut_bounds: bool = False
-    """Whether some of this streaming message's token counts are still upper bounds rather than
-    exact. This concerns only the counts for its truncated forms, which are used when the whole
-    message does not fit a window."""
+    """Whether the token counts for truncated versions of this streaming message are only upper
+    bounds, and must still be computed exactly."""
 
     def has_timed_out(self, last_seq: int, now_ms: int) -> bool:
         return self.seq < last_seq and now_ms >= self.saved_at_ms + OPEN_MS

@@ -31,8 +31,8 @@ from context_windows.window.ranges import Range
 from context_windows.window.window import Window
 
 LaterMessage = tuple[int, bytes, Info]
-"""A message that was appended after a snapshot of the window was taken, as (seq, JSON body, role
-and token counts). A past window is reconstructed from a snapshot plus such messages."""
+"""A message as `(seq, JSON body, details such as its role)`. A past window is reconstructed by
+adding such messages to an earlier saved copy of the window."""
 
 
 class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -44,8 +44,11 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     """
 
     last_seq: int
-    """The context's newest seq when this snapshot of its window was taken. The special value -1
-    means that the context was restored from the archive, and its earlier windows are unknown."""
+    """The context's newest seq when this snapshot of its window was taken.
+
+    A record with -1 only marks that the context was restored from the archive, so its windows
+    before that point are unknown.
+    """
     extents: list[Extent]
     forced: bool = False
     stable_seq: int = 0
@@ -53,14 +56,14 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     rewritten_version: int = 0
     why: Why = UNCHANGED
     head: int | None = None
-    """The seq of the last message on the chat's active branch when this past window was recorded.
-    None means that it was the newest message in the whole chat (`last_seq`)."""
+    """The seq at which the conversation ended when this window was saved, if the user had gone back
+    to an earlier message. None if it ended at the newest message."""
     base_version: int | None = None
-    """If this window was rebuilt from an older saved window, that window's version. This happens
-    when the chat switches branches, for example to go back to an earlier answer."""
+    """The version number of the older window from which this one was rebuilt, or None. A window is
+    rebuilt when, for example, the user goes back to an earlier answer."""
     uncovered: tuple[Range, ...] = ()
-    """The gaps that erasure has left in this saved window, as sorted seq ranges. Erasing a message
-    also removes any summary of it, which leaves a gap for all the messages in that summary."""
+    """The sorted seq ranges whose summaries have been deleted from this snapshot of a window. A
+    summary is deleted when one of the messages that it covers is erased."""
     rewrites: tuple[Rewrite, ...] = ()
     open_seqs: tuple[int, ...] = ()
     """The seqs of the messages that were still streaming when this snapshot of the window was
@@ -72,8 +75,8 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def head_seq(self) -> int:
-        """The seq of the message at which the chat ended when this window was saved. It is below
-        `last_seq` if the user had gone back, for example to an earlier variant of an answer."""
+        """The seq of the conversation's last message when this window was saved. That need not be
+        the newest message, because the user may have switched back to an earlier answer."""
         return self.last_seq if self.head is None else self.head
 
 
@@ -84,13 +87,13 @@ read_rewrite = msgspec.msgpack.Decoder(RewriteRecord).decode
 def rewrite_record(
     context: Context, limits: Limits, why: Why = UNCHANGED, base_version: int | None = None
 ) -> bytes:
-    """Encode a snapshot of a context's current window, so that the window can be reconstructed
-    later. Text that was recalled from other chats is not saved.
+    """Encode a snapshot of a context's window, so that the window can be looked up later. Text
+    recalled from other chats is left out.
 
     Args:
-        limits: The context's current token budget and related settings.
+        limits: The context's token budget and related settings.
         why: What has changed in the window, and for what reason.
-        base_version: The version of the snapshot that the window was built from, if any.
+        base_version: If the window was rebuilt from an older snapshot, that one's version.
     """
     version, window = context.meta.version, context.window
     trimmed_for = context.meta.window.trimmed_for
@@ -141,11 +144,11 @@ def _open_seqs(context: Context) -> tuple[int, ...]:
 
 
 def restored_record(context: Context) -> bytes:
-    """Encode a marker which says that a context's earlier windows are unknown, because the context
-    was restored from the archive.
+    """Encode a placeholder for a context's past windows, which are lost when it is restored from
+    the archive.
 
-    The marker is saved as the window snapshot for version 0. It includes the text of the current
-    summaries, so that later snapshots can refer to it.
+    The placeholder holds only the current summaries. Windows saved later refer to these instead of
+    repeating their text.
     """
     summaries: list[Extent] = [
         extent for extent in context.window_extents() if isinstance(extent, WithBody)
@@ -203,9 +206,8 @@ class PastWindow(NamedTuple):
     last_seq: int
     """The context's newest seq when it had this window, or 0 if it had no messages."""
     head_seq: int
-    """The seq of the last message in the conversation as the user saw it at the time of this
-    window. It is below `last_seq` if, for example, the user had switched back to an earlier
-    answer."""
+    """The seq at which the conversation ended when this window was current. That is usually the
+    newest message of the time, unless the user had gone back to an earlier answer."""
 
 
 def past_window(
@@ -254,11 +256,10 @@ def past_window(
 
 
 def are_alone(infos: Iterable[Info]) -> bool:
-    """Return whether these messages can be added to a window as they are, which lets the caller
-    skip rebuilding it.
+    """Return whether all these messages are independent of their neighbours, so that they can
+    simply be concatenated into a window.
 
-    They cannot if any has a tool call or result, arrived out of order, or begins with blank
-    content.
+    For example, a tool call is not independent, because it must be paired with its result.
     """
     for info in infos:
         parts = info.parts

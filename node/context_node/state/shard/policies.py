@@ -113,8 +113,8 @@ def recall_for(spec: PolicySpec, policies: dict[str, Policy]) -> Recall | None:
 
 
 def policy_preamble(ref: str | None, tokenizer: str, policies: dict[str, Policy]) -> Preamble:
-    """Return a named policy's instructions and tools, with their token counts. Raises `Unavailable`
-    if they have not been counted with this tokenizer yet."""
+    """Return the system instructions and tool definitions of the policy named `ref`, with their
+    token counts. Raises `Unavailable` if they have not been counted with `tokenizer` yet."""
     policy = None if ref is None else policies.get(ref)
     if policy is None or not policy.record.preamble:
         return NO_PREAMBLE
@@ -163,10 +163,10 @@ def copy_policy(policies: dict[str, Policy], record: PolicyRecord, sizes: dict[s
 
 
 def numbered_policy(present: Policy | None, record: PolicyRecord, clock_ms: int) -> Policy:
-    """Give a new or edited policy, `record`, its next version number and its timestamps.
+    """Return the new or edited policy `record` with its next version number and timestamps.
 
-    `present` is the policy as it is stored now, if it exists. It is returned as it is if `record`
-    changes nothing.
+    `present` is the currently stored policy, if any. If nothing has changed, the result is
+    `present`.
     """
     old = present.record if present is not None else None
     created = old.created_at_ms if old is not None and not old.deleted else clock_ms
@@ -278,8 +278,11 @@ def followed_config(config: Config, policies: dict[str, Policy]) -> Config:
 def retaining_policy(
     config: Config, created_at_ms: int, policies: dict[str, Policy]
 ) -> PolicyRecord | None:
-    """Return the named policy that decides how long a context is kept, or None. This can be a
-    deleted policy, because deleting a policy must not make its contexts expire sooner."""
+    """Return the policy that decides how long a context is kept, or None.
+
+    A policy still applies here after it has been deleted. Otherwise, deleting it could make its
+    contexts expire early.
+    """
     if policy := policies.get(followed_spec(config, policies).ref or ""):
         return policy.record
     # A chat that was idle for the whole life of a default policy has never stored its name.
@@ -289,9 +292,11 @@ def retaining_policy(
 
 
 def retention_changed_ms(config: Config, policies: dict[str, Policy]) -> int:
-    """Return when a context's retention period was last changed through a policy, in Unix
-    milliseconds, or 0 if never. This is used to keep the context from expiring right after such a
-    change."""
+    """Return when a policy last changed how long a context is kept, in Unix milliseconds, or 0 if
+    never.
+
+    Deletion is delayed after such a change, so that a mistake can be undone.
+    """
     if not config.follows_default:
         named = policies.get(config.policy.ref or "")
         return named.record.retention_since_ms if named else 0
@@ -358,10 +363,10 @@ def _first(*values: Any) -> Any:
 def changed_configs(
     meta: ContextMeta, command: PutConfig, policies: dict[str, Policy]
 ) -> tuple[Config, Config | None]:
-    """Return the settings that a context will have after `command`, as `(in effect, permanent)`.
+    """Compute a context's settings after `command`.
 
-    The two differ when a request overrides settings temporarily. Without an override, `permanent`
-    is None.
+    Normally returns `(settings, None)`. While a temporary override is in effect, returns `(settings
+    with the override, settings without it)`.
 
     Raises `PolicyNotFound`, `PolicyDeleted` or `Unprocessable` for invalid settings.
     """

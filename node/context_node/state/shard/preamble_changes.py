@@ -1,9 +1,7 @@
 """Stores and changes a context's *preamble*: the system instructions and tool definitions that are
 sent with every window.
 
-A preamble is large and rarely changes, so it has its own database row. The context's main row has
-only its hash and token counts. The leader does the counting in advance, because no tokenizer is
-available while a Raft command is applied.
+A preamble is large and rarely changes, so it is kept in a database row of its own.
 """
 
 import msgspec
@@ -25,8 +23,8 @@ class PreambleInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
     digest: bytes = b""
     sizes: Sizes = Sizes()
     version: int | None = 0
-    """The context's version at which its current system instructions and tool definitions took
-    effect. It is None only briefly, while a command that changes them is being applied."""
+    """The version number that the context had when its system prompt or tool definitions last
+    changed. None while such a change is being applied."""
 
 
 class PreambleChange(msgspec.Struct, frozen=True, array_like=True):
@@ -50,8 +48,8 @@ def changed_preamble(
 ) -> Preamble:
     """Return a context's system prompt and tool definitions, updated with `change`.
 
-    Their tokens must have been counted beforehand. Raises `Stale` if the text or the tokenizer has
-    changed since that count.
+    `change` also carries their token counts. Raises `Stale` if those were counted for a different
+    text or tokenizer.
     """
     if change is None:
         if old and tokenizer != old_tokenizer:

@@ -29,52 +29,59 @@ deleted just because its user could not reach it.
 """
 
 GAP_MS: Final = 3 * WATCH_MS
-"""How long a shard's leader may go without writing its time to the Raft log before we assume an
-outage or a clock jump. Either makes active chats look idle, so the deletion of idle chats is then
-paused."""
+"""A shard's leader regularly writes a timestamp to the Raft log. A gap longer than this indicates
+an outage or a clock jump.
+
+After such a gap, active chats may look idle, so the automatic deletion of idle chats pauses.
+"""
 
 HOLD_MS: Final = 86_400_000
 
 
 class RetentionState(msgspec.Struct, frozen=True, array_like=True):
-    """A shard's state for deleting contexts that have been idle for too long.
+    """A shard's bookkeeping for deleting contexts that have been idle for too long.
 
-    Its timestamps detect outages and clock jumps, after which contexts that are still in use could
-    look idle.
+    An outage or a clock jump can make active contexts look idle. The timestamps here are used to
+    notice such events and pause deletion.
     """
 
     default: str = ""
     """How long idle contexts are kept if neither they nor their policy say so, such as `30d`. Empty
     if the cluster has no default."""
     watched_at_ms: int = 0
-    """The time that the shard's leader last recorded, in order to detect outages and clock jumps
-    before it deletes idle contexts. 0 if no context is set to expire."""
+    """The latest of the clock readings that the shard's leader records periodically, or 0 if no
+    context is set to expire.
+
+    A long gap between readings reveals an outage or a clock jump, which could make active contexts
+    look idle.
+    """
     held_at_ms: int = 0
     """The time of the last restore, outage or clock jump. These can make active chats look idle, so
     the automatic deletion of idle chats pauses for a while afterwards."""
 
     def is_plausible(self, now_ms: int) -> bool:
-        """Return whether the time `now_ms` can be trusted for expiring idle contexts.
+        """Return whether the clock reading `now_ms` is close to the time that the leader last wrote
+        to the Raft log.
 
-        The leader regularly writes its time to the Raft log. A time far from the last one suggests
-        an outage or a clock jump.
+        A large gap suggests an outage or a clock jump, which could make active contexts expire by
+        mistake.
         """
         return abs(now_ms - self.watched_at_ms) <= GAP_MS
 
     def held_until_ms(self, duration_ms: int) -> int:
-        """Return the time until which idle contexts are protected from expiring.
+        """Return the time at which the automatic deletion of idle chats resumes.
 
-        A restore, an outage or a clock jump makes contexts look idle, so expiry pauses after such
-        an event. The pause lasts for the retention period `duration_ms`, but at most a day.
+        Deletion pauses after a restore, an outage or a clock jump, which can make active chats look
+        idle. The pause lasts for the retention period (`duration_ms`), but at most a day.
         """
         return self.held_at_ms + min(duration_ms, HOLD_MS)
 
 
 class WatchRetention(msgspec.Struct, frozen=True, array_like=True, tag="retention/1"):
-    """A periodic Raft log entry that keeps an outage from expiring chats.
+    """A periodic Raft command with which a shard detects that it has been down.
 
-    Chats can be set to expire when idle, and during an outage all of them look idle. A long gap
-    between these entries reveals the outage, and postpones expiry.
+    Idle chats can be deleted automatically, but an outage makes every chat look idle. So deletion
+    is postponed after a long gap between these commands.
 
     `default` is the cluster's retention period, such as `30d`. `is_used` says whether any chat can
     expire.
@@ -86,10 +93,9 @@ class WatchRetention(msgspec.Struct, frozen=True, array_like=True, tag="retentio
 
 
 class ForgetKeys(msgspec.Struct, frozen=True, array_like=True, tag="forget-keys/1"):
-    """A Raft command that expires a shard's idempotency keys older than `before_ms`.
+    """A Raft command that deletes idempotency keys older than `before_ms`.
 
-    To limit its work, it deletes expired keys only for the contexts whose database ids are `first`
-    to `last`.
+    Each command covers one batch of contexts: those with primary keys from `first` to `last`.
     """
 
     at_ms: int
@@ -99,11 +105,10 @@ class ForgetKeys(msgspec.Struct, frozen=True, array_like=True, tag="forget-keys/
 
 
 def watched(state: RetentionState, command: WatchRetention) -> RetentionState:
-    """Return a shard's retention state, updated with the clock reading that the leader sends
-    periodically.
+    """Record the leader's current time in a shard's retention state, and return the new state.
 
-    A large gap between two readings pauses the expiry of idle contexts for a while. Such a gap
-    means an outage or a clock jump, which could make active contexts look idle.
+    The leader reports its time regularly, so a large gap means an outage or a clock jump. Either
+    could make active contexts look idle, so expiry is then paused for a while.
     """
     # Use the leader's time, because the shard's clock stays ahead once a wrong clock has advanced
     # it.

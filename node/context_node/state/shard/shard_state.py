@@ -65,13 +65,9 @@ KEYS_PER_SWEEP = 32
 class Event(msgspec.Struct, frozen=True, gc=False):
     """A notification of what a Raft command has changed.
 
-    Most events concern one context and go to its subscribers. Their `kind` is, for example,
-    `message` or `compaction`. Four kinds concern the whole shard, and have an empty `context_id`:
-
-    - `erased`: Permanently deleted contexts were removed from the archive too.
-    - `restored`: A backup was restored.
-    - `discarded`: An upload was abandoned.
-    - `clock_reset`: The shard's clock was reset.
+    Most events go to the subscribers of one context, with a `kind` such as `message` or
+    `compaction`. An event about the whole shard, such as the restore of a backup, has an empty
+    `context_id`.
     """
 
     kind: str
@@ -124,19 +120,23 @@ class ShardState:
         self.policies: dict[str, Policy] = {}
         self.clock_ms = clock_ms
         self.reached_ms = 0
-        """If the shard's clock ever ran ahead and was set back, the latest time that it showed, in
-        Unix milliseconds. Otherwise 0.
+        """The highest time (Unix ms) that the shard's clock showed before it was set back, or 0 if
+        it never was.
 
-        A restore repeats the erasures that were made after its backup. This value is logged with
-        each erasure, so that this works even for a backup wrongly dated in the future.
+        It is logged with each erasure. Otherwise an erasure could seem older than a backup made
+        before it, and restoring that backup would bring the data back.
         """
         self.next_ordinal = next_ordinal
         self.cluster = ClusterState()
         """The cluster's nodes and settings. They are replicated by a special Raft group, so this is
         unused in ordinary shards."""
         self.erasures: dict[tuple[str, int], None] = {}
-        """The erased contexts that must still be removed from the archive, oldest first. Each key
-        is a context id, and a number that tells apart contexts that have had that id."""
+        """The erased contexts that must still be removed from the archive, as an ordered set,
+        oldest first.
+
+        Each key is `(context id, incarnation)`. An id can be reused after deletion, and the
+        incarnation number says which use is meant.
+        """
         self.withdrawals: dict[int, Withdrawal] = {}
         """Unfinished cleanup tasks, keyed by the Raft log index that created them.
 
@@ -145,19 +145,20 @@ class ShardState:
         """
         self.withdrawn_indexes: dict[int, int] = {}
         self.withdrawn_index = 0
-        """Keeps recall from bringing back text that was erased during its search. If a search of a
-        user's other chats began before this Raft log index, its results are refused.
+        """Recall discards the results of a search across chats if the search began before this Raft
+        log index. They could contain text that has since been erased.
 
-        Users with a recent erasure have their own index in `withdrawn_indexes`.
+        This cutoff applies to the whole shard. `withdrawn_indexes` holds cutoffs for individual
+        users.
         """
         self.erased_messages = 0
         """The number of message erasures so far. A backup uses it to detect new erasures."""
         self.archive_id = ""
         """The id of the archive that the shard copies to, or empty if it never had one."""
         self.archive_epoch = 0
-        """A counter that goes up whenever the shard is pointed at a different archive database.
-        Each context stores it with its archiving progress, so that progress made with a previous
-        archive is ignored."""
+        """How many times the shard has been pointed at a new archive database. Archiving progress
+        is tagged with this number, so that progress made with an earlier database can be
+        ignored."""
         self.has_trimmed = False
         """Whether any archived messages were deleted from the nodes, so that the archive has the
         only copy."""
@@ -170,8 +171,8 @@ class ShardState:
         """The shard-wide cutoff for idempotency keys. A key that was used before this time has
         expired, and no longer marks a request as a retry."""
         self.reports = b""
-        """The concatenated hashes of the idempotency keys of recent requests that reported a
-        model's token usage. They keep a retried request from being counted twice."""
+        """The idempotency keys of recent token usage reports, hashed and concatenated. If an app
+        sends a report again, its tokens are not counted twice."""
         self.changes = Changes()
         self._stamp = (-1, b"")
 
@@ -239,8 +240,7 @@ class ShardState:
     def follow(self, tokenizer: str, old: str | None, new: str | None) -> None:
         """Record that a context has switched from the policy named `old` to the one named `new`.
 
-        Each policy tracks how many contexts use it. It also tracks their tokenizers, because it
-        needs its system prompt's token count for each.
+        Each policy tracks how many contexts use it, and with which tokenizers.
         """
         if new is not None and new in self.policies and tokenizer not in self.policies[new].sizes:
             self.policies[new].sizes[tokenizer] = Sizes()  # it has no preamble: `checked_preamble`
@@ -438,10 +438,10 @@ class ShardState:
         return settings is not None and settings.scope == scope.key and scope.has(meta.metadata)
 
     def leave_scope(self, context: Context) -> bool:
-        """Remove text that was recalled from other chats, if this context has lost access to those
-        chats. That happens, for example, when it is assigned to a different user.
+        """Remove recalled text from a window if the context may no longer read the chats that the
+        text came from. That happens, for example, when the context is assigned to another user.
 
-        Returns True if the window changed, in which case the caller must call `note_rewrite`.
+        Returns whether the window changed. The caller must record a change with `note_rewrite`.
         """
         meta, window = context.meta, context.window
         if (scope := meta.sharing.received_in) is None or self.recalls_in(meta, scope):
@@ -464,18 +464,17 @@ class ShardState:
         is_trimmed: bool = False,
         margin: int | None = None,
     ) -> None:
-        """Save a snapshot of a window that was just compacted or edited, with the reason for the
-        change.
+        """Add a window that was just compacted or edited to the context's history of windows.
 
         Args:
             outcome: What compaction removed.
-            command: The operation that edited the window, such as "pin".
-            base_version: The context version of the window that this one was built from.
-            changed_seq: The first message whose content was updated in place, if any.
-            hidden: The seq ranges that left the window because a user hid them.
-            is_trimmed: Whether the operation itself dropped messages for lack of room.
-            margin: Dropped messages may return once the budget has grown by more than
-                this many tokens.
+            command: The name of the operation that changed the window.
+            base_version: The version of the earlier window that this one was built from.
+            changed_seq: The first message whose content was updated, if any.
+            hidden: The seq ranges that a user has just hidden from the model.
+            is_trimmed: Whether the operation dropped messages for lack of room.
+            margin: How many tokens the budget can grow before dropped messages are
+                brought back.
         """
         meta, window = context.meta, context.window
         if has_blocks(window.items):
@@ -514,8 +513,9 @@ class ShardState:
         """Save a snapshot of the context's current window, so that clients can later look up what
         the model saw.
 
-        `why` says what changed. If the window was built from an earlier snapshot, `base_version`
-        identifies that snapshot.
+        Args:
+            why: The reason that the window changed.
+            base_version: The version of the older window that it was rebuilt from, if any.
         """
         for opened in context.meta.opened:
             opened.is_recorded = True
@@ -561,8 +561,8 @@ class ShardState:
         """Return whether a context has been idle for so long that it should be deleted. `now_ms` is
         the time on the shard's leader.
 
-        Pass `is_applying=True` while applying a Raft log entry. Contexts from release 0.2 then
-        follow that release's expiry rules, so that all replicas agree during an upgrade.
+        Pass `is_applying=True` while applying a Raft log entry, so that replicas running different
+        releases reach the same answer.
         """
         expires_at_ms = self.expires_at_ms(meta, is_applying=is_applying)
         return expires_at_ms is not None and expires_at_ms <= now_ms

@@ -1,10 +1,11 @@
-"""Tracks which chats quote each other, so that erasing a message can also remove the quotes of it.
+"""Tracks text that recall copies between a user's chats, so that erasing a message also removes its
+copies.
 
-A window may quote messages from the same user's other chats. Two rules make such quotes easy to
-find (see docs/design/erasure.md):
+Two rules make the copies easy to find (see docs/design/erasure.md):
 
-- A chat is permanently marked as shared (`Sharing.shared_in`) before another may read its text.
-- Quotes exist only in current windows, never in window snapshots, forks, backups or the archive.
+- A chat is permanently marked as shared before any text is copied from it.
+- Copied text is kept only in current windows. It is left out of saved past windows,
+  duplicated chats, backups and the archive.
 """
 
 from hashlib import sha256
@@ -43,8 +44,8 @@ class RecallScope(msgspec.Struct, frozen=True, array_like=True):
     A number is converted to text."""
 
     def has(self, metadata: bytes) -> bool:
-        """Return whether a chat with this metadata belongs to this group of chats, such as those
-        with `user=42`. The caller must check the chat's tenant separately."""
+        """Return whether a chat's `metadata` matches this filter, such as `user=42`. The caller
+        must check the chat's tenant separately."""
         return scope_value(metadata, self.key) == self.value
 
     @property
@@ -65,19 +66,21 @@ def is_profile(context_id: str) -> bool:
 
 
 def profile_scope(context_id: str, metadata: bytes) -> RecallScope | None:
-    """Return a filter that selects a user's chats, given the special context that stores the facts
-    remembered about that user. Returns None if given any other context."""
+    """Return a filter for the chats of the user whose profile is `context_id`, or None if it is not
+    a profile.
+
+    A profile is a special context that stores the facts remembered about one user.
+    """
     tenant = context_id[: -len(_PROFILE) - _DIGEST_CHARS]
     scopes = named_scopes(tenant, metadata) if is_profile(context_id) else []
     return next((scope for scope in scopes if scope.profile_id == context_id), None)
 
 
 def named_scopes(tenant: str, metadata: bytes) -> list[RecallScope]:
-    """Return the groups of chats that a context belongs to according to its metadata. Recall can
-    search across such a group.
+    """Return the groups of chats that a context belongs to, for recall across chats.
 
-    Each string or number field names one group. For example, `"user": "ann"` names all of the
-    tenant's chats with that user.
+    Each string or number in its metadata gives one group. For example, `"user": "ann"` gives the
+    group of all Ann's chats within the tenant.
     """
     fields = _fields(metadata).items()
     values = {key: scalar_text(value) for key, value in fields if type(value) in (str, int, float)}
@@ -89,8 +92,8 @@ class Sharing(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     that erasing a message can remove the copies too."""
 
     shared_in: tuple[RecallScope, ...] = ()
-    """The groups of chats that may have quoted this chat in their windows, such as "all chats of
-    user 42". When a message is erased, this says where to look for copies."""
+    """The groups of chats, such as "all chats of user 42", into which recall may have copied this
+    chat's messages. When a message is erased, these groups are searched for copies."""
     received_in: RecallScope | None = None
     """The group of chats from which recall has added text to this context's window, usually all
     chats of the same user. None if the window has no text from other chats."""
@@ -101,10 +104,10 @@ class Sharing(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """Whether an earlier lookup found no remembered facts about this chat's user. If so, later
     appends can skip the lookup."""
     withheld_seq: int = 0
-    """Recall never shows messages up to this seq in the user's other chats.
+    """Messages up to this seq may not be recalled into the user's other chats.
 
-    It is set when a fact learned from this chat is deleted or corrected, so that the model cannot
-    learn the old fact again.
+    This is set when a remembered fact, such as "Lives in Oslo", is deleted or corrected. It keeps
+    the model from learning the fact again from this chat.
     """
 
 
@@ -112,28 +115,29 @@ NOT_SHARING: Final = Sharing()
 
 
 def continues_withheld_turn(withheld_seq: int, tree: Tree, seq: int, info: Info) -> bool:
-    """Return whether the new message `seq` replies to a message that is hidden from recall in the
-    user's other chats. If so, the reply must be hidden too.
+    """Return whether message `seq` is part of the reply to a withheld message, and so must be
+    withheld too.
 
-    `withheld_seq` is the last hidden message. Messages are hidden in this way when the user asks to
-    forget a fact.
+    When a user asks to forget a fact, messages are *withheld*: recall no longer shows them in the
+    user's other chats. `withheld_seq` is the newest such message.
     """
     is_question = info.role == "user" and bool(info.parts) and info.parts[0].kind != RESULT
     return not is_question and tree.parent(info.precedes or seq) <= withheld_seq < seq
 
 
 class Withdrawal(msgspec.Struct, frozen=True, array_like=True):
-    """A pending task to remove text that recall has copied from the chat `context_id` into other
-    chats, for example because the original was erased.
+    """A pending task to clean up after recall, which can copy a chat's text into other chats. The
+    copies must go when, for example, the original is erased.
 
-    `scopes` selects the chats to clean, such as all those of the same user.
+    `context_id` is the original chat. `scopes` selects the other chats, such as those of the same
+    user.
     """
 
     context_id: str
     scopes: tuple[RecallScope, ...]
     erased: tuple[int, ...] = ()
-    """The seqs of the erased messages, or 0 for the whole chat. Copies of their text must also be
-    removed from other chats' tool results, and from the facts remembered about the user."""
+    """The seqs of the erased messages whose copies must be removed from other chats. `(0,)` means
+    that the whole chat was erased."""
 
 
 class _Titled(msgspec.Struct):
@@ -145,11 +149,11 @@ _fields = msgspec.json.Decoder(dict[str, Any]).decode
 
 
 def scope_value(metadata: bytes, key: str) -> str | None:
-    """Return a chat's metadata field `key`, such as its user id, as text. Chats with the same value
-    can recall each other's messages.
+    """Return the value of a chat's metadata field `key` as text. This value, typically a user id,
+    groups the chats that can recall each other's messages.
 
-    Returns None if the chat has opted out of that, or if the value is neither a number nor a
-    non-empty string.
+    Returns None if the chat has memory turned off, or if the field holds no number or non-empty
+    string.
     """
     fields = _fields(metadata)
     stays_out = scalar_text(fields.get(OPT_OUT_KEY)) == "false"

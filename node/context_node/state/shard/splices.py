@@ -1,7 +1,8 @@
-"""A binary diff format: new content is described by ranges to copy from the old content and bytes
-to insert, as in VCDIFF (RFC 3284).
+"""A binary diff format, similar to VCDIFF (RFC 3284). A diff lists ranges to copy from the old
+content, and new bytes to insert.
 
-It is needed only to apply the updates of streaming messages that release 0.2 wrote to the log.
+Release 0.2 wrote updates to streaming answers in this format. It is kept only to read that
+release's Raft logs.
 """
 
 from collections.abc import Iterable

@@ -2,7 +2,7 @@
 
 The stored window's messages are replayed one by one into a new window with the requested settings.
 Replaying keeps the start of the result stable as the chat grows, so the provider's prompt cache
-stays valid (promise W4 in docs/promises.md).
+stays valid.
 """
 
 from collections.abc import Container, Sequence
@@ -25,20 +25,18 @@ from context_windows.window.window import Window
 
 # Each attempt scans the whole window: thousands of items with a tiny budget took 18 s.
 STUCK_MAX = 8
-"""Limits wasted work when a window's budget is far too small.
-
-A window is built message by message, and compacted whenever it is full. After this many compactions
-have failed to make enough room, compaction is put off until all messages are added.
-"""
+"""How many compactions may fail to free enough room while a window is being built. After that, the
+remaining messages are all added first and compacted once. This saves time when the budget is far
+too small."""
 
 
 class Fitting:
     """A copy of a context's window, fitted to another budget or policy.
 
-    Read the result from `window`, and call `follow` after new messages arrive.
+    The copy is in the attribute `window`. Call `follow` to update it when new messages arrive.
 
-    `batched` holds the seqs after which compaction must not run, because the next message belongs
-    to the same append. If messages 4 to 6 were appended together, it holds 4 and 5.
+    Compaction never runs between messages that were appended in one request. `batched` holds the
+    seqs of such messages, except the last of each request.
     """
 
     def __init__(self, stored: Window, plan: Plan, batched: Container[int] = ()) -> None:
@@ -63,11 +61,10 @@ class Fitting:
         self._join(stored.items)
 
     def follow(self, stored: Window, plan: Plan) -> bool:
-        """Update `self.window` with the messages newly appended to `stored`. `self.window` is a
-        copy of `stored`, fitted to another budget or policy.
+        """Bring a copy of a window up to date with the messages appended to the original, `stored`.
+        The copy, `self.window`, has its own budget and policy (`plan`).
 
-        Returns False, and changes nothing, if the copy must be rebuilt from scratch, for example
-        because the settings in `plan` have changed.
+        Returns False, and changes nothing, if the copy must be rebuilt from scratch instead.
         """
         count = len(self.items)
         new = stored.items[count:]
@@ -92,8 +89,8 @@ class Fitting:
         return True
 
     def _may_repeat(self, new: Sequence[Item]) -> bool:
-        """Return whether the `new` messages may duplicate a tool result, giving one tool call two
-        results. In that case the window must be fitted from scratch, not just extended."""
+        """Return whether appending the `new` messages may give a tool call a second result. If so,
+        the caller must rebuild the window instead of extending it."""
         ids = {part.call_id for item in new for _, part in item.active_parts() if part.call_id}
         if not ids:
             return False

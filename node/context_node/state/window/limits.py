@@ -13,15 +13,14 @@ from context_windows.compaction.plan import Plan
 from context_windows.window.window import Window
 
 SMALL_SHARE = 0.2
-"""How much a context's token budget may change without its window being rebuilt, as a fraction of
-the tokens available for messages. Not rebuilding keeps the provider's prompt cache warm."""
+"""A change to a context's token budget counts as small up to this fraction of the space for
+messages. Small changes do not rebuild the window, which keeps the provider's prompt cache warm."""
 
 ROOM_SHARE_MIN = 0.25
-"""A lower bound on a window's room for messages, as a fraction of its token budget.
+"""Keeps a tiny change of the token budget from causing a window to be rebuilt.
 
-A window is rebuilt when its budget changes by more than `SMALL_SHARE` of that room. Messages that
-must always stay in the window can leave almost no room, so without this bound even a tiny change
-would cause a rebuild.
+Changes are measured relative to the space available for messages, which can be nearly zero. That
+space is therefore counted as at least this fraction of the budget.
 """
 
 
@@ -39,9 +38,11 @@ class Limits(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """How many tokens the budget may change by before the window has to be rebuilt."""
 
     def outgrows(self, earlier: "Limits") -> bool:
-        """Return whether these limits might leave room for messages that did not fit under
-        `earlier`. That is so if the token budget is clearly larger, or the model or policy
-        differs."""
+        """Return whether a window might hold more messages under these limits than under `earlier`.
+
+        True if the token budget has clearly grown. Also true if the model or policy has changed,
+        since either affects what fits.
+        """
         return self.checksum != earlier.checksum or self.budget > earlier.budget + earlier.margin
 
     def match(self, earlier: "Limits") -> bool:
@@ -53,8 +54,8 @@ class Limits(msgspec.Struct, frozen=True, gc=False, array_like=True):
 def limits_of(plan: Plan, window: Window, model: str, tokenizer: str, corrected: int = 0) -> Limits:
     """Return a fingerprint of a window's settings, so that a later change to them can be detected.
 
-    The node may have lowered `plan.budget` to allow for errors in its token estimates. Pass that
-    amount as `corrected`, so that it is not mistaken for a change of settings.
+    `corrected` is the number of tokens that the node has deducted from the budget to allow for
+    counting errors. The fingerprint ignores this deduction.
     """
     named = f"{model} {tokenizer} {plan.trigger_ratio} {plan.target_ratio} {plan.strategy.checksum}"
     room = max(plan.room(window), plan.budget * ROOM_SHARE_MIN)

@@ -84,8 +84,9 @@ def result_tokens_max(window: Window, plan: Plan, max_tokens: int) -> int:
 def first_gap(items: Sequence[Item], evicted: Sequence[Range]) -> tuple[int, list[Range]]:
     """Find the oldest messages that were dropped from a window without being summarized.
 
-    Returns (seq at which their summary should start, their seq ranges), or `(0, [])` if there are
-    none. The start is moved back to take in a summary that directly precedes them.
+    Returns `(start, their seq ranges)`, or `(0, [])` if there are none. `start` is the first seq
+    that a new summary should cover. If an old summary comes just before these messages, the new one
+    covers it too.
     """
     missing = without(evicted, merged([(item.seq, item.to_seq) for item in items]))
     if not missing:
@@ -109,10 +110,11 @@ def items_in(items: Sequence[Item], first: int, last: int, last_seq: int) -> lis
 
 
 def _beginnings(analysis: Analysis) -> Iterator[list[list[Unit]]]:
-    """Yield the sections of a window that are candidates for a summary, oldest first.
+    """Yield the sections of a window that could be summarized, oldest first. A section is a list of
+    turns, each a user message with its replies.
 
-    A section is a list of turns, each a user message with its replies. Candidates overlap, in case
-    the first turn cannot be summarized: [A, B, C] is followed by [B, C].
+    A section's first turn may prove impossible to summarize, so shorter alternatives follow: [A, B,
+    C], then [B, C].
     """
     for stretch in _stretches(analysis):
         # The first turns may be tied to an unanswered tool call, which cannot be summarized, so
@@ -147,11 +149,11 @@ def _stretches(analysis: Analysis) -> Iterator[list[list[Unit]]]:
 def _prefix(
     turns: list[list[Unit]], items: Sequence[Item], spans: Spans, wanted: int, result: int
 ) -> Choice | None:
-    """Choose the oldest turns of a chat to summarize, aiming to cover at least `wanted` tokens.
-    `result` is the summary's token limit.
+    """Choose enough of the oldest `turns` to summarize about `wanted` tokens. A turn is a user
+    message with its replies. `result` is the summary's token limit.
 
-    Returns None if those turns cannot be separated from the rest, for example because a tool call's
-    result comes in a later turn.
+    Returns None if there is no safe place to cut, for example because a tool call would be
+    separated from its result.
     """
     count = tokens = 0
     while count < len(turns) and tokens < wanted:

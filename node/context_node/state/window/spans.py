@@ -17,8 +17,8 @@ from context_windows.window.ranges import Range
 from context_windows.window.units import Links, Unit
 
 _ROUNDS_MAX = 64
-"""Limits the search for a range of messages that can be summarized. When a client asks to summarize
-an invalid range, this search finds a valid one to suggest."""
+"""The maximum number of iterations when adjusting a range of messages to summarize, so that it does
+not separate a tool call from its result."""
 
 _EDGES_MAX = 12
 """If a client asks to summarize an invalid range of messages, the error may suggest a smaller,
@@ -175,10 +175,11 @@ class Spans(msgspec.Struct, eq=False):
         return [(low, high - 1) for low in edges for high in edges if low < high]
 
     def _adjusted(self, first: int, last: int, *, grow_left: bool, grow_right: bool) -> Range:
-        """Move the ends of a seq range so that a summary can replace it. The range must not
-        separate a tool call from its result, or contain a call that still awaits one.
+        """Adjust a seq range so that its messages can be summarized. The range must not separate a
+        tool call from its result, or contain an unanswered call.
 
-        `grow_left` and `grow_right` allow that end to move outwards. Otherwise it moves inwards.
+        `grow_left` allows adding earlier messages, and `grow_right` later ones. Otherwise the range
+        can only shrink.
         """
         low, high = first, last
         for _ in range(_ROUNDS_MAX):

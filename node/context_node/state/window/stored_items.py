@@ -78,10 +78,9 @@ def shared_blocks(extents: Iterable[Extent]) -> list[Recalled]:
 
 
 def without_shared(extents: Sequence[Extent], count: int) -> tuple[list[Extent], int]:
-    """Remove the excerpts that recall took from other chats from a window's entries (`extents`).
+    """Filter a window's entries (`extents`), dropping any text recalled from other chats.
 
-    `count` is a position in the window. Returns the remaining entries, and that position adjusted
-    for the removals.
+    Returns the remaining entries, and how many of the first `count` entries are among them.
     """
     kept = [each for each in extents if type(each) is not Recalled or not each.sources]
     return kept, count - len(shared_blocks(extents_between(extents, 0, count)))

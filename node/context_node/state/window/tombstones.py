@@ -1,10 +1,8 @@
 """Repairs a window after one of its messages is erased, hidden or updated, so that model providers
 still accept it.
 
-In the repaired window, every tool result follows its call, and only the final tool calls may lack a
-result (promise W2 in docs/promises.md). It contains no erased message.
-
-`mark_erased_results` changes a window in place. The other functions leave their input unchanged.
+For example, erasing a tool call must not leave its result behind. In a repaired window, every tool
+result follows its call, and only calls at the very end may lack a result (see docs/promises.md).
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -20,8 +18,9 @@ from context_windows.window.window import Window, joined
 def without_messages(items: Sequence[Item], is_gone: Callable[[int], bool]) -> list[Item]:
     """Return a window's `items` without the messages for which `is_gone(seq)` is true.
 
-    Removing an answer also removes the model's reasoning for it and the results of its tool calls.
-    Removing only a tool result leaves a placeholder, so that the app does not run the tool again.
+    An assistant message is removed together with its reasoning and tool results. If a tool call
+    stays but its result is removed, the call gets a placeholder result, so that the app does not
+    run the tool again.
     """
     mine = {at for at, item in enumerate(items) if type(item) is MessageItem and is_gone(item.seq)}
     changed: dict[int, list[Item]] = {position: [] for position in mine}
@@ -42,8 +41,8 @@ def without_messages(items: Sequence[Item], is_gone: Callable[[int], bool]) -> l
 
 
 def without_tombstones(items: list[Item]) -> list[Item]:
-    """Return the messages of a past window, without those that have since been erased. Any model
-    reasoning that directly precedes an erased message is dropped too."""
+    """Return a window's messages without the empty placeholders of erased messages. If an erased
+    message was preceded by the model's reasoning, that is dropped too."""
     blank = [position for position, item in enumerate(items) if item.is_blank()]
     if not blank:
         return items
@@ -52,10 +51,10 @@ def without_tombstones(items: list[Item]) -> list[Item]:
 
 
 def mark_erased_results(window: Window, messages: Iterable[Item]) -> None:
-    """Add placeholder results for tool calls whose real results may have been erased. Otherwise the
-    calls would look unanswered, and the app might run the tools again.
+    """Add a placeholder result to each tool call whose real result may have been erased. Otherwise
+    the call would look unanswered, and the app might run the tool again.
 
-    `messages` are those from which the window was built, including erased ones.
+    Pass the window's messages as `messages`, including the erased ones.
     """
     calls = waiting_calls(window.open_calls)
     newest = max([call.item.seq for call in calls], default=0)
@@ -96,11 +95,10 @@ def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
 
 
 def without_entries(items: Sequence[Item], gone: Range) -> list[Item]:
-    """Return a window's `items` without the details saved from the messages in the seq range
-    `gone`.
+    """Return a window's `items` without the notes about the messages in the seq range `gone`.
 
-    When compaction drops a message, it can save details such as order ids in a list that stays in
-    the window. This removes entries from those lists.
+    A note is a detail, such as an order id, that compaction keeps in the window when it drops a
+    message.
     """
     new = []
     for item in items:
@@ -161,9 +159,11 @@ def _without_results(item: Item, call_ids: set[str]) -> Item:
 
 
 def _reasoning_before(items: Sequence[Item], position: int) -> Iterable[int]:
-    """Yield the indexes of the reasoning-only messages directly before `items[position]`. They must
-    be removed together with that message, because OpenAI rejects reasoning without the output that
-    followed it."""
+    """Yield the indexes of the messages right before `items[position]` that hold only the model's
+    reasoning.
+
+    When an answer is removed, its reasoning must go too, or OpenAI rejects the request.
+    """
     role = items[position].role
     for earlier in reversed(range(position)):
         item = items[earlier]

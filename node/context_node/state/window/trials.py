@@ -21,10 +21,10 @@ class Stopped(Exception):
 
 
 class Trial:
-    """Simulates a policy on a stored chat, to estimate its compactions and prompt cache hits.
+    """Replays a stored chat under a policy, to estimate its compactions and prompt cache hits.
 
-    It counts one model call per assistant message, plus one at the end. Summaries are assumed to be
-    instant and of maximum size. To cancel with `Stopped`, make `is_stopped` return true.
+    No model is called. Each summary is assumed to arrive instantly and to have the maximum size.
+    The replay raises `Stopped` once `is_stopped()` returns true.
     """
 
     def __init__(
@@ -46,8 +46,8 @@ class Trial:
         self._sent: list[Item] = []
         self._is_rewritten = False
         self._tokens_min = 0
-        """No summary is attempted until the window has this many tokens. The threshold is raised
-        after a fruitless attempt, to avoid trying again at every message."""
+        """The window size, in tokens, below which no summary is attempted. It is raised when there
+        was too little to summarize, to avoid trying again at every message."""
         for position, item in enumerate(items, 1):
             if is_stopped():
                 raise Stopped

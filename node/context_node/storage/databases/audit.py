@@ -1,10 +1,9 @@
-"""Stores and queries a shard's audit log, which records events such as purges.
+"""Stores and queries a shard's audit log, which records actions such as erasing a context.
 
-New events are numbered from 1, in the order of the Raft log. Numbers are never reused, and
-timestamps never decrease.
+New events are numbered from 1. Numbers are never reused, and timestamps never decrease. When the
+log is full, the lowest numbers are deleted first.
 
-Events restored from a backup get the numbers 0 and below, also in time order. They are therefore
-deleted first when the audit log is full, and code that watches for new events does not see them.
+Events restored from a backup are numbered 0 and below, so that they are not mistaken for new ones.
 """
 
 from collections.abc import Iterable, Sequence

@@ -13,10 +13,10 @@ milliseconds, context id)."""
 
 
 class KeySlice(NamedTuple):
-    """Describes one batch of a scan for expired idempotency keys. The scan goes through contexts in
-    order of their database ids.
+    """One batch of contexts in a scan for expired idempotency keys.
 
-    `last` is the id at which this batch ends. `oldest_at_ms` is when its oldest key was stored.
+    `last` is the database id of the batch's last context. `oldest_at_ms` is when the batch's oldest
+    key was stored.
     """
 
     last: int
@@ -33,8 +33,8 @@ def expired_by_own(store: StateStore, now_ms: int, held_at_ms: int, limit: int) 
     """Return up to `limit` contexts that have been idle for longer than their own `retention`
     setting.
 
-    Expiry pauses for a while after a restore, an outage or a clock jump. `held_at_ms` is when the
-    latest pause began.
+    `held_at_ms` is the time of the last restore, outage or clock jump. These can make active chats
+    look idle, so nothing expires for a grace period afterwards.
     """
     # The grace period after `held_at_ms` is HOLD_MS or the context's retention period, whichever is
     # shorter.

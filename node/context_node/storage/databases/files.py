@@ -96,11 +96,10 @@ class Swept(NamedTuple):
 
 
 def write(connection: apsw.Connection, changes: FileChanges, purged: Sequence[int]) -> list[str]:
-    """Save changes to message attachments in the database. Returns the names of obsolete files,
-    which the caller should delete from object storage.
+    """Save changes to message attachments in the database. `purged` holds the primary keys of
+    deleted contexts, whose attachments are released.
 
-    `purged` lists the primary keys of permanently deleted contexts. Their references to attachments
-    are removed.
+    Returns the names of obsolete files, which the caller should delete from object storage.
     """
     many, replaced = connection.executemany, []
     many(

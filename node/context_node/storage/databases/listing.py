@@ -1,10 +1,10 @@
 """Lists and counts the contexts in a shard's database.
 
-The table `listings` maps the hash of a filter such as `user=42` (a *term*) to the matching
-contexts, ordered by the time of their last message. Lists use keyset pagination, so a context is
-neither repeated nor skipped unless its sort key changes.
+The table `listings` is an index for filters such as `user=42`. It maps a filter's hash, called a
+*term*, to the matching contexts.
 
-Counts and sizes per id prefix are cached in memory, and updated with each write.
+Lists use keyset pagination, so a context is neither repeated nor skipped unless its sort key
+changes.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -174,15 +174,18 @@ def prefix_end(prefix: str) -> str | None:
 
 class PrefixTotals:
     """Caches how many contexts, messages and bytes a shard stores under each context id prefix,
-    such as a tenant's. `query` runs an SQL statement and returns its rows."""
+    such as a tenant's `acme:`.
+
+    Args:
+        query: A function that runs SQL on the shard's database and returns the rows.
+    """
 
     def __init__(self, query: Callable[[str, Sequence[Any]], list[Any]]) -> None:
         self._query = query
         self._sums: dict[str, Totals] = {}
         self._lengths: set[int] = set()
-        """The distinct lengths of the keys of `_sums`, which caches storage usage by context id
-        prefix. They make it quick to find every cached prefix of an id: just look up `id[:length]`
-        for each."""
+        """The lengths of the context id prefixes whose storage usage is cached in `_sums`. To find
+        the prefixes that match an id, look up `id[:length]` for each length."""
 
     def stored(self, prefixes: Sequence[str]) -> list[Totals]:
         """Return, for each id prefix, the number of contexts, messages and bytes that the database
@@ -198,11 +201,12 @@ class PrefixTotals:
         return [self._sums[prefix] for prefix in prefixes]
 
     def growth(self, written: Iterable[Size], deleted: Sequence[int]) -> dict[str, Totals]:
-        """Compute how a write will change the storage totals that are kept for context id prefixes,
-        such as `acme:`. Call this before the write, while the database still has the old sizes.
+        """Return how a database write will change the storage used under each context id prefix,
+        such as a tenant's `acme:`. Call this before the write.
 
-        `written` has the new sizes of the changed contexts. `deleted` has the primary keys of the
-        removed ones.
+        Args:
+            written: The new sizes of the contexts to write.
+            deleted: The primary keys of the contexts to delete.
         """
         if not self._sums:
             return {}

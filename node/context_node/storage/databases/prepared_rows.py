@@ -71,10 +71,10 @@ class PreparedRows:
         return (self._words and self._words.get(packed)) or words_of(unpack(packed)[0])
 
     def steps_for(self, changes: Changes) -> list[Step]:
-        """Return one job per new message in `changes`, to compress and index it in advance. This
-        keeps a large database write short.
+        """Return tasks that each compress and index one new message in `changes`. Running them
+        before the database write keeps that write short.
 
-        Returns `[]` if there is so little work that the write can do it itself.
+        Returns `[]` if there is too little work to be worth doing in advance.
         """
         if changes.pending_bytes < CHECKED_BYTES_MIN and not changes.loaded:
             return []

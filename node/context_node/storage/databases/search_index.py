@@ -1,16 +1,13 @@
 """The full-text search index of a shard's messages. It stores 32-bit hashes of words, and no text.
 
-A message is indexed in the transaction that stores it, under its row id in the table `messages`. It
-stays in the index when its text moves to the archive. There are three tables:
+A message is indexed in the transaction that stores it, and stays indexed after it moves to the
+archive. It is in exactly one of two tables:
 
-- `search_words` has one row for each recent or long message, with its word count and word hashes.
-- `search_blocks` holds the other messages. Each row, or *block*, is a small inverted index of
-  `BLOCK_ROWS` consecutive messages.
-- `search_state` records where to resume indexing if search was turned off for a while.
+- `search_words` has one row for each recent or long message.
+- `search_blocks` holds the rest. Each row, or *block*, is a small inverted index of
+  consecutive messages from one context.
 
-No row mixes two contexts, so deleting a context or a message is cheap. No message is in both of the
-first two tables. Replicas may move messages into blocks at different times, so the index is ignored
-when replicas are compared.
+Replicas build blocks at different times, so their tables need not be identical.
 """
 
 from array import array
@@ -43,19 +40,16 @@ _NOTE_MISSING: Final = "UPDATE search_state SET missing_from=0 WHERE missing_fro
 BLOCK_ROWS: Final = 128
 
 BLOCK_WORDS_MAX: Final = 511
-"""The maximum number of distinct words in a message that counts as short.
-
-The search index packs short messages together, many to a database row. The limit keeps those rows
-quick to build, and offsets within them to 16 bits.
-"""
+"""The most distinct words that a message may have and still share a row of the search index with
+other messages. The limit keeps shared rows quick to build, and small enough for 16-bit offsets."""
 
 ROWS_PER_STEP: Final = 4 * BLOCK_ROWS
 """Maximum number of messages that a search examines before it lets other work run."""
 
 _STAGGER: Final = 32
-"""The search index periodically packs a chat's recent messages into one row. Each chat delays this
-by its own number of messages, below this limit, so that chats growing at the same pace do not all
-pack at once."""
+"""Spreads out the upkeep of the search index, which is due every `BLOCK_ROWS` messages of a chat.
+Each chat's schedule is shifted by fewer than this many messages, so that chats growing in step are
+not all due at once."""
 
 _IS_SHORT: Final = f"length(hashes)<={4 * BLOCK_WORDS_MAX}"
 _SHORT_ROWS: Final = f"FROM search_words WHERE row_id BETWEEN ? AND ? AND {_IS_SHORT}"
@@ -74,11 +68,14 @@ class SearchIndex:
         self._query = query
 
     def search(self, found: WordMatches, spans: Sequence[Range]) -> Iterator[None]:
-        """Search the index. `found` supplies the words to look for, and collects the matches.
+        """Search the index for the words of a query.
 
-        `spans` gives the messages to search as ranges of row ids, at most `ROWS_PER_STEP` rows in
-        all. This generator yields only to let other work run, including database writes, so iterate
-        it to the end.
+        This generator yields only to let other work run, including database writes. Iterate it to
+        the end.
+
+        Args:
+            found: Holds the query's words. Matches are added to it.
+            spans: The ranges of row ids to search, at most `ROWS_PER_STEP` rows in all.
         """
         numbers = {
             number
@@ -173,15 +170,16 @@ class _Block(NamedTuple):
     """Packed 16-bit integers that split the field `offsets` into one posting list per word. Integer
     i is where the list for word i ends."""
     offsets: bytes = b""
-    """For each indexed word, the list of messages that contain it, with all lists concatenated. A
-    message takes one byte: its position among the messages that this block of the index covers."""
+    """The posting lists of one block of the search index, concatenated. Each list says which
+    messages contain a word. Each byte identifies one message, by its position in the block."""
 
     def changed(self, removed: bytes, added: Sequence[tuple[int, int, bytes]]) -> "_Block":
-        """Return a copy of this block of the search index with some messages removed and others
-        added.
+        """Return an updated copy of this block, the part of the search index that covers one range
+        of messages.
 
-        Each byte of `removed` is the position of a message in the block. Each item of `added`
-        describes a message as `(row id, word count, word hashes)`.
+        Args:
+            removed: The positions of the messages to remove, one byte each.
+            added: The messages to add, as `(row id, word count, word hashes)`.
         """
         sizes = array("i", self.sizes)
         for offset in removed:
@@ -209,12 +207,12 @@ def _put(connection: apsw.Connection, words: dict[int, Words]) -> None:
 def _update_blocks(
     connection: apsw.Connection, replaced: Collection[int], due: Iterable[int] = ()
 ) -> None:
-    """Create or update the search index's blocks. A block is one database row that indexes many
+    """Create or update blocks of the search index. A block is one database row that indexes many
     short messages.
 
     Args:
-        replaced: The row ids of changed or erased messages, whose old words to remove.
-        due: The numbers of the blocks to create.
+        replaced: The row ids of changed or erased messages. Their old words are removed.
+        due: The blocks to create. A message belongs to block `row id // BLOCK_ROWS`.
     """
     execute = connection.execute
     statement = f"SELECT number FROM search_blocks WHERE number {_IN_LIST}"

@@ -148,8 +148,8 @@ class IncomingSnapshot:
         self.manifest = manifest
         self.path = path
         self.is_named = False
-        """True once this received snapshot may have become the shard's database. From then on,
-        error cleanup must keep the file, because a restart could need it."""
+        """Whether the node has begun to install this snapshot as the shard's database. If so, the
+        file must be kept even after an error, because the node may need it to restart."""
         self._options = options
         self._partial = path + ".partial"
         self._missing = set(range(len(manifest.checksums)))
@@ -209,8 +209,8 @@ class IncomingSnapshot:
     def discard(self) -> None:
         """Delete the files of an incoming Raft snapshot. Safe to repeat.
 
-        Once the node has begun to install the snapshot, its database file is kept, because a
-        restart may need it.
+        If the node has already begun to install the snapshot, only the temporary file is deleted. A
+        restart may need the finished one.
         """
         for path in (self._partial,) if self.is_named else (self._partial, self.path):
             remove_database(path, self._options.disk)

@@ -1,27 +1,22 @@
 """The SQLite database in which a replica stores its shard's data.
 
-A change reaches the disk in three steps:
+Raft log entries are first applied in memory. `flush` then writes the changes and the last applied
+log index in one transaction. That transaction is durable only once `checkpoint` returns True or the
+database is reopened. Until then, the log must keep the entries (see docs/internals/rules.md).
 
-1. Its Raft log entry is applied in memory.
-2. `flush` writes the changes and the last applied log index in one transaction. After a crash,
-   the log is replayed from that index.
-3. `checkpoint` makes the transaction durable. Until it returns True, the log must keep the entry.
-
-Opening the database also makes its content durable. See docs/internals/rules.md for these rules.
-
-There are three kinds of failure:
+Failures:
 
 - If the disk is full, a flush changes nothing and may be retried.
-- If a page is corrupt, `corruption` is set, and only the calls that need that page fail.
-- If the state of the disk is unknown, the store is *poisoned*: every later call raises.
+- If a page is corrupt, only the calls that need that page fail.
+- If the state of the disk is unknown, every later call raises (the store is
+  *poisoned*).
 
-Ordinary reads and `flush` run on the event loop. Slow methods use a thread and a second connection,
-so that reads never wait for an fsync:
+Concurrency:
 
+- Ordinary reads and `flush` run on the event loop. Slow methods run in a thread,
+  on a second connection.
 - `checkpoint`, `vacuum` and `shrink` must not overlap with a flush.
-- `scrub`, `backup`, `read`, `reader` and `digest` may.
-
-With the option `exclusive` there is only one connection, so no calls may overlap.
+- With the option `exclusive` there is only one connection, so no calls may overlap.
 """
 
 import hashlib
@@ -262,8 +257,8 @@ class StateStore:
     ) -> dict[int, PatchedRow]:
         """Return the edits to the metadata of messages `first` through `last`, keyed by seq.
 
-        `ordinal` is the context's primary key. To get only recent edits, pass an earlier value of
-        the context's change counter as `after_revision`.
+        `ordinal` is the context's primary key. A context's revision number grows as it changes, and
+        only edits newer than `after_revision` are returned.
         """
         rows = self.query(sql.PATCHED, (ordinal, first, last, after_revision))
         return {row[0]: PatchedRow(*row) for row in rows}
@@ -290,11 +285,10 @@ class StateStore:
         return [RewriteRow(*row) for row in rows]
 
     def last_rewrite(self, ordinal: int, version: int) -> RewriteRow | None:
-        """Return the last snapshot of a context's window that was saved up to a given point, or
-        None.
+        """Return the newest saved snapshot of a context's window, or None.
 
-        `ordinal` is the context's primary key. `version` gives the point, as a value of the
-        context's change counter. A snapshot is saved whenever the window is compacted or replaced.
+        `ordinal` is the context's primary key. Each snapshot has the version number that the
+        context had at the time, and those above `version` are ignored.
         """
         row = self._one(_REWRITES + " DESC LIMIT 1", (ordinal, 0, version))
         return RewriteRow(*row) if row is not None else None
@@ -488,8 +482,11 @@ class StateStore:
         return applied
 
     def read(self, job: Callable[[apsw.Connection], bytes]) -> bytes:
-        """Run a read-only `job` with a database connection for a worker thread, and return its
-        result. Writes may continue during the call. Raises `StorageError`."""
+        """Call `job(connection)`, which must only read the database, and return its result.
+
+        Use this from a worker thread. It has a separate connection, so writes can continue
+        meanwhile. Raises `StorageError`.
+        """
         with self._worker_connection("read", poisons=False) as connection:
             return job(connection)
 

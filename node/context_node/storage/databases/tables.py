@@ -1,14 +1,13 @@
-"""The tables of a shard's database, and the statements that write them. Rows refer to a context by
-its `ordinal`, an internal number that is never reused.
+"""The tables of a shard's database, and the statements that write them.
 
-- `messages` keeps each context's messages together, so that a window is one range read.
-- `keys` and `message_ids` store idempotency keys and message ids by their hash (`name_hash`).
-- `pending_deletions` lists deleted contexts that still have rows, because deleting a long history
-  takes several transactions.
-- `preambles` has the contexts' instructions and tools. They are not in `contexts`, whose row is
-  rewritten at each append.
-- `totals` has the sums over all contexts, and `listings` is the index for filtered lists. Triggers
-  keep both up to date, so they need no scan after a start.
+- `contexts`: one row per context. Its primary key, `ordinal`, is never reused.
+- `messages`: the messages, grouped by context for fast reads.
+- `keys`, `message_ids`: hashed idempotency keys and message ids, to detect retries.
+- `pending_deletions`: deleted contexts whose rows are still being removed.
+- `preambles`: each context's instructions and tools, kept separately so that an
+  append does not rewrite them.
+- `totals`: sums over all contexts, maintained by triggers.
+- `listings`: an index for listing contexts, maintained by triggers.
 
 `files.py`, `ledger.py` and `search_index.py` describe their own tables.
 """

@@ -1,12 +1,10 @@
 """Low-level access to the SQLite file that holds the Raft log: locking, commits and checkpoints.
 
-Call `check_usable` before each read or write. It raises in two cases:
+Call `check_usable` before each read or write. It raises while an fsync or a checkpoint is running.
+It also raises after a failed operation, until the file is reopened. Reopening loses no committed
+data.
 
-- A commit is being synced, or a checkpoint is running. Nothing else may use the file meanwhile.
-- An earlier operation failed. The file must then be reopened, which loses no committed data.
-
-A lock is held for as long as the file is open, so that a second process cannot use the same data
-directory. SQLite's exclusive locking mode is on too, so the WAL needs no shared memory.
+The open file is locked, so that two processes cannot use the same data directory.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -157,9 +155,9 @@ class LogFile:
             raise self.fail("commit", failure) from failure
 
     def sync(self, file: int) -> None:
-        """Block until the Raft log's last commit is on disk. Raises `StorageError`.
+        """Block until the last write to the Raft log is on disk. Raises `StorageError`.
 
-        `file` is the handle of the SQLite WAL file to fsync, as returned by `seal()`.
+        The log is a SQLite database, and `file` is the handle of its WAL file.
         """
         if self._options.synchronous == "FULL":
             try:

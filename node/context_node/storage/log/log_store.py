@@ -1,14 +1,12 @@
 """Stores the Raft logs of all of a node's shards in one SQLite database.
 
 Writes from several shards are combined into a *batch*, which takes one row and one fsync. The store
-guarantees that:
+makes these guarantees (see docs/internals/rules.md):
 
 - Once `commit` or `synced` succeeds, all earlier writes survive a power failure.
 - Data read at startup is made durable before use, in case the last fsync failed.
-- A batch is kept as long as any shard needs its entries, term or vote.
+- A batch is kept as long as any shard needs something in it.
 - A damaged batch is never skipped. Startup fails with `StorageCorrupt` instead.
-
-For details, see rules P1, P2, P7, P9, P10 and P12 in docs/internals/rules.md.
 
 Writes and commits run on the event loop, because another thread would wait for the GIL at every
 row. Only the fsync and slow maintenance (`checkpoint`, `scrub`, `vacuum`, `close`) may run in other
@@ -67,8 +65,9 @@ class LogStore:
     ) -> None:
         """Open or create the Raft log at `path`.
 
-        A log records which data directory and cluster it belongs to. A new log takes this from
-        `identity_if_new`. For an existing log, the caller should check `self.notes.identity`.
+        `identity_if_new` names the data directory and cluster that a new log belongs to. An
+        existing log keeps its own identity, so the caller should check that `self.notes.identity`
+        is the expected one.
 
         Raises `StorageError` if the file cannot be opened or has an unsupported format.
         """
@@ -215,12 +214,12 @@ class LogStore:
         index: int,
         term: int,
     ) -> None:
-        """Replace a shard's Raft log with an empty one that continues after the entry at `index`
-        and `term`. Use it for a new replica, or after receiving a snapshot.
+        """Reset a shard's Raft log, for a new replica or after receiving a snapshot. The empty log
+        continues after `index` and `term`. The reset takes effect atomically with the next database
+        commit.
 
-        `generation` identifies the shard's new database file. That file must already hold
-        everything up to `index`, and be fsynced (rule P6 in docs/internals/rules.md). The change
-        takes effect atomically with the next commit.
+        `generation` identifies the shard's new database file. That file must already be fsynced,
+        with all entries up to `index` applied (rule P6 in docs/internals/rules.md).
         """
         self._file.check_usable()
         newest = self._next_batch - 1
@@ -285,10 +284,10 @@ class LogStore:
         self._file.checkpoint()
 
     def scrub(self) -> None:
-        """Check the Raft log for corruption, and raise `StorageError` if there is any.
+        """Check the Raft log for corruption, and raise `StorageError` if there is any. Also update
+        the backup copy of the node's identity.
 
-        Also refreshes the separate file from which the node can recover its identity if the log is
-        damaged. May be called from any thread, but only between commits.
+        Any thread may call this, but not while the log is being written.
         """
         self._file.scrub()
         self.notes.copy_identity()
@@ -304,10 +303,10 @@ class LogStore:
 
     @property
     def is_mark_synced(self) -> bool:
-        """Whether the file `log.db-mark` has been fsynced since it last changed.
+        """Whether the Raft log's commit counter has been fsynced since it last changed.
 
-        The file holds a count of the log database's commits. Comparing it with the database at
-        startup reveals whether corruption has lost any.
+        The counter is kept in a separate file, `log.db-mark`, so that a restarting node can tell
+        whether its log database has lost commits.
         """
         return self._file.mark.is_synced
 

@@ -1,16 +1,13 @@
 """The on-disk format of the Raft log, which all shards on a node share.
 
-A *record* is one write by one shard: new log entries, its term and vote, or both. Several records
-are stored together in a database row, called a *batch* (little-endian):
+A *record* is one write by one shard, such as new log entries. A *batch* is a database row that
+holds several records, in this little-endian layout:
 
     header:       crc32 (u32), format (u8), number of records (u16)
     each record:  shard (u32), replica id (u64), length (u32), data
 
-The checksum covers the row's content and its number, so decoding a corrupt or misplaced row raises
-`BatchDamaged`.
-
-An in-memory index, of about 25 bytes per record, tracks which batches each shard still needs. The
-others can be deleted.
+The checksum also covers the row's number, to detect misplaced rows. A batch can be deleted once no
+shard needs its records.
 """
 
 import struct
@@ -107,19 +104,15 @@ class RecoveredShard:
     """The term of entry `truncated_index`, the last entry that was dropped from the start of the
     Raft log."""
     records: list[bytes]
-    """The shard's Raft log as read from disk: encoded batches of entries, to be replayed in order.
-    A batch that starts at index i replaces all entries from i on. The first batch may begin with
-    entries that have since been truncated."""
+    """The shard's Raft log as read from disk, in encoded batches of entries. Replay them in order:
+    where batches overlap, the later one replaces the rest of the log. Any entries up to
+    `truncated_index` are obsolete."""
 
 
 @dataclass(frozen=True, slots=True)
 class ShardRow:
-    """The starting point for recovering one replica after a restart, as stored in the Raft log's
-    `shards` table.
-
-    It identifies the replica's database file, and records the Raft state from when old log entries
-    were last dropped.
-    """
+    """A row of the `shards` table in the Raft log's database. After a restart, it tells a replica
+    which database file to open and where its log begins."""
 
     replica_id: int
     generation: str
@@ -201,8 +194,11 @@ class BatchCounts:
         self._oldest = 0
 
     def add(self, batch: int, records: int = 1) -> None:
-        """Add `records` to the reference count of row number `batch` in the Raft log's table. A row
-        can be deleted only when its count is 0. Rows must be added in ascending order."""
+        """Note that row number `batch` of the Raft log's table holds this many more `records` that
+        are still needed. This keeps the row from being deleted.
+
+        Call this in ascending order of rows.
+        """
         if not self._counts:
             self._base = self._oldest = batch
         missing = batch + 1 - self._base - len(self._counts)
@@ -211,10 +207,10 @@ class BatchCounts:
         self._counts[batch - self._base] += records
 
     def release(self, batch: int) -> bool:
-        """Mark one write to the Raft log as no longer needed.
+        """Decrement the reference count of the database row numbered `batch`, and return whether
+        the row can now be deleted.
 
-        Several writes can share a database row, and `batch` is the number of that row. Returns True
-        if the whole row can now be deleted.
+        A row holds several Raft log writes. Call this when one of them is no longer needed.
         """
         location = batch - self._base
         self._counts[location] -= 1
@@ -255,14 +251,14 @@ class ShardSpans:
         return len(self._locations) - self._start
 
     def append(self, batch: int, slot: int, bounds: RecordBounds) -> Sequence[int]:
-        """Remember where a new record of Raft log entries is stored in the database.
+        """Remember where in the database a new record (a run of Raft log entries) is stored.
 
-        A record can overwrite earlier ones. Returns the row numbers of the overwritten records.
+        If the record replaces earlier records, return their database row numbers.
 
         Args:
-            batch: The number of the database row that holds the record.
-            slot: The record's position within that row.
-            bounds: The record's range of log indexes, already validated by `check_follows`.
+            batch: The number of the row that holds the record.
+            slot: The record's position among the records in that row.
+            bounds: Its range of log indexes, already validated by `check_follows`.
         """
         first, last, has_hard_state = bounds
         # A record replaces all earlier entries from its first index on (P5).
@@ -275,11 +271,11 @@ class ShardSpans:
         return freed
 
     def truncate(self, index: int) -> list[int]:
-        """Forget where the shard's Raft log entries up to `index` are stored. Return the numbers of
-        the database rows that hold them.
+        """Forget the shard's Raft log entries up to `index`, and return the numbers of the database
+        rows that held them.
 
-        The caller must save Raft's current term and vote elsewhere, because those rows may have the
-        only copy.
+        Those rows may also hold the only copy of Raft's current term and vote. The caller must save
+        both before deleting the rows.
         """
         freed: list[int] = []
         start, end = self._start, len(self._locations)
@@ -296,8 +292,8 @@ class ShardSpans:
         return freed
 
     def batches(self) -> list[int]:
-        """Return the database row number of each Raft log write that this shard still needs, oldest
-        first. Numbers can repeat, because one row can hold several writes."""
+        """Return the numbers of the database rows that hold this shard's Raft log, oldest first. A
+        number may appear more than once."""
         return [location >> 16 for location in self._locations[self._start :]]
 
     def with_entries(self) -> Iterator[tuple[int, int]]:
@@ -314,8 +310,8 @@ class ShardSpans:
         """Forget the shard's Raft log entries from index `first` on, because a new leader is
         overwriting them.
 
-        Returns the numbers of the SQLite rows that held the dropped records. Rows are shared, so
-        the caller must decrement their reference counts.
+        Returns the numbers of the SQLite rows that held them. Other shards may still use the same
+        rows, so the caller must only decrement each row's reference count.
         """
         freed: list[int] = []
         kept: list[tuple[int, int, int]] = []

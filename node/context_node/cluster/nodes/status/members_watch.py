@@ -1,8 +1,7 @@
-"""Tracks the health of all nodes and shards, as seen from this node.
+"""Tracks the health of all nodes and shards, as seen from this node. This lets healthy nodes export
+metrics about one that no longer responds.
 
-It makes no extra requests, but uses the state of the connections and the status reports that nodes
-send each other anyway. So every node can export metrics about a failing node, even if that node
-does not respond.
+Health is inferred from the nodes' connections and routine status reports, without extra requests.
 """
 
 import asyncio
@@ -36,8 +35,10 @@ PARTITIONED_S = 10.0
 after this many seconds. The delay gives a restarted member time to connect to everyone."""
 
 CHECK_GAP_S_MAX = 5.0
-"""The most seconds that one periodic health check can add to another node's measured downtime. If
-this process stalls between two checks, the stall is thus not blamed on the other node."""
+"""The most seconds by which one health check may increase another node's recorded downtime.
+
+Without this cap, a long freeze of our own process would count as a long outage of that node.
+"""
 
 
 class MemberCondition(NamedTuple):
@@ -149,11 +150,10 @@ class MembersWatch:
         }
 
     def unreachable_s(self) -> dict[int, float]:
-        """Return how many seconds each lost node has been unreachable, by node number. A node
-        counts as lost only if no other node can reach it.
+        """Return `{node number: seconds of downtime}` for the nodes that no other node can reach.
+        This decides when a node is replaced.
 
-        These times decide when a node is replaced. They stand still during a wider outage, that is,
-        while the cluster's metadata has no Raft leader.
+        Time during a cluster-wide outage is not counted.
         """
         return self._unreachable_s
 
@@ -200,8 +200,11 @@ class MembersWatch:
         return self.connections.is_connected(number) or bool(self.reports.relays_to(number))
 
     def _has_lost_data(self, node: NodeRecord) -> bool:
-        """Return whether `node` has lost its disk. A node that restarts with an empty disk joins as
-        a new member, so the sign is a newer member with the same name and host."""
+        """Return whether `node` has lost its data.
+
+        A node that restarts with an empty disk joins the cluster as a new member. So this looks for
+        a newer member with the same name and host.
+        """
         return any(
             other.number > node.number
             and other.name == node.name

@@ -147,10 +147,9 @@ class StatusReporter:
 
     async def send_notice(self, conditions: tuple[str, ...], reason: str) -> None:
         """Tell the other nodes why this node cannot serve requests, so that they can show it in the
-        cluster's status. `conditions` names the problems, and `reason` explains them.
+        cluster's status. Delivery is not guaranteed.
 
-        This is best effort. It waits at most `ASK_ONCE_S` seconds, and does nothing if the node
-        could not open its Raft log, where the member list is saved.
+        `conditions` names the problems, and `reason` explains them.
         """
         if (log := self.store.log) is None:
             return

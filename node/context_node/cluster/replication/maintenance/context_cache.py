@@ -14,8 +14,8 @@ from context_node.cluster.replication.replica import Replica
 from context_node.state.shard.context import Context
 
 CONTEXT_BYTES, ITEM_BYTES, EXTENT_BYTES = 3_000, 550, 200
-"""The measured memory overhead, in bytes, of a cached context, of each message loaded in its
-window, and of each reference to stored messages. Used to estimate the cache's size."""
+"""Measured memory overheads in bytes, for estimating the size of the context cache: per context,
+per message in memory, and per pointer to messages on disk."""
 
 Key = tuple[int, str]
 """Identifies a context in the cache, as (shard number, context id)."""
@@ -50,8 +50,8 @@ class _Queue:
 class ContextCache:
     """An LRU cache that keeps a node's in-memory contexts within about `bytes_max`.
 
-    Memory is freed in two steps. First, an idle context's older messages are unloaded. If it stays
-    idle, the whole context is evicted. The counters `unloaded` and `evicted` feed the metrics.
+    To free memory, it first drops an idle context's older messages. If the context stays idle, it
+    is evicted completely.
     """
 
     def __init__(self, replicas: Mapping[int, Replica], bytes_max: int) -> None:

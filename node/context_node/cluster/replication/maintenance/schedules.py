@@ -45,8 +45,8 @@ class FlushSchedule:
     def __init__(self, age_s: float, bytes_max: int) -> None:
         self._age_s, self._bytes_max = age_s, bytes_max
         self._share = 0.0
-        """A token bucket that spreads out the shards' database flushes. It fills steadily over
-        time, and each whole unit lets one shard flush before its deadline."""
+        """How many shards may write their changes to the database ahead of schedule. This allowance
+        grows steadily, like a token bucket, so that the shards do not all write at once."""
         self._looked_at = 0.0
 
     def due(self, waiting: Sequence[tuple[float, int]], now: float) -> list[int]:
@@ -91,9 +91,9 @@ class CheckpointSchedule:
         self._phase = phase
         self._seen: dict[int, int] = {}
         self._share = 0.0
-        """A byte counter that spaces out the shards' SQLite checkpoints. It rises as data is
-        written to any shard. When it reaches a threshold, one shard may checkpoint ahead of time,
-        which lowers the counter again."""
+        """The bytes written to all shards that count towards the next SQLite checkpoint. Each time
+        enough have accumulated, one shard may checkpoint. This keeps the shards from all
+        checkpointing at once."""
         self._has_begun = False
 
     def due(self, sizes: Mapping[int, int], bytes_max: int) -> list[int]:
@@ -147,11 +147,12 @@ def truncation_index(replica: Replica, log_bytes_max: int, durable_index: int) -
 
 
 def would_shrink(replica: Replica, log_bytes_max: int, durable_index: int) -> bool:
-    """Return whether a replica's Raft log is worth truncating: at least a quarter of its entries
-    would go.
+    """Return whether truncating a replica's Raft log would remove at least a quarter of its
+    entries.
 
-    Entries after `durable_index` stay, because they are not safely in the database yet. So do those
-    that followers still need, unless the log exceeds `log_bytes_max`.
+    Args:
+        log_bytes_max: The log size above which entries are not kept for slow followers.
+        durable_index: The last entry whose effects are safely in the database.
     """
     status = replica.group.status()
     entries = status.last_index - status.first_index + 1

@@ -1,11 +1,9 @@
-"""Wipes the remains of permanently deleted (*purged*) contexts from the node's files.
+"""Wipes the remains of permanently deleted contexts from the node's disk.
 
-Deleted data lingers in database files and in the Raft log. `docs/api/contexts.md` promises that it
-is gone within 10 minutes, and this cleanup, called a *vacuum*, keeps that promise.
+Deleted data lingers in the shards' databases and in the Raft log. This cleanup, called a *vacuum*,
+removes it within the 10 minutes that `docs/api/contexts.md` promises.
 
-A vacuum cleans each shard's database and truncates its Raft log, then rewrites the log file that
-all shards share. It handles only a few shards at a time, because other writes have to wait for the
-disk meanwhile.
+Only a few shards are cleaned at a time, because a vacuum delays other writes.
 """
 
 import asyncio
@@ -23,8 +21,8 @@ STEP_S = 0.01
 other writes run in between. A round always cleans at least one shard."""
 
 STEPS_MAX = 32
-"""Roughly the most batches into which a node divides its shards when it wipes deleted data from
-disk. A node with many shards uses larger batches instead of more."""
+"""A node wipes deleted data from disk in steps, a few shards at a time. The steps are sized so that
+about this many, at most, cover all of its shards."""
 
 
 class Vacuum:
@@ -63,8 +61,8 @@ class Vacuum:
         self._shards_per_step = 0
         self._is_complete = True
         self._has_skipped = False
-        """Whether deleted data may remain on disk because the last cleanup had to skip a failed
-        replica or a failed Raft log. The skipped files are cleaned after the node restarts."""
+        """Whether the last vacuum skipped a database because its replica or the Raft log had
+        failed. If so, deleted data may remain on disk until the node restarts."""
         # With two concurrent steps, one could find no shards left and rewrite the log before the
         # other has truncated it.
         self._lock = asyncio.Lock()

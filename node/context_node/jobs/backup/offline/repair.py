@@ -1,10 +1,8 @@
 """Salvages a shard's damaged or incomplete database, so that stopped nodes can be backed up.
 
-Missing messages are fetched from the Postgres archive if possible. Otherwise they are replaced with
-placeholders, so that seqs do not shift. Lost attachments get placeholders too. A context that needs
-a placeholder also loses its idempotency keys and the history of its window.
-
-This module can also replay a Raft log, and read attachments, without a running node.
+Missing messages are fetched from the Postgres archive if possible. Messages and attachments that
+cannot be recovered are replaced with placeholders. Their contexts also lose their idempotency keys
+and past windows.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
@@ -116,8 +114,8 @@ class Replay:
     def run(self, entries: Iterable[LoggedEntry], *, rebuilt: Collection[str] = ()) -> None:
         """Replay Raft log entries on the shard's database.
 
-        Some writes apply only if the window has not changed since they were prepared. That check is
-        skipped for the context ids in `rebuilt`, whose windows the repair itself has changed.
+        `rebuilt` holds the ids of contexts whose windows had to be rebuilt. Their logged writes are
+        applied even if they expect the original window.
 
         Raises `BackupRefused` for an entry that needs another release, and `msgspec.DecodeError`
         for an unknown command.
@@ -344,8 +342,10 @@ class Repair:
 async def read_file_page(
     connection: apsw.Connection, bucket: Destination | None, query: FileQuery
 ) -> bytes:
-    """Read a piece of an attachment from a stopped node's database, for a backup. The result is
-    encoded like a running node's response to `query`. Raises `BackupError`."""
+    """Read a piece of an attached file, to back up a node that is not running.
+
+    Returns the encoded response that a running node would send for `query`. Raises `BackupError`.
+    """
     statement = "SELECT record FROM file_holders WHERE ordinal=? AND digest=?"
     size = decode_held(connection.execute(statement, (query.ordinal, query.digest)).get).size_bytes
     stop = min(size, query.start + FILE_PAGE_BYTES)
@@ -460,11 +460,10 @@ def _loss(context_id: str, lost: set[int], meta: ContextMeta, result: object) ->
 
 
 def _for_any_window(command: PreparedCommand) -> PreparedCommand:
-    """Return a copy of a Raft command that is accepted even if the context's window has changed
-    since the command was prepared.
+    """Return a copy of a Raft command without its check that the context's window is unchanged.
 
-    Repairing a context can change its window. Acknowledged writes must still succeed when the log
-    is replayed afterwards.
+    A repair may alter a damaged context's window. The check would then reject acknowledged writes
+    when the Raft log is replayed.
     """
     if command.basis is None:
         return command

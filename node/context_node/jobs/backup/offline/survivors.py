@@ -61,8 +61,8 @@ class Directory:
     def state_files(self) -> Iterator[tuple[int, Path]]:
         """Yield (shard number, path) for each shard database in a node's data directory.
 
-        The Raft log records which file is current for each shard, and other files are skipped. If
-        the log is damaged, nothing is skipped.
+        Obsolete databases are skipped, provided that the Raft log is intact enough to identify
+        them.
         """
         for path in sorted(self.path.glob("state/*")):
             if name := STATE_NAME.fullmatch(path.name):
