@@ -18,6 +18,7 @@ from context_node.service.history import HistoryReader
 from context_node.service.lookups import same_context
 from context_node.service.windows.refills import (
     NewestMessages,
+    Replacement,
     Rewritten,
     Wanted,
     replacements_in,
@@ -212,16 +213,19 @@ class PastWindows:
             return WindowAtMessage(0, 0, [], ())
         branch, prompt_seq = meta.tree.branch(seq), await self.prompt_seq(seq)
         hidden, visible = meta.hidden(prompt_seq), meta.visible(seq, prompt_seq)
-        cleared_seq = meta.history.hiding.cleared_seq if meta.history.hiding else 0
-        said = Branch(branch.between(max(prompt_seq, cleared_seq) + 1, seq))
         count_max = wanted.plan.items_max if wanted else Rules().window_items_max
+        said = _after_prompt(meta, branch, prompt_seq)
         newest = NewestMessages(self._read, said, seq, visible, count_max)
+
+        # Begin with a saved window, less whatever would reveal a message that is hidden now.
         (base_version, rewrite), passed, changed = await self._base(meta, branch, newest, wanted)
         is_refill = wanted is not None and (wanted.is_change or not _serves(rewrite, wanted))
         is_refill |= bool(passed)
         old = [] if rewrite.last_seq < 0 else self._extents(rewrite)
         extents, lost = without_derived(old, hidden, meta.history.provider_summaries)
         await next_slice()
+
+        # Decide which summaries stay, and which older messages return.
         later = branch.between(max(0, rewrite.head_seq) + 1, seq)
         returning = merged([*rewrite.uncovered, *lost])
         newer = _newer_summaries(present, extents, base_version, branch.shared_seq(meta.branch))
@@ -231,10 +235,8 @@ class PastWindows:
             replacements = replacements_since(extents, reversed(passed), stays, replacements)
             extents = without_replaced_entries(extents, replacements, meta.window.by_hand)
             if not _serves(rewrite, wanted):  # There is no better window to begin with.
-                extents = [_uncut(at) for at in extents if type(at) is not Summary or stays(at)]
-                told = [(at.first, at.last) for at in extents if type(at) is Summary]
-                gone = without([(1, rewrite.head_seq)], merged([*told, *meta.window.by_hand]))
-                returning = merged([*returning, *gone])
+                extents, evicted = _untrimmed(meta, extents, rewrite.head_seq, stays)
+                returning = merged([*returning, *evicted])
         too_old, unnamed = list[Range](), list[Range]()
         if changed or returning:  # These may be any number of messages.
             too_old = merged([(prompt_seq + 1, await newest.start(tokens) - 1)])
@@ -244,43 +246,25 @@ class PastWindows:
             unnamed = [(at.first, at.last) for at in old if type(at) is Summary]
             unnamed += [*rewrite.uncovered, *(later if changed else ())]
             later = without(later, too_old) if changed else later
-        # A summary must neither reveal a hidden message nor cover one that is just being shown
-        # again.
-        shown = Branch(without(spans(self._context.meta.hidden(prompt_seq)), spans(hidden)))
-        replacements = [
-            each
-            for each in replacements
-            if not may_reveal(summary := each.summaries[0], hidden)
-            and not shown.between(summary.first, summary.last)
-        ]
+        replacements = self._valid_replacements(replacements, meta, prompt_seq)
         summaries = [summary for each in replacements for summary in each.summaries]
         covered = merged(bounds for each in replacements for bounds in each.covered)
         await next_slice()
-        rows = {row.seq: row for row in newest.rows} | dict(known or {})
+
+        # Read those messages, and add them to the saved window.
         revised = [at for at in rewrite.open_seqs if await self._version_of(at) > base_version]
         needed = merged([*held_ranges(extents), *later, *returning, *[(at, at) for at in revised]])
-        if is_refill:  # The `known` messages do not say with which append they came.
-            rows = {row.seq: row for row in newest.rows}
-        missing = without(needed, merged((at, at) for at in rows))
-        rows.update((row.seq, row) for row in await self._read(missing))
-        rows = {at: rows[at] for at in seqs_in(needed)}
+        at_hand = {row.seq: row for row in newest.rows}
+        if known and not is_refill:  # The `known` messages do not say with which append they came.
+            at_hand.update(known)
+        rows = await self._read_missing(needed, at_hand)
         gone = without(needed, visible.ranges)
         changes = _Changes(revised, returning, Branch(gone), summaries, Branch(covered))
         is_cut = bool(changed) and any(visible.between(*each) for each in too_old)
-        # Collect every point at which the result differs from the stored window. Only the prefix
-        # before the earliest of them is unchanged.
         changed += [each.record.head_seq + 1 for each in passed]
-        changed += [at + 1 for at in revised if at < rewrite.head_seq]
-        changed += [first for first, _ in (*gone, *returning, *covered)]
+        changed += _changed_seqs(meta, Rewritten(base_version, rewrite), changes)
         if (first := first_change(old, extents)) is not None:
             changed.append(first)
-        if meta.sharing.received_seq:  # No record has the quotes of other contexts.
-            changed.append(0)
-        preamble_version = meta.window.preamble.version
-        if preamble_version is None or base_version < max(
-            preamble_version, meta.history.erased_version
-        ):
-            changed.append(0)
         join = partial(_with_later, extents, later, rows, changes)
         extents = await in_thread_if(len(rows) > MESSAGES_AT_ONCE, join)
         messages = tuple(rows[at] for at in seqs_in(held_ranges(extents)))
@@ -353,6 +337,28 @@ class PastWindows:
             (found,) = store.rewrites(context.ordinal, found.version + 1, context.meta.version, 1)
             version = found.version
         return version
+
+    def _valid_replacements(
+        self, replacements: Sequence[Replacement], meta: ContextMeta, prompt_seq: int
+    ) -> list[Replacement]:
+        """Drop the summaries that could reveal a message which `meta` hides, or that cover one
+        which `meta` shows again."""
+        hidden = meta.hidden(prompt_seq)
+        shown = Branch(without(spans(self._context.meta.hidden(prompt_seq)), spans(hidden)))
+        return [
+            each
+            for each in replacements
+            if not may_reveal(summary := each.summaries[0], hidden)
+            and not shown.between(summary.first, summary.last)
+        ]
+
+    async def _read_missing(
+        self, needed: Sequence[Range], at_hand: dict[int, StoredMessage]
+    ) -> dict[int, StoredMessage]:
+        """Return the `needed` messages by seq, and read only those that are not `at_hand`."""
+        missing = without(needed, merged((at, at) for at in at_hand))
+        rows = at_hand | {row.seq: row for row in await self._read(missing)}
+        return {at: rows[at] for at in seqs_in(needed)}
 
     async def _version_of(self, seq: int) -> int:
         (row,) = await self._read([(seq, seq)])
@@ -445,6 +451,41 @@ class PastWindows:
         # Flush only if necessary, because a flush takes longer than the read.
         if any(row[0] == self._context.ordinal for row in self._replica.machine.changes.rewrites):
             await self._replica.flusher.stored()
+
+
+def _after_prompt(meta: ContextMeta, branch: Branch, prompt_seq: int) -> Branch:
+    """Return the messages that follow the system prompt and the last clearing of the chat."""
+    cleared_seq = meta.history.hiding.cleared_seq if meta.history.hiding else 0
+    return Branch(branch.between(max(prompt_seq, cleared_seq) + 1, branch.head))
+
+
+def _untrimmed(
+    meta: ContextMeta, extents: Sequence[Extent], head_seq: int, stays: Callable[[Summary], bool]
+) -> tuple[list[Extent], list[Range]]:
+    """Undo the trimming of a saved window that ends at `head_seq`.
+
+    Returns the window with its messages at full length, and the seq ranges that may return to it
+    because no remaining summary covers them.
+    """
+    kept = [_uncut(at) for at in extents if type(at) is not Summary or stays(at)]
+    summarized = [(at.first, at.last) for at in kept if type(at) is Summary]
+    return kept, without([(1, head_seq)], merged([*summarized, *meta.window.by_hand]))
+
+
+def _changed_seqs(meta: ContextMeta, base: Rewritten, changes: _Changes) -> list[int]:
+    """Return the seqs at which a rebuilt window differs from the saved window `base`. A 0 means
+    that it may differ from its very start."""
+    ranges = *changes.hidden.ranges, *changes.returning, *changes.covered.ranges
+    changed = [first for first, _ in ranges]
+    changed += [at + 1 for at in changes.revised if at < base.record.head_seq]
+    preamble_version = meta.window.preamble.version
+    if (
+        meta.sharing.received_seq  # No record has the quotes of other contexts.
+        or preamble_version is None
+        or base.version < max(preamble_version, meta.history.erased_version)
+    ):
+        changed.append(0)
+    return changed
 
 
 def _serves(record: RewriteRecord, wanted: Wanted) -> bool:
