@@ -477,7 +477,7 @@ class Scheduler:
             self.due.drop(key)
             return None
         run = context.meta.window.run
-        next_ms = next_run_ms(run, now_ms, compactor.runs_per_hour)
+        next_ms = next_run_ms(run, compactor.runs_per_hour)
         if next_ms > now_ms:
             due.at_ms = next_ms
         elif pause := pause_ms(compactor, bool(run and run.error)):

@@ -162,7 +162,7 @@ def begin_run(state: ShardState, command: BeginRun) -> CommandResult:
     context = state.existing(command)
     check_active(context)
     meta = context.meta
-    if next_run_ms(meta.window.run, state.clock_ms, command.per_hour) > state.clock_ms:
+    if next_run_ms(meta.window.run, command.per_hour) > state.clock_ms:
         raise conflict(
             context, "Another compaction of this context is in progress, or too many have begun."
         )

@@ -46,7 +46,7 @@ class Run(msgspec.Struct, frozen=True, array_like=True):
     """After a failure, the earliest time at which the summarizer or webhook may be called again."""
 
 
-def next_run_ms(run: Run | None, now_ms: int, per_hour: int) -> int:
+def next_run_ms(run: Run | None, per_hour: int) -> int:
     """Return the earliest time at which a context may request its next summary, in Unix
     milliseconds. The time may be in the past.
 
