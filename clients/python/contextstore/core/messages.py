@@ -45,7 +45,9 @@ def _messages_in(given: Iterable[Any]) -> list[JsonObject]:
         else:
             value = each if isinstance(each, dict) else json_value(each)
             if not isinstance(value, dict):
-                raise TypeError(f"{type(each).__name__} is no message.")
+                raise TypeError(
+                    f"Expected a message such as a dict, but got {type(each).__name__}."
+                )
             found += _in_response(value)
     return found
 

@@ -320,7 +320,9 @@ class ContextMeta(msgspec.Struct, array_like=True):
     tombstoned_at_ms: int | None = None
     metadata: bytes = b"{}"
     version: int = 0
+    """A counter that increases whenever the context's window changes."""
     revision: int = 0
+    """A counter that increases with every change to the context, including one to its metadata."""
     last_seq: int = 0
     tree: Tree = Tree()
     # Related fields are grouped in structs. Where it can, a fork or a restore keeps or resets a
