@@ -66,8 +66,8 @@ BUGS = {
     "a window does not grow back": Bug(
         "W12",
         2,
-        "        if needs_refill:\n            with",
-        "        if False:\n            with",
+        "        if needs_refill:\n            # If the old",
+        "        if False:\n            # If the old",
     ),
     "a fork copies the text of another branch": Bug(
         "H8", 1, "row if row.seq in branch else omitted(row)", "row"

@@ -322,8 +322,8 @@ class Store:
     def forget(self, user: Mapping[str, Any], id: int) -> None:
         """Erase a remembered fact about a user (`DELETE /profile/{id}`).
 
-        The model could learn the fact again if the chat that it came from were quoted in the user's
-        other chats. So such quotes are blocked too, for all messages up to the end of the answer
+        The model could learn the fact again from the chat where it came up. To prevent that, the
+        user's other chats can no longer recall that chat's messages, up to and including the answer
         that saved the fact.
 
         Raises:
@@ -358,14 +358,17 @@ class Store:
     def export(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None
     ) -> Generator[dict[str, Any], None, None]:
-        """Export a user's data: iterate over contexts, each with all its `messages` (`GET
-        /export`). Select the contexts by an id `prefix`, by `metadata`, or by both.
+        """Export a user's contexts, each with all its `messages` (`GET /export`).
 
-        Saved as JSON Lines, the result is valid input for `contextstore import`. Unlike other
-        methods, this one therefore returns full ids, including a tenant's prefix such as `acme:`.
+        Select the contexts by an id `prefix`, by `metadata`, or by both. Saved as JSON Lines, the
+        result is valid input for `contextstore import`.
+
+        If this client adds a tenant's prefix such as `acme:` to ids, the exported ids include it.
+        Other methods strip it.
 
         Raises:
-            ValueError: Neither `prefix` nor `metadata` is given, or a metadata value is empty.
+            ValueError: Neither `prefix` nor `metadata` is given, or a metadata value is
+                empty.
         """
         check_selector(prefix, metadata)
         export = Export(self._shared.exchange, self._shared.prefix + prefix, metadata)
@@ -751,23 +754,25 @@ class Context:
         if_version: int | None = None,
         if_seq: int | None = None,
     ) -> ContextInfo:
-        """Switch to another branch of the chat (`PUT /contexts/{id}/branch`). A chat gets branches
-        when a message is edited or regenerated, and reads and appends use the active one. Give a
-        seq or message id as exactly one of `head`, `before` and `through`.
+        """Switch to another branch of the chat (`PUT /contexts/{id}/branch`).
+
+        Editing or regenerating a message starts a new branch of the conversation. Reads and appends
+        use the active branch. To choose it, pass a seq or message id as exactly one of `head`,
+        `before` and `through`.
 
             chat.switch_branch(before=answer_seq)  # to ask the model again
 
         Args:
             head: The branch ends at this message.
             before: The branch ends just before this message.
-            through: The branch passes through this message, such as one of `Page.siblings`, and
-                ends at its newest descendant.
+            through: Use the most recently extended branch that contains this message.
+                `Page.siblings` lists a message's alternative versions to choose from.
             if_version: The version that the window must have.
             if_seq: The last seq that the context must have.
 
         Raises:
             NotFound: There is no such context or message.
-            Conflict: A condition fails.
+            Conflict: `if_version` or `if_seq` does not match.
         """
         return self._store._run(
             self._calls.switch_branch(
@@ -976,25 +981,28 @@ class Context:
             for message in chat.follow(after_seq=page.head_seq):
                 print(message["seq"], message["parts"])
 
-        An answer that is still streaming is yielded again whenever it grows, with the same `seq`,
-        even after later messages. Its `revision` increases with each save, and `live` marks text
-        that is not saved yet. The stream reconnects by itself, and ends only if the context is
-        permanently deleted.
+        A streaming answer is yielded again whenever it grows, with the same `seq`, even after later
+        messages. Its `revision` field increases each time the server saves it. Its `live` field
+        marks text that is not saved yet.
+
+        The stream reconnects by itself, and ends only if the context is permanently deleted.
 
         Args:
-            after_seq: The last message that you have, 0 for none. -1 begins with the next new one.
-            format: As in `history`.
-            media: As in `history`.
-            on_delta: Gets `{"seq", "revision", "changes"}` when the server sends only the changes
-                to a message, just before the updated message is yielded. Some updates arrive whole.
-            on_branch: Gets `{"head_seq", "keep_seq", "version"}` when another branch is active.
-                Drop your messages after `keep_seq`; those of the new branch follow.
-            on_metadata: Gets `{"seq", "metadata"}` for each patch while the stream is connected.
-            on_erased: Gets the seq of each erased message. After a new connection a seq may come
-                again.
-            on_hidden: Gets `{"hidden", "cleared_seq"}` once the stream has caught up, and after
-                each change. `hidden` has the first and last seq of each range of messages that
-                `hide` or `clear` has hidden from the model.
+            after_seq: The last message that you have. Pass 0 for all messages, or -1 for
+                new ones only.
+            format: The format of the messages, as in `history`.
+            media: How attached files are returned, as in `history`.
+            on_delta: Gets `{"seq", "revision", "changes"}` just before an updated message
+                is yielded. Not called if the server sent the whole message again.
+            on_branch: Gets `{"head_seq", "keep_seq", "version"}` when the chat switches
+                branches, as after an edit. Drop your messages after `keep_seq`. Their
+                replacements are yielded next.
+            on_metadata: Gets `{"seq", "metadata"}` when a message's metadata changes while
+                the stream is connected.
+            on_erased: Gets the seq of each erased message, possibly again after a reconnect.
+            on_hidden: Gets `{"hidden", "cleared_seq"}`, which says what `hide` or `clear`
+                has hidden from the model. `hidden` lists ranges as first and last seq.
+                Called once the stream has caught up, and after each change.
         """
         follower = Follower(
             self._store._shared.exchange,
@@ -1288,15 +1296,15 @@ class Context:
 
 @checked_methods
 class Turn:
-    """The work of answering one question, which only one worker of your app does at a time. Get one
-    from `Context.turn`.
+    """A context manager for answering one user question. It ensures that only one worker of your
+    app answers at a time. Get one from `Context.turn`.
 
         with chat.turn(question) as turn:
             while turn.answer is None:
                 turn.append(ask_the_model(chat.window("openai")))
 
-    If the block raises an error, a partial answer is marked `failed`. If the block is cancelled, it
-    is marked `stopped`. In both cases the question can be retried immediately.
+    If the block raises an error, a partial answer is marked `failed`. If the block is cancelled,
+    the answer is marked `stopped`. In both cases the question can be retried immediately.
     """
 
     def __init__(self, store: Store, calls: TurnCalls) -> None:
@@ -1305,8 +1313,8 @@ class Turn:
 
     @property
     def answer(self) -> str | None:
-        """The text of the final answer, or None if there is none yet. Keep calling the model while
-        this is None."""
+        """The text of the model's final answer to the user's question. While this is None, as after
+        a tool call, keep calling the model."""
         return self._calls.answer
 
     @property
@@ -1317,42 +1325,44 @@ class Turn:
 
     @property
     def messages(self) -> list[dict[str, Any]]:
-        """The messages stored so far in answer to the question, including tool calls and their
-        results."""
+        """The messages stored so far in reply to the user's message in this turn, including tool
+        calls and their results."""
         return self._calls.messages
 
     def write(
         self, text: str | None, *, window: Window | None = None, finish_reason: object = None
     ) -> None:
-        """Add the next piece of the text that the model is streaming. Readers of the chat see it
-        live, and it is kept if the answer is interrupted. This never waits for the network.
+        """Add the next piece of the model's streaming answer. Readers of the chat see it live, and
+        it is kept if the answer is interrupted. This never waits for the network.
+
+        Call it inside a `with chat.turn(...)` block, which handles one question and its answer:
 
             for chunk in stream:
                 turn.write(chunk.choices[0].delta.content)
 
-        The next `append` or `step` replaces the text with the model's whole response. Without one,
-        the text becomes the answer when the `with` block ends.
+        When the block ends, the streamed text is stored as the answer. To store the model's whole
+        response instead, call `append` or `step` inside the block.
 
         Args:
             text: The new text. It is saved in the background, about every two seconds.
-            window: The window that the model is answering.
+            window: The window that was sent to the model.
             finish_reason: The provider's finish reason, such as `length`, if this chunk has one.
 
         Raises:
-            Stopped: The answer was stopped before this text. The `with` block catches it.
+            Stopped: Someone has stopped the answer. The `with` block catches this error.
             ContextStoreError: An earlier save was refused, or the answer was erased.
         """
         self._store._run(self._calls.write(text or "", window, finish_reason))
 
     def append(self, *messages: Any, window: Window | None = None) -> None:
-        """Store the model's output or tool results as part of the answer to this question. See
+        """Store the model's output or tool results while answering a user's question. See
         `Context.append` for the arguments.
 
         Raises:
             TurnTaken: Another worker of your app has taken over answering the question.
             Stopped: The answer was stopped, for example by the user.
-            Conflict: An earlier attempt already stored these messages, and they were erased since.
-                Pass `regenerate` to `Context.turn` to get a new answer.
+            Conflict: An earlier attempt stored these messages, and they have since been
+                erased. Pass `regenerate` to `Context.turn` to get a new answer.
         """
         self._store._run(self._calls.append(messages, window))
 
@@ -1393,15 +1403,20 @@ class Turn:
         budget: int | None = None,
         cache_marks: bool = True,
     ) -> Window:
-        """Store the model's output or tool results as part of the answer, and return the window for
-        the next model call. See `Context.step` for the arguments, and `append` for the
-        errors."""
+        """Store model output or tool results while answering a user's message, and return the
+        window for the next model call.
+
+        See `Context.step` for the arguments, and `append` for the errors.
+        """
         read = WindowRead(format, model, model_family, budget, cache_marks=cache_marks)
         return self._store._run(self._calls.step(messages, read, window))
 
     def leave(self) -> None:
-        """Stop working on the question, so that another worker can answer it if it has no answer
-        yet. Any text streamed so far stays in the history, marked as `stopped`."""
+        """Give up answering the user's message.
+
+        If the message is still unanswered, another process of your app can take over. Any text
+        streamed so far stays in the history, marked as `stopped`.
+        """
         self._leave(None)
 
     def _leave(self, error: object) -> None:

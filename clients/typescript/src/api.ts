@@ -11,9 +11,10 @@ export interface components {
          *
          *         - `first_seq` and `last_seq`: a batch was appended.
          *         - `token_budget` and `tokenizer`: the request had `create=true`.
-         *         - `window`: the request asked for the window. `window_error` replaces it if that read failed.
-         *         - `forced`: the window was full before a summary arrived, so the node dropped messages from it.
-         *         - `repaired`: a text had half a UTF-16 surrogate pair, which was replaced by U+FFFD.
+         *         - `window`: the request asked for the window.
+         *         - `window_error`: the append succeeded, but the requested window could not be read.
+         *         - `forced`: the window overflowed while waiting for a summary, so messages were dropped from it.
+         *         - `repaired`: invalid Unicode (a lone surrogate) in a message was replaced with U+FFFD.
          */
         AppendResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -34,18 +35,18 @@ export interface components {
             window?: components["schemas"]["FormattedWindow"] | components["schemas"]["WindowResponse"];
             window_error?: components["schemas"]["Problem"];
             /**
-             * @description The status of the lease, the lock on answering a question, that the request named in its `Context-Lease` header. It is missing if the messages were appended but the lease could not be updated.
+             * @description The status of the lease named in the request's `Context-Lease` header. A lease is a lock that keeps two processes of your app from answering the same question. The field is absent if the append succeeded but the lease could not be updated.
              * @enum {string}
              */
             lease?: "held" | "lost" | "stopped";
-            /** @description The appended messages as they were stored, and any later messages on any branch. Ask for them with `Prefer: return=representation`. The field is missing if the messages have files or cannot be read now. */
+            /** @description The appended messages as they were stored, followed by any newer messages. Send `Prefer: return=representation` to get this field and save a second request. It is absent if the messages have attached files, or if reading them back failed. The append has still succeeded. */
             page?: components["schemas"]["MessagesResponse"];
         };
         /**
          * RecallResponse
-         * @description The older messages that an append has quoted in the window to help answer the user's
-         *         question, and their size in tokens. If there are none, `skipped` says why. Returned only to API
-         *         keys with the scope `read`.
+         * @description Lists the older messages that the store found and quoted in the window to help answer a new
+         *         user message. `tokens` is the size of the quotes. If nothing was quoted, `skipped` says why.
+         *         Returned only to API keys with the scope `read`.
          */
         RecallResponse: {
             seqs: number[];
@@ -53,31 +54,34 @@ export interface components {
             /** @enum {string} */
             skipped?: "archive_unavailable" | "no_match" | "no_room" | "not_needed" | "search_failed" | "search_off" | "timeout";
             /**
-             * @description Whether the search also used embeddings. Present only if the node has an embedding model.
+             * @description Whether embeddings were used, in addition to keywords, to find older messages that are relevant to the user's question. Present only if the node has an embedding model.
              * @enum {string}
              */
             embeddings?: "complete" | "off" | "partial" | "unavailable";
             /**
-             * @description The ids of the other contexts from which messages were quoted.
+             * @description The ids of the user's other chats from which messages were quoted in this chat's window.
              * @default []
              */
             other_contexts: string[];
             /**
-             * @description Whether some of the user's other contexts could not be searched, because they kept changing or their shard was slow or unavailable.
+             * @description True if recall could not search all of the user's other chats. A chat is skipped if it keeps changing, or if its shard is slow or unavailable.
              * @default false
              */
             partial: boolean;
             /**
-             * @description Whether the user's profile was added to the window. It is added whole or not at all.
+             * @description Whether the facts remembered about the user were added to the window. `no_room` means that they did not all fit, so none were added.
              * @enum {string}
              */
             profile?: "added" | "no_room";
         };
         /**
          * FormattedWindow
-         * @description The window as arguments for a provider's SDK, with facts such as its token count. It is ready
-         *         to send if no tool result is missing (`waits_for` is empty) and the last message is not the
-         *         assistant's (`ends_with`).
+         * @description The window, converted to the request arguments of an LLM provider's SDK, plus details such as
+         *         its token count.
+         *
+         *         Check two fields before sending it to the model. `waits_for` lists the tool calls that still
+         *         need a result, and should be empty. `ends_with` is the role of the last message, and should not
+         *         be `assistant`.
          */
         FormattedWindow: {
             /** @description Version of the window. */
@@ -94,9 +98,9 @@ export interface components {
             segments: components["schemas"]["Segment"][];
             prefix_hash: string;
             stable_through_seq: number;
-            /** @description The version at which the window last changed other than by growing at its end, or 0 if it never has. */
+            /** @description The context's version number when content already in the window last changed, for example because old messages were dropped. It is 0 if messages have only ever been appended. */
             rewritten_version: number;
-            /** @description The messages whose stored reasoning may be invalid, because the window before them changed after the model wrote them. Each entry is [first seq, last seq, version of the change]. */
+            /** @description Where the window has changed other than by appends, for example because a summary replaced old messages. Each entry is `[first seq, last seq, version]`. It means that the text preceding those messages may have changed in that version of the window. Some providers reject the model's reasoning blocks in such messages. */
             rewrites?: components["schemas"]["Rewrite"][];
             over_budget_reason?: string | null;
             forced?: boolean;
@@ -105,26 +109,26 @@ export interface components {
             model_known?: boolean;
             warnings?: string[];
             explanation?: components["schemas"]["Explained"][];
-            /** @description The seqs of the messages whose reasoning the model would reject, because the messages before them have changed. Every format except `parts` already omits that reasoning. Present only if you read with `explain`. */
+            /** @description The seqs of messages with outdated reasoning (thinking) blocks. Present only if you read the window with `explain`. The model would reject these blocks, because the messages before them have changed. Only Context Store's own format (`format=parts`) still includes them. */
             stale_thinking?: number[];
             /** @description Which provider's style of prompt cache breakpoints the model accepts, such as `anthropic`. Present only if you read with `explain`. */
             cache_breakpoints?: string;
             instructions_tokens?: number;
             tools_tokens?: number;
-            /** @description Identifies this window. Send it as `base` with your next read to get only what has changed. Present only if this request had a `base` too. */
+            /** @description Identifies this window. Send it as `base` with your next read to get only what has changed. Present only if the request has the `base` parameter, so start with `base=none`. */
             base?: string;
-            /** @description If you asked only for the changes since your last window, what to reuse from each field of that window. A number means: keep that many leading elements, and append those in this response. `true` means that the field is unchanged and was not sent. */
+            /** @description If you asked only for the changes since your last read, this says how to rebuild each field of the window. For example, `{"messages": 8, "tools": true}` means: keep your first 8 messages, append those in this response, and reuse your `tools` unchanged. */
             keep?: {
                 [key: string]: number | boolean;
             };
             omitted: components["schemas"]["Omission"][];
-            /** @description The ids of the tool calls that have no result yet, spelled as in this window's messages. */
+            /** @description The ids of the tool calls that have no result yet. They match the ids used in this response's messages. */
             waits_for: string[];
             /** @description The tool calls at the end of the window that have no result yet. */
             waiting_calls: components["schemas"]["WaitingCall"][];
             /** @enum {string} */
             ends_with: "" | "assistant" | "system" | "user";
-            /** @description The messages, in all formats except `openai-responses` and `gemini`. */
+            /** @description The window's messages. The format `openai-responses` uses `input` instead, and `gemini` uses `contents`. */
             messages?: Record<string, unknown>[];
             /** @description The system prompt, in the formats `anthropic` and `bedrock`. */
             system?: string | Record<string, unknown>[];
@@ -136,7 +140,7 @@ export interface components {
             system_instruction?: Record<string, unknown> | null;
             /** @description For `bedrock`. */
             toolConfig?: Record<string, unknown>;
-            /** @description The system prompt, in the format `openai-responses`. */
+            /** @description The system prompt. This field is used only with `format=openai-responses`. */
             instructions?: string;
             /** @description Tool definitions in the shape of any SDK: a list, or an object by name. */
             tools?: Record<string, unknown>[] | {
@@ -169,10 +173,14 @@ export interface components {
          * Explained
          * @description Explains why a range of messages is in the window, or missing from it.
          *
-         *         The messages got their `state` at `version`. `reason` names the exceeded limit or the request
-         *         that caused this. A `recalled` message is quoted before the user message `question_seq`.
-         *         `identifiers` and `notes` are what the window still keeps of these messages, and `saved_tokens`
-         *         is what compressing them has saved.
+         *         - `state`: what happened to the messages.
+         *         - `version`: the window version in which it happened.
+         *         - `reason`: the limit or request that caused it.
+         *         - `question_seq`: the user message for which recall brought them back.
+         *         - `identifiers`: values, such as ids and URLs, that the window kept when the messages
+         *           were dropped or shortened.
+         *         - `notes`: sentences that the window kept from them.
+         *         - `saved_tokens`: the tokens saved by compressing them.
          */
         Explained: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -192,10 +200,14 @@ export interface components {
         };
         /**
          * Omission
-         * @description One difference between the stored chat and what the model gets, such as a file left out
-         *         because the format does not support it. `seq` is the affected message, and `part` is the index
-         *         in its content, or null for the whole message. If `setting` is present, `part` is an index in
-         *         the instructions or tools instead.
+         * @description Describes content that was left out of the window or changed, such as a file that the
+         *         requested format does not support.
+         *
+         *         If the content is in a message, `seq` identifies the message. `part` is the index of the content
+         *         block, or null for the whole message.
+         *
+         *         If it is in the context's `instructions` or `tools`, `setting` says which of the two, and `part`
+         *         is its index there.
          */
         Omission: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -242,9 +254,9 @@ export interface components {
             segments: components["schemas"]["Segment"][];
             prefix_hash: string;
             stable_through_seq: number;
-            /** @description The version at which the window last changed other than by growing at its end, or 0 if it never has. */
+            /** @description The context's version number when content already in the window last changed, for example because old messages were dropped. It is 0 if messages have only ever been appended. */
             rewritten_version: number;
-            /** @description The messages whose stored reasoning may be invalid, because the window before them changed after the model wrote them. Each entry is [first seq, last seq, version of the change]. */
+            /** @description Where the window has changed other than by appends, for example because a summary replaced old messages. Each entry is `[first seq, last seq, version]`. It means that the text preceding those messages may have changed in that version of the window. Some providers reject the model's reasoning blocks in such messages. */
             rewrites?: components["schemas"]["Rewrite"][];
             over_budget_reason?: string | null;
             forced?: boolean;
@@ -253,15 +265,15 @@ export interface components {
             model_known?: boolean;
             warnings?: string[];
             explanation?: components["schemas"]["Explained"][];
-            /** @description The seqs of the messages whose reasoning the model would reject, because the messages before them have changed. Every format except `parts` already omits that reasoning. Present only if you read with `explain`. */
+            /** @description The seqs of messages with outdated reasoning (thinking) blocks. Present only if you read the window with `explain`. The model would reject these blocks, because the messages before them have changed. Only Context Store's own format (`format=parts`) still includes them. */
             stale_thinking?: number[];
             /** @description Which provider's style of prompt cache breakpoints the model accepts, such as `anthropic`. Present only if you read with `explain`. */
             cache_breakpoints?: string;
             instructions_tokens?: number;
             tools_tokens?: number;
-            /** @description Identifies this window. Send it as `base` with your next read to get only what has changed. Present only if this request had a `base` too. */
+            /** @description Identifies this window. Send it as `base` with your next read to get only what has changed. Present only if the request has the `base` parameter, so start with `base=none`. */
             base?: string;
-            /** @description If you asked only for the changes since your last window, what to reuse from each field of that window. A number means: keep that many leading elements, and append those in this response. `true` means that the field is unchanged and was not sent. */
+            /** @description If you asked only for the changes since your last read, this says how to rebuild each field of the window. For example, `{"messages": 8, "tools": true}` means: keep your first 8 messages, append those in this response, and reuse your `tools` unchanged. */
             keep?: {
                 [key: string]: number | boolean;
             };
@@ -275,9 +287,14 @@ export interface components {
         };
         /**
          * WindowItem
-         * @description A message in the window. `seq` is null if it is not a message of the history, but one of
-         *         these: a summary (`covers` has the seqs that it replaces), a stand-in for a missing tool result,
-         *         or a quotation of old messages (marked by `metadata.recalled`).
+         * @description A message in the window.
+         *
+         *         It is usually a message from the chat's history. Otherwise its `seq` is null, and it is one of
+         *         these:
+         *
+         *         - A summary of older messages, whose seqs are given in `covers`.
+         *         - A placeholder for a missing tool result.
+         *         - Earlier messages quoted by recall, marked by `metadata.recalled`.
          */
         WindowItem: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -333,8 +350,9 @@ export interface components {
         };
         /**
          * Problem
-         * @description The body of every error. `error` is a stable code for programs, `message` explains the
-         *         solution, and `details` has the invalid field or the current state.
+         * @description The body of every error response. `error` is a stable, machine-readable code. `message` tells
+         *         a person what went wrong and how to fix it. `details` has further data, such as the name of an
+         *         invalid field.
          */
         Problem: {
             error: string;
@@ -343,10 +361,13 @@ export interface components {
         };
         /**
          * MessagesResponse
-         * @description A page of messages. To get older messages, pass `previous` as `before_seq`; to get newer
-         *         ones, pass `next` as `after_seq`. Each is null if there are no more. `last_seq` is the context's
-         *         newest message. `head_seq` is the last message of the active branch, which differs if the user
-         *         has switched back to an earlier version of the chat.
+         * @description A page of messages.
+         *
+         *         - `previous`: pass it as `before_seq` to get older messages. Null if there are none.
+         *         - `next`: pass it as `after_seq` to get newer messages. Null if there are none.
+         *         - `last_seq`: the seq of the context's newest message.
+         *         - `head_seq`: the seq at which the chat currently ends. It differs from `last_seq` if the user
+         *           has switched back to an earlier version of an edited chat.
          */
         MessagesResponse: {
             messages: components["schemas"]["Message"][];
@@ -395,7 +416,7 @@ export interface components {
             erased?: boolean;
             /** @description The message is hidden from the model, or cleared. */
             hidden?: boolean;
-            /** @description Only in streams: the message has text that is not saved yet. */
+            /** @description True if the message is still being generated and includes text that has not been saved yet. This field appears only in event streams. */
             live?: boolean;
         };
         /**
@@ -408,10 +429,12 @@ export interface components {
         };
         /**
          * AuditEventResponse
-         * @description An entry in the audit trail, which records an erasure or an administrative call. `subject`
-         *         identifies the affected data without revealing it: it is the first half of the SHA-256 of the
-         *         context id, or of the filter that selected a user's contexts. `outcome` is `ok`, or an error
-         *         code.
+         * @description An entry in the audit trail, which records an erasure or an administrative call. `outcome` is
+         *         `ok` or an error code.
+         *
+         *         `subject` is a hash of the affected context's id, so that the trail does not reveal the id
+         *         itself. If a filter selected many contexts, the filter is hashed instead. The hash is the first
+         *         half of a SHA-256 digest.
          */
         AuditEventResponse: {
             /**
@@ -434,14 +457,16 @@ export interface components {
         };
         /**
          * ContextResponse
-         * @description A context's settings, counters and times. The settings are those in force, which the last
-         *         call may have overridden.
+         * @description A context's current settings, counters and timestamps. The settings include any overrides
+         *         that were sent with an append or a read.
          *
          *         `used_tokens` is the size of the window, including `instructions_tokens` and `tools_tokens`.
-         *         `preview` is the start of the first user message with text. `last_message_at` is null without
-         *         messages. `instructions` and `tools` are returned only when you get, put or create a single
-         *         context. For an API key without the scope `read` they are absent, `metadata` is empty, and
-         *         `preview` is null.
+         *         `preview` is the start of the first user message with text. `last_message_at` is null if there
+         *         are no messages. `instructions` and `tools` are returned only when you get, put or create a
+         *         single context.
+         *
+         *         An API key without the scope `read` sees no content: `instructions` and `tools` are absent,
+         *         `metadata` is empty, and `preview` is null.
          */
         ContextResponse: {
             id: string;
@@ -457,7 +482,7 @@ export interface components {
             revision: number;
             incarnation: string;
             last_seq: number;
-            /** @description The last message of the active branch. */
+            /** @description The seq of the last message on the chat's current branch. A chat has several branches if messages were edited or regenerated. */
             head_seq: number;
             archived_seq: number;
             used_tokens: number;
@@ -476,7 +501,7 @@ export interface components {
              * @description RFC 3339, UTC, with milliseconds.
              */
             tombstoned_at: string | null;
-            /** @description The total token usage of the messages on all branches, by model. */
+            /** @description The total token usage by model, including that of answers that were later replaced by an edit or a regeneration. */
             usage: {
                 [key: string]: components["schemas"]["UsageSum"];
             };
@@ -486,7 +511,7 @@ export interface components {
              */
             last_message_at: string | null;
             preview: string | null;
-            /** @description The context's own settings, which apply unless a request overrides them. A budget or tokenizer that comes from the model is omitted. */
+            /** @description The settings saved on the context itself, without the overrides that individual requests can send. The token budget and tokenizer are omitted if they are just the model's defaults. */
             own_settings: Record<string, unknown>;
             model?: string;
             model_family?: string;
@@ -511,9 +536,9 @@ export interface components {
              * @description RFC 3339, UTC, with milliseconds.
              */
             expires_at?: string;
-            /** @description The seq up to which clearing the context has hidden messages from the model. */
+            /** @description Clearing a context hides its earlier messages from the model. This is the seq up to which the context has been cleared. */
             cleared_seq?: number;
-            /** @description Messages up to this seq are never quoted in the user's other chats, because they may mention a remembered fact that has since been deleted or corrected. */
+            /** @description Messages up to this seq are never recalled in the user's other chats. This is set when a remembered fact about the user is deleted or corrected, so that recall cannot bring the old fact back. */
             withheld_seq?: number;
         };
         /**
@@ -530,17 +555,20 @@ export interface components {
         };
         /**
          * Recall
-         * @description Settings for recall: when a user writes, the store searches the messages that have left the
-         *         window, and quotes the best matches before the user's message.
+         * @description Settings for recall, which reminds the model of messages that have left the window. The store
+         *         searches them for matches to each new user message, and adds the best ones to the window just
+         *         before it.
          *
-         *         `tokens` limits the quotes, and by default follows the budget. `when` is `always`, `asked` (only
-         *         for an append with `recall=true`) or `auto`, the default. `auto` recalls if the best match
-         *         outside the window scores more than `ratio` times the best match inside. `ratio` defaults to
-         *         1.5, or to 1 for budgets of 8,000 and more.
+         *         - `when`: `always`, `asked` (only for an append with `recall=true`), or the default
+         *           `auto` (only if there is a good match).
+         *         - `tokens`: the maximum size of the added text. The default depends on the token budget.
+         *         - `ratio`: a match is good if it scores more than `ratio` times the best match already
+         *           in the window. The default is 1.5, or 1 for budgets of 8,000 tokens and more.
+         *         - `scope`: a metadata field that groups chats, so that they search each other too.
          *
-         *         `scope` names a metadata field, such as `user`. Contexts with the same value in that field are
-         *         searched too, and a chat's first question also gets the facts remembered about that user. A
-         *         context opts out with the metadata `"memory": false`.
+         *         For example, the scope `user` searches all chats of the same user. Any facts that have been
+         *         saved about that user are also added before a chat's first question. To exclude a chat, give it
+         *         the metadata `"memory": false`.
          */
         Recall: {
             when?: ("always" | "asked" | "auto") | null;
@@ -550,8 +578,8 @@ export interface components {
         };
         /**
          * UsageSum
-         * @description Tokens as providers counted them. `input_tokens` includes those of the cache, and
-         *         `output_tokens` includes the reasoning.
+         * @description Total token usage, as reported by model providers. `input_tokens` includes cached tokens, and
+         *         `output_tokens` includes reasoning tokens.
          */
         UsageSum: {
             input_tokens: number;
@@ -562,9 +590,11 @@ export interface components {
         };
         /**
          * CompactionResponse
-         * @description The status of a context's latest call to its summarizer or webhook. A `running` call times
-         *         out at `until`. `failures` counts the failed calls since the last success, and the next call
-         *         waits until `retry_at`.
+         * @description The status of the latest attempt to summarize a context's old messages with a model or a
+         *         webhook.
+         *
+         *         A `running` attempt times out at `until`. `failures` counts the failures since the last success,
+         *         and `retry_at` is the earliest time of the next attempt.
          */
         CompactionResponse: {
             /** @enum {string} */
@@ -595,10 +625,10 @@ export interface components {
          * ErasedResponse
          * @description The result of erasing a message.
          *
-         *         `forks` lists the contexts that were forked from this one and may still have a copy.
-         *         `forks_complete` is false if there may be more, because the list was too long, a shard was
-         *         unavailable, or the API key lacks the scope `read`. `also_erased` has the seqs of tool results
-         *         that quoted the message and were erased with it.
+         *         - `forks`: the ids of contexts that were copied from this one, and may still have the message.
+         *         - `forks_complete`: false if `forks` may be incomplete. That happens if there are too many, a
+         *           shard is unavailable, or the API key lacks the scope `read`.
+         *         - `also_erased`: the seqs of tool results that were erased too, because they quoted the message.
          */
         ErasedResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -611,9 +641,13 @@ export interface components {
         };
         /**
          * ErasureResponse
-         * @description The result of one request to erase a user's contexts. If it has a `next_cursor`, repeat the
-         *         request with that cursor to erase the rest. `complete` is true in the last response, unless some
-         *         remembered facts about users had to stay (see `kept_profiles` in each response).
+         * @description The result of a request to erase a user's contexts.
+         *
+         *         Large erasures take several requests. While `next_cursor` is not null, repeat the request with
+         *         that cursor. `complete` is true once everything has been erased.
+         *
+         *         A user's profile (the facts remembered about them) is kept if other contexts still use it. The
+         *         response then lists it in `kept_profiles`, and `complete` stays false.
          */
         ErasureResponse: {
             request_id: string;
@@ -623,9 +657,9 @@ export interface components {
             messages: number;
             ids: string[];
             next_cursor: string | null;
-            /** @description The ids of the profiles (remembered facts about a user) that were not erased, because contexts outside the requested id prefix also use them. */
+            /** @description The ids of the user profiles that were not erased. A profile holds the facts remembered about a user. It is kept if the erasure was limited to an id prefix, and chats outside that prefix still use it. */
             kept_profiles: string[];
-            /** @description Instructions for finishing the erasure, if some remembered facts about users had to stay (`kept_profiles`). */
+            /** @description Human-readable advice on how to finish an incomplete erasure. The store can keep a profile of facts about a user, which that user's chats share. This field is present if a profile was kept because some of those chats remain. */
             advice?: string;
         };
         /**
@@ -653,19 +687,22 @@ export interface components {
         };
         /**
          * Profile
-         * @description What is remembered about a user, the oldest first. The context `context_id` stores it.
+         * @description The facts that are remembered about a user across chats, oldest first. `context_id` names the
+         *         context in which they are stored.
          */
         Profile: {
             context_id: string;
             entries: components["schemas"]["ProfileEntry"][];
-            /** @description The maximum total length of all entries, in characters. */
+            /** @description The maximum total length, in characters, of the facts that can be remembered about one user. */
             chars_max: number;
         };
         /**
          * ProfileEntry
-         * @description A remembered fact about a user. `sources` lists the chats in which the fact was written or
-         *         corrected, each with the seq that the chat had reached. Purging such a chat, or erasing a
-         *         message up to that seq, erases the fact too.
+         * @description A fact that is remembered about a user across chats.
+         *
+         *         `sources` says where the fact was learned or corrected. Each source has a chat's id and the seq
+         *         of its newest message at the time. Erasing or purging that message, or any before it, also
+         *         erases the fact.
          */
         ProfileEntry: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -680,8 +717,8 @@ export interface components {
         };
         /**
          * Source
-         * @description A message from which something was copied or learned. As the source of a remembered fact
-         *         about a user, it stands for the whole conversation up to that message.
+         * @description Identifies the message that a piece of text came from, such as an excerpt that recall has
+         *         added to a window.
          */
         Source: {
             context_id: string;
@@ -690,8 +727,9 @@ export interface components {
         };
         /**
          * PolicyPreviewResponse
-         * @description A conversation replayed under its present settings (`before`) and under the new ones. Of a
-         *         very long conversation only the newest messages are replayed, from `from_seq` on.
+         * @description Compares the windows that a conversation gets with its current settings (`before`) and with
+         *         proposed settings (`after`). If the conversation is very long, only the messages from `from_seq`
+         *         on are used.
          */
         PolicyPreviewResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -702,8 +740,10 @@ export interface components {
         };
         /**
          * PolicyTrialResponse
-         * @description The result of replaying a conversation under some settings: the size of its final window, and
-         *         the messages that are left out (`leaves`).
+         * @description The result of trying out a policy on a conversation.
+         *
+         *         `used_tokens` is the size of the window that the policy would produce. `leaves` lists the ranges
+         *         of messages that the policy would drop.
          */
         PolicyTrialResponse: {
             used_tokens: number;
@@ -713,21 +753,21 @@ export interface components {
                 number,
                 number
             ][];
-            /** @description The messages that have left the window but are covered by a summary or another replacement. */
+            /** @description The messages that the policy being tested would replace, for example with a summary. Each entry is a range: the first and the last seq. */
             summarized: [
                 number,
                 number
             ][];
-            /** @description How often the window changed other than by growing at its end. */
+            /** @description How many times the previewed policy changed the window's existing content, for example by dropping old messages. Appends do not count. */
             rewrites: number;
-            /** @description The share of all input tokens that a prompt cache could serve from the previous call. */
+            /** @description The estimated prompt cache hit rate if the chat had used this policy. It is the share of input tokens that could be reused from the preceding model call. */
             stable_share: number;
             window?: components["schemas"]["FormattedWindow"] | components["schemas"]["WindowResponse"];
         };
         /**
          * KeyResponse
-         * @description An API key without its secret. With an empty `prefix` it can use all contexts. A limit is
-         *         null if there is none.
+         * @description An API key's permissions, limits and usage. The key can access only contexts whose ids start
+         *         with `prefix`, so an empty prefix allows all. A limit of null means unlimited.
          */
         KeyResponse: {
             id: string;
@@ -736,14 +776,15 @@ export interface components {
             prefix: string;
             requests_per_second: number | null;
             storage_bytes: number | null;
-            /** @description Maximum number of streams that this API key may have open on each node. Each gateway applies the same limit to the key's concurrent model calls. */
+            /** @description Maximum number of event streams that this API key may have open on each node. If you use the gateway (the proxy for model servers), this also limits the key's concurrent model calls on each gateway. */
             streams_max: number | null;
             refused: components["schemas"]["KeyErrors"];
             usage?: components["schemas"]["KeyUsage"];
         };
         /**
          * KeyErrors
-         * @description The number of 429 responses to an API key on all nodes, since the responding node started.
+         * @description How many of an API key's requests were rejected for exceeding its rate limit or storage
+         *         limit. The counts cover the whole cluster, from the time when the responding node started.
          */
         KeyErrors: {
             rate_limited: number;
@@ -762,26 +803,26 @@ export interface components {
         };
         /**
          * SearchResponse
-         * @description The results, the best first. `complete` is false if some messages were not searched: there
-         *         are too many contexts, or the index is still being built.
+         * @description The results of a search, best match first. `complete` is false if some messages were not
+         *         searched, because there are too many contexts or the index is still being built.
          */
         SearchResponse: {
             results: components["schemas"]["SearchResult"][];
             complete: boolean;
             /**
-             * @description Whether the search also used embeddings. `partial`: only for some messages. `unavailable`: the embedding model failed or timed out.
+             * @description Whether the search used embeddings in addition to keywords. `partial` means that only some messages had embeddings, and `unavailable` that the embedding model failed or timed out.
              * @enum {string}
              */
             embeddings: "complete" | "off" | "partial" | "unavailable";
         };
         /**
          * SearchResult
-         * @description A message that matches. `role`, `snippet` and `inserted_at` are null if only the archive has
-         *         the message, and it cannot be read now.
+         * @description One search result: a message that matches the query. `role`, `snippet` and `inserted_at` are
+         *         null if the message has moved to the archive and the archive is unavailable.
          */
         SearchResult: {
             context_id: string;
-            /** @description The seq of the matching message. It is 0, with the role `title`, if the context's title matches. */
+            /** @description The seq of the matching message. If the match is in the context's title instead, this is 0 and `role` is `title`. */
             seq: number;
             /** @description The relevance, where higher is better. Scores are comparable only within one response. */
             score: number;
@@ -801,7 +842,8 @@ export interface components {
         };
         /**
          * ShardMap
-         * @description The leaders of all shards, as far as one node knows.
+         * @description Tells clients which node leads each shard, so that they can send requests straight to that
+         *         node. It reflects what one node knows, and may be out of date.
          */
         ShardMap: {
             shards: number;
@@ -809,7 +851,8 @@ export interface components {
         };
         /**
          * MappedNode
-         * @description A node that clients may call.
+         * @description One node in the routing table that clients use to send each request straight to the right
+         *         node.
          */
         MappedNode: {
             name: string;
@@ -819,7 +862,8 @@ export interface components {
         };
         /**
          * StopResponse
-         * @description The number of answers that were stopped.
+         * @description The result of a request to stop generating. `stopped` is the number of unfinished model
+         *         answers that were stopped.
          */
         StopResponse: {
             stopped: number;
@@ -835,10 +879,14 @@ export interface components {
         };
         /**
          * UsageResponse
-         * @description A report of the tokens that model calls have used. `summaries` is the part of `total` that
-         *         was spent on summarizing chats. `days` has a row for each date, such as 2026-05-03, oldest
-         *         first. `models` and `keys` list the 100 models and API keys with the most input tokens. In
-         *         `keys`, the row with an empty name counts the store's own model calls.
+         * @description A report of the tokens used by model calls.
+         *
+         *         - `total`: all calls together.
+         *         - `summaries`: only the calls that summarized chats.
+         *         - `days`: one row for each date, such as 2026-05-03, oldest first.
+         *         - `models`: the 100 models with the most input tokens.
+         *         - `keys`: the 100 API keys with the most input tokens. The row with an empty name counts the
+         *           calls that Context Store made itself.
          */
         UsageResponse: {
             total: components["schemas"]["UsageRow"];
@@ -849,8 +897,9 @@ export interface components {
         };
         /**
          * UsageRow
-         * @description The total token usage of a group of model calls. `left_out_tokens` counts the tokens of
-         *         history that their windows left out.
+         * @description One row of a usage report: the token totals for the day, model or API key given in `name`.
+         *         `left_out_tokens` is the amount of chat history that windows left out, and that was therefore
+         *         not sent to the model.
          */
         UsageRow: {
             input_tokens: number;
@@ -864,8 +913,8 @@ export interface components {
         };
         /**
          * VersionResponse
-         * @description The version of the window after a change. `repaired` means that half a surrogate pair in a
-         *         text was replaced by U+FFFD.
+         * @description The window's new version number after a change. `repaired` is present if invalid Unicode (a
+         *         lone surrogate) in the request was replaced with U+FFFD.
          */
         VersionResponse: {
             /** @description Version of the window. */
