@@ -1,5 +1,6 @@
 """Issues API keys to apps. An app requests a key with a ContextKey resource, and receives it in a
-Secret. Deleting the ContextKey revokes the key.
+Secret. Deleting the ContextKey revokes the key, even if the operator is down at the time, because
+it later rebuilds the nodes' list of keys from the ContextKeys that exist.
 
 The operator first records the key's id in the ContextKey's status, then sends the key to the nodes,
 and finally writes the Secret.

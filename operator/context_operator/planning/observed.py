@@ -344,8 +344,8 @@ def working_image(observed: Observed, wanted: str) -> str:
     """Choose a container image for the gateway and backup Jobs, preferring one that is known to
     work.
 
-    A newly configured image (`wanted`) may be broken. While all ready nodes still run an older
-    image, the older one is returned.
+    A newly configured image (`wanted`) may be broken. While all ready nodes still run another
+    image, theirs is returned.
     """
     images = [pod.image for pod in observed.pods if pod.is_ready and pod.image]
     return images[0] if images and wanted not in images else wanted

@@ -441,7 +441,8 @@ def _left_in(window: Window) -> list[tuple[int, int]]:
 
 
 def _with_erased(events: dict[int, list[Event]], erased: list[int]) -> list[Event]:
-    """Flatten a session's events into one list, with "[erased]" in place of erased user messages.
+    """Flatten a session's events into one list, adding an "[erased]" user message wherever the
+    model is the next to speak after an erased message.
 
     The placeholder is needed because Gemini rejects a tool call with no user message before it.
     `events` is keyed by seq, and `erased` is a list of seqs.

@@ -89,7 +89,7 @@ class Importer:
 
     async def run(self, file: ConversationFile) -> ImportReport:
         """Import every conversation. Raises `AccessDenied` if the node rejects the API key, and
-        `InvalidFile` if the file has no conversations."""
+        `InvalidFileError` if the file has no conversations."""
         entries = _entries(file, self._options.keeps_order)
         await for_each(entries, partial(self._entry, file), self._options.concurrency)
         return self.report

@@ -210,8 +210,8 @@ class ReplicaStore:
 
     async def next_batch(self, timeout_s: float) -> None:
         """Wait until another request starts a write to the Raft log, or until `timeout_s` has
-        passed. Call this before a write that is not urgent, so that both share one fsync. Returns
-        at once if Raft is not running."""
+        passed. Call this before a write that is not urgent, so that both share one fsync. Each
+        batch of writes wakes only one waiting caller. Returns at once if Raft is not running."""
         if self.engine is not None:
             await self.engine.writer.next_batch(timeout_s)
 

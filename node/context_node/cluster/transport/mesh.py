@@ -289,7 +289,8 @@ class Transport:
         """Wait until the connection to a peer is lost.
 
         If the cluster's shared secret is rotated meanwhile, reconnect with the new secret and keep
-        waiting. Returns the last connection used.
+        waiting. The new connection takes over before the old one closes, so that no message is
+        lost. Returns the last connection used.
         """
         while True:
             # `lost` belongs to the socket. `wait` does not cancel it if this task is cancelled.

@@ -276,8 +276,8 @@ def _page_start(query: PageQuery) -> tuple[int | None, bool]:
 def _as_shared(bodies: Sequence[bytes], before: str) -> list[bytes]:
     """Redact messages that the model is about to read from another of the user's chats.
 
-    This masks secrets such as API keys, and removes tool results that quote chat history. `before`
-    is the text that precedes these messages, since a secret can span messages.
+    This masks secrets such as API keys, and replaces tool results that quote chat history with a
+    note. `before` is the text that precedes these messages, since a secret can span messages.
     """
     messages, shown = [msgspec.json.decode(body) for body in bodies], []
     texts = [*map(plain_text, messages)]

@@ -354,8 +354,8 @@ class ErasureResponse(msgspec.Struct, frozen=True):
 
 class UsageRow(UsageSum, frozen=True):
     """One row of a usage report: the token totals for the day, model or API key given in `name`.
-    `left_out_tokens` is the amount of chat history that windows left out, and that was therefore
-    not sent to the model."""
+    The rows `total` and `summaries` cover the whole period. `left_out_tokens` is the amount of chat
+    history that windows left out, and that was therefore not sent to the model."""
 
     name: str
     calls: Count

@@ -135,8 +135,8 @@ class PastWindows:
 
         Raises:
             VersionConflict: The context has not reached that version.
-            VersionGone: That window is no longer stored, for example after a restore from
-                the archive.
+            VersionGone: That window is not stored. It predates a restore from the archive, is on a
+                branch that this fork lacks, or held an earlier revision of a streamed message.
         """
         meta = self._context.meta
         if version > meta.version:

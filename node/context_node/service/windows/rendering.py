@@ -262,10 +262,11 @@ class Array:
         return self._finalized.digest(count) if later < 0 else self._digests[later]
 
     def prefixes(self) -> list[Prefix]:
-        """Return `(n, hash of the first n messages)` for a few prefixes of the window.
+        """Return `(n, hash of the first n items)` for a few prefixes of one of a window's lists,
+        such as `messages` or `omitted`.
 
         A client sends these back with its next read. If one still matches, the node can leave those
-        n messages out of its response.
+        n items out of its response.
         """
         # A new message often changes the last element, but rarely a finalized one.
         counts = {self._finalized.count, max(self._finalized.count, self.count - 1), self.count}

@@ -478,7 +478,8 @@ def rebuilt(
     """Rebuild a context's window from its history, and fit it to the budget.
 
     `messages` supplies the history up to `through_seq`. The current window supplies the newer
-    messages and the system prompt.
+    messages, and whatever must not be evicted, such as the system prompt and unanswered tool calls.
+    Pinned messages stay pinned.
     """
     items = without_blocks(context.window.items)
     fresh = {restored.seq for restored in messages}

@@ -208,7 +208,8 @@ class Changes:
 
     def add_chunk(self, digest: bytes, number: int, data: bytes) -> None:
         """Queue one chunk of an attached file for the next database write. `digest` is the whole
-        file's hash, and `number` is the chunk's position in the file."""
+        file's hash, and `number` is the chunk's position in the file. A chunk that the database
+        already has is not overwritten."""
         self.files.chunks[digest, number] = data
         self.pending_bytes += len(data)
 

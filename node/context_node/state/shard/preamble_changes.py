@@ -46,7 +46,8 @@ class PreambleChange(msgspec.Struct, frozen=True, array_like=True):
 def changed_preamble(
     old: Preamble, old_tokenizer: str, change: PreambleChange | None, tokenizer: str
 ) -> Preamble:
-    """Return a context's system prompt and tool definitions, updated with `change`.
+    """Return a context's own instructions and tool definitions (not its policy's), updated with
+    `change`.
 
     `change` also carries their token counts. Raises `Stale` if those were counted for a different
     text or tokenizer.

@@ -66,8 +66,9 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     """A notification of what a Raft command has changed.
 
     Most events go to the subscribers of one context, with a `kind` such as `message` or
-    `compaction`. An event about the whole shard, such as the restore of a backup, has an empty
-    `context_id`.
+    `compaction`. Four kinds concern the whole shard, and have an empty `context_id`: `erased` (the
+    archive has deleted purged contexts), `restored` (a backup was restored), `discarded` (an upload
+    was abandoned) and `clock_reset`.
     """
 
     kind: str

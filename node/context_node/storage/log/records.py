@@ -272,7 +272,7 @@ class ShardSpans:
 
     def truncate(self, index: int) -> list[int]:
         """Forget the shard's Raft log entries up to `index`, and return the numbers of the database
-        rows that held them.
+        rows that held them. A record that also has entries after `index` is kept whole.
 
         Those rows may also hold the only copy of Raft's current term and vote. The caller must save
         both before deleting the rows.
