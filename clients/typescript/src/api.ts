@@ -898,8 +898,8 @@ export interface components {
         /**
          * UsageRow
          * @description One row of a usage report: the token totals for the day, model or API key given in `name`.
-         *         `left_out_tokens` is the amount of chat history that windows left out, and that was therefore
-         *         not sent to the model.
+         *         The rows `total` and `summaries` cover the whole period. `left_out_tokens` is the amount of chat
+         *         history that windows left out, and that was therefore not sent to the model.
          */
         UsageRow: {
             input_tokens: number;
