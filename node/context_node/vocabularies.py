@@ -1,10 +1,10 @@
 """Loads tokenizer vocabularies without blocking the event loop, and keeps them compact in memory.
 
     await load(tokenizer)
-    count = tokens.count_text(tokenizer, text)
+    count = tokens.count_text(tokenizer, text)  # in a thread, if `needs_thread`
 
-OpenAI's tokenizers run on tiktoken, and all others on our native extension. As a side effect,
-importing this module makes the `context_windows` library use these tokenizers too.
+By default, OpenAI's tokenizers run on tiktoken, and all others on our native extension. As a side
+effect, importing this module makes the `context_windows` library use these tokenizers too.
 """
 
 import codecs

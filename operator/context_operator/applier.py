@@ -301,7 +301,8 @@ def suppress_missing() -> Iterator[None]:
 
 async def keep_owner(kube: KubeClient, cluster: Cluster, found: Object, *, is_owned: bool) -> None:
     """Add or remove the owner reference that makes Kubernetes delete the object `found` along with
-    the cluster. An object with a different owner is left alone. Raises `KubeError`."""
+    the cluster. This is needed after `retentionPolicy` changes, or after a restore has dropped the
+    reference. An object with a different owner is left alone. Raises `KubeError`."""
     wanted, held = (
         names.owners(cluster, is_owned=is_owned),
         found["metadata"].get("ownerReferences"),

@@ -1,8 +1,9 @@
 """Brings one cluster in line with its ContextCluster resource.
 
 Each reconcile reads the cluster's state, applies its Kubernetes objects, takes one action (such as
-restarting a pod), and writes the status. `planning/plan.py` chooses the action. A reconcile can be
-interrupted at any point, because the next one reads everything afresh.
+restarting a pod), and writes the status. `planning/plan.py` chooses the action, which is taken only
+after the objects that it needs have been applied. A reconcile can be interrupted at any point,
+because the next one reads everything afresh.
 
 `identity_map` in this module is the ConfigMap that holds the cluster's id and records whether the
 cluster has ever started. It is created before any pod and never replaced.

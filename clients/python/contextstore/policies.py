@@ -194,10 +194,10 @@ class Recall(TypedDict, total=False):
     """The maximum tokens of earlier messages that recall adds to the window for one question, 64 to
     32,000. The default depends on the window's budget."""
     ratio: float
-    """How much better than the window an old message must match the user's question to be recalled.
-    Applies only with `when="auto"`.
+    """How much better than the window the best old message must match the user's question for any
+    to be recalled. Applies only with `when="auto"`.
 
-    At 1.5, the message's search score must exceed 1.5 times the best score in the window. The
+    At 1.5, that message's search score must exceed 1.5 times the best score in the window. The
     default is 1.5 for budgets under 8,000 tokens, and 1 otherwise.
     """
     scope: str
@@ -267,7 +267,7 @@ to a stored policy."""
 
 
 def policy_named(name: str) -> dict[str, str]:
-    """Convert a policy's name to the object that the HTTP API expects. A built-in name such as
-    `auto` gives `{"strategy": name}`. Any other gives `{"ref": name}`, which refers to a policy
-    stored on the server."""
+    """Convert a policy's name to the object that the HTTP API expects. A built-in strategy that
+    needs no config, such as `auto`, gives `{"strategy": name}`. Any other name gives `{"ref":
+    name}`, which refers to a policy stored on the server."""
     return {"strategy": name} if name in SIMPLE_STRATEGIES else {"ref": name}

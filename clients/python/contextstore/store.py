@@ -322,9 +322,9 @@ class Store:
     def forget(self, user: Mapping[str, Any], id: int) -> None:
         """Erase a remembered fact about a user (`DELETE /profile/{id}`).
 
-        The model could learn the fact again from the chat where it came up. To prevent that, the
-        user's other chats can no longer recall that chat's messages, up to and including the answer
-        that saved the fact.
+        The model could learn the fact again from the chats where it came up. To prevent that, the
+        user's other chats can no longer recall their messages, up to and including the answer that
+        saved the fact.
 
         Raises:
             NotFound: The user has no fact with this `id`.

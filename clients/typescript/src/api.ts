@@ -39,7 +39,7 @@ export interface components {
              * @enum {string}
              */
             lease?: "held" | "lost" | "stopped";
-            /** @description The appended messages as they were stored, followed by any newer messages. Send `Prefer: return=representation` to get this field and save a second request. It is absent if the messages have attached files, or if reading them back failed. The append has still succeeded. */
+            /** @description The appended messages as they were stored, followed by any newer messages on any branch. Send `Prefer: return=representation` to get this field and save a second request. It is absent if the messages have attached files, or if reading them back failed. The append has still succeeded. */
             page?: components["schemas"]["MessagesResponse"];
         };
         /**

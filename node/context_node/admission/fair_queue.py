@@ -54,7 +54,8 @@ REJECTIONS_PER_S, REJECTED_BYTES_PER_S = 20, 4 * MIB
 and in bytes per second. The node staggers its `Retry-After` values to get this pace."""
 REJECTED_SHARE = 0.1
 """The target ratio of rejected to accepted requests for a busy client during overload. The node
-chooses `Retry-After` values that slow the client's retries to this rate."""
+chooses `Retry-After` values that slow the client's retries to this rate, or to `REJECTIONS_PER_S`
+if that is higher."""
 RETRY_AFTER_S_MAX = 10
 REQUEST_BYTES = 32 * KIB
 """Estimated memory of a request in progress, excluding its body."""
@@ -69,8 +70,8 @@ A request is assumed to need `PEAK_FACTOR` times its size in memory, up to `PEAK
 is free, large requests start `SETTLE_S` seconds apart.
 """
 FREE_BYTES_MIN = 40 * MIB
-"""The free memory required before a request with a very large body may start. It is enough for two
-copies of a window of the maximum size."""
+"""The free memory required before a request with a large body may start, unless the request is
+estimated to need less. It is enough for two copies of a window of the maximum size."""
 
 
 class Lane(IntEnum):
@@ -105,7 +106,8 @@ class Flow:
     """The seconds of event loop time charged to this queue's requests. For fairness, the queue that
     has used the least is served next."""
     tickets: int = 0
-    """The number of this client's requests that are queued or running."""
+    """The number of this client's requests of one kind, such as reads, that are queued or
+    running."""
     thread_jobs: int = 0
     held_bytes: int = 0
     unsent_bytes: int = 0
@@ -204,7 +206,7 @@ class FairQueue:
         above the number that recent iterations had time for."""
         self._rest_turns = 0
         self._light: Ticket | None = None
-        """The latest request that skipped the queue because its client sends little traffic, or
+        """The latest request that went ahead of others because its client sends little traffic, or
         None once it has ended. Busy clients pause for longer meanwhile, so that it finishes
         quickly."""
         self._turn_ended_s = math.inf
@@ -408,7 +410,8 @@ class FairQueue:
 
     def _is_light(self, flow: Flow) -> bool:
         """Return whether a client has used no more than its fair share of event loop time. Such a
-        client is still served while busier clients are paused."""
+        client is still served while busier clients are paused. On a busy node, a client with just
+        one waiting request also qualifies."""
         # The last request of an iteration is charged for the rest of that iteration. On a busy node
         # that is mostly unrelated work, so `spent_s` overstates what the client has used.
         is_lone = self._turn_s > BUSY_TURN_S and flow.tickets == 1 and bool(flow.new)

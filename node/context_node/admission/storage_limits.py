@@ -1,10 +1,11 @@
 """Enforces the storage quotas of API keys.
 
-Each node estimates a key's usage as the last measured size plus the writes accepted since. Before
-rejecting a request, the node measures again, in case space has been freed.
+Each node estimates a key's usage as the last measured size plus the writes that it has accepted
+since. It does not see other nodes' writes, so it measures often. Before deciding that a request's
+body does not fit, the node measures again, so freed space is available at once on every node.
 
 The shard's leader makes the final check, because only the leader knows how many bytes a write
-really adds.
+really adds, and whether it is a retry.
 """
 
 import asyncio
@@ -74,13 +75,15 @@ class StorageLimits:
     async def write(
         self, request: Admitted, prefix: str, limit: int, body_bytes: int
     ) -> AsyncIterator[Reserve]:
-        """Reserve `body_bytes` of an API key's storage quota while a write runs. Raises
-        `StorageLimitExceeded` if the write does not fit.
+        """Reserve `body_bytes` of an API key's storage quota while a write runs. The block is
+        entered even if the write does not fit: it is the write itself that raises
+        `StorageLimitExceeded`.
 
         The quota is `limit` bytes, shared by all contexts whose ids start with `prefix`.
 
-        This context manager yields a function that resizes the reservation, for use after a
-        request's body is decompressed.
+        This context manager yields a function that resizes the reservation. Call it with the body's
+        real size if the body arrives later or is compressed. Otherwise many requests could count on
+        the same free space.
         """
         usage, reserved = self._usages[prefix], 0
 

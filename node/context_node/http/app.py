@@ -69,19 +69,23 @@ def build_app(
 ) -> web.Application:
     """Build the aiohttp application for a node's HTTP API.
 
-    Pass either a `keyring` to verify API keys, or `open_mode=True` to turn authentication off.
-    Raises `ValueError` for both or neither, or if `open_mode` is combined with `*` in
-    `cors_origins`.
+    Pass either a `keyring` to verify API keys, or `open_mode=True` to turn authentication off. One
+    is required, so that a forgotten argument cannot open the node to everyone. Raises `ValueError`
+    for both or neither, or if `open_mode` is combined with `*` in `cors_origins`.
 
     Args:
-        admission: Queues requests under load. Requests from other nodes must use the same object.
-        registry: The Prometheus registry to add the API's metrics to and serve at `/metrics`.
+        admission: Queues requests under load. Requests from other nodes must use the
+            same object.
+        registry: The Prometheus registry to add the API's metrics to and serve at
+            `/metrics`.
         host: The address that the node listens on.
-        allowed_hosts: Other names to accept in the `Host` header when authentication is off.
+        allowed_hosts: Other names to accept in the `Host` header when authentication is
+            off.
         tracer: Records a span for each request.
         admin: Carries out changes to the cluster. None on a standalone node.
-        ticket_keys: Returns the keys for signing browsers' short-lived access tokens. By default,
-            a random key is used, so the tokens work only on this node.
+        ticket_keys: Returns the keys for signing the short-lived tokens with which
+            browsers open streams. By default, a random key is used, so the tokens work
+            only on this node.
         now: Returns the Unix time in seconds.
     """
     origins = frozenset(cors_origins)

@@ -1,10 +1,12 @@
 """Authentication and authorization of HTTP requests.
 
 Clients send an API key in the `Authorization` header or as a WebSocket subprotocol. Browsers can
-use a short-lived token for event streams instead (see `tickets`). Keys must never be logged.
+use a short-lived token for event streams instead (see `tickets`). Without a valid key or token,
+only public routes such as health checks respond. Keys must never be logged, and are sent back only
+if a WebSocket handshake must echo the subprotocol.
 
-Access is checked without reading stored data, so that a refusal cannot reveal whether another
-tenant's context exists.
+A tenant's access to a context or policy is decided by its name alone, so that a refusal cannot
+reveal whether another tenant's data exists.
 
 If authentication is off, the node checks the `Host` and `Origin` headers to keep malicious web
 pages out.

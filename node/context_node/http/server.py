@@ -59,8 +59,8 @@ DISCARD_BYTES_MAX = 16 * 1024 * 1024
 Closing the socket with unread data would give the client a connection reset instead of the error
 response."""
 DISCARD_S = 3.0
-"""How many seconds the server keeps reading and discarding a rejected request, so that the client
-can receive the error response before the connection closes."""
+"""The maximum number of seconds that the server keeps reading and discarding a rejected request, so
+that the client can receive the error response before the connection closes."""
 SLOW_READ_S, SLOW_READ_BYTES = 1.0, 64 * 1024
 """A client is considered slow if it reads fewer than `SLOW_READ_BYTES` of its response in
 `SLOW_READ_S` seconds. Slow clients are disconnected when the memory held by their responses is

@@ -1,11 +1,11 @@
 """Stream tickets: signed tokens with which a browser can follow one context without an API key.
 
-There are two kinds:
+The node does not store them. There are two kinds:
 
 - A ticket for connecting. It goes in the URL, because `EventSource` cannot set
   headers. It expires quickly, because URLs end up in logs.
-- A longer-lived ticket for reconnecting. The server puts it in each event's id,
-  which the browser sends back as `Last-Event-ID`.
+- A longer-lived ticket for reconnecting. The server puts it in each event's id
+  (`17~TICKET`), which the browser sends back as `Last-Event-ID`.
 
 Access lasts at most one hour in total. It ends sooner if the context is permanently deleted, or if
 the API key that created the ticket is revoked.

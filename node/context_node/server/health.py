@@ -146,7 +146,7 @@ class HealthWatch:
 
     def _has_future_times(self) -> bool:
         """Return whether any shard on this node holds a timestamp in the future, which means that a
-        node's clock was wrong."""
+        node's clock was wrong. In a cluster, the timestamp must be ahead of most nodes' clocks."""
         passed_ms = self.clock.passed_ms()
         latest_ms = max(passed_ms, self.clock.now_ms()) + 2 * SKEW_MS
         return passed_ms > 0 and self.store.logged_ms() > latest_ms

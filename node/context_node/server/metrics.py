@@ -243,7 +243,7 @@ def _maintenance_metrics(maintenance: Maintenance) -> Iterator[Metric]:
 
 def shard_metrics(shards: ShardDirectory) -> Iterator[Metric]:
     """Yield per-shard metrics, such as the number of contexts and messages, for this node's
-    replicas.
+    replicas. They count only what a replica has written to its database.
 
     Every replica of a shard reports them, so a dashboard must not sum them over nodes. It should
     use the most up-to-date replica, the one with the highest `shard_stored_index`.
@@ -425,7 +425,11 @@ def _compactor_metrics(compactors: Compactors, due: DueContexts) -> Iterator[Met
 
 def _key_metrics(keyring: KeyRing, rates: KeyRates, shards: ShardDirectory) -> Iterator[Metric]:
     """Yield request and storage metrics for each restricted API key. A key is restricted if it has
-    a quota, or may use only contexts with a certain id prefix."""
+    a quota, or may use only contexts with a certain id prefix.
+
+    Keys that share a metric label are reported as one, with the sum of their requests and their
+    lowest storage limit.
+    """
     # The last key with a label wins below, so the lowest limit must sort last.
     known = sorted(keyring.identities(), key=lambda key: -(key.storage_bytes or math.inf))
     keys = {keyring.label(key.key_id): key for key in known if key.is_restricted}

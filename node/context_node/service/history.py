@@ -47,8 +47,8 @@ class Cold(Protocol):
     async def read(
         self, context_id: str, incarnation: int, first: int, last: int, *, descending: bool = False
     ) -> list[StoredMessage]:
-        """Read the messages with seqs `first` to `last` inclusive from the archive. `incarnation`
-        tells apart contexts that have reused an id.
+        """Read the messages with seqs `first` to `last` inclusive from the archive, starting with
+        `last` if `descending`. `incarnation` tells apart contexts that have reused an id.
 
         A large result is cut short, but has at least one message. Raises `ArchiveUnavailable` on
         failure.

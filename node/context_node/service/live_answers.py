@@ -37,7 +37,8 @@ node stops."""
 
 UNLEASED_TICKS = OPEN_MS // 1000
 """How many seconds a streaming answer may go without being saved before it counts as abandoned.
-Applies only to clients that send no heartbeats, such as those of release 0.2."""
+Applies to clients that send no heartbeats, such as those of release 0.2, and to all clients while
+they may be unable to send any, as just after an election."""
 
 
 @dataclass(slots=True)
@@ -90,8 +91,8 @@ class Draft:
     size_bytes: int = 0
     piece: Piece | None = None
     may_store_piece: bool = False
-    """Whether the node may save the streamed but unsaved text of this answer if the app crashes.
-    The app chooses this."""
+    """Whether the node may save the streamed but unsaved text of this answer if the app fails to
+    finish it. The app chooses this."""
     watched_ticks: int = 0
     """For how many more seconds this streaming answer counts as watched by a reader on another
     node. Each poll from that node restarts the countdown."""
@@ -167,8 +168,8 @@ class LiveContext:
         """Advance the context's lease timers by one second, and return the ids of the expired
         leases. An app keeps renewing a lease while it streams an answer.
 
-        Pass `has_leases=False` just after a Raft election. Leases then last longer, which gives
-        apps time to find the new leader.
+        Pass `has_leases=False` while apps may be unable to renew, such as just after a Raft
+        election. Leases then last longer (`UNLEASED_TICKS`).
         """
         for draft in self.drafts.values():
             draft.watched_ticks = max(0, draft.watched_ticks - 1)

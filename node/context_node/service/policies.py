@@ -79,8 +79,9 @@ class NamedPolicies(Operations):
     """Serializes writes of policies, so that two concurrent writes cannot together exceed the size
     limit for all policies."""
     _copying: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held while a large policy is copied to a shard. Every shard needs its own copy, and this
-    keeps the node from writing them all at once."""
+    """Held while a policy is copied to a shard, if the copies must be made one at a time, as for a
+    large policy. Every shard needs its own copy, and this keeps the node from writing them all at
+    once."""
 
     @write(On.SYSTEM_LEADER)
     async def put_policy(self, name: str, request: PutPolicy) -> NamedPolicyView:
@@ -281,7 +282,7 @@ def _check_key(compactor: Compactor | None, keys_dir: Path | None) -> None:
 
 def _with_retention_dates(system: Replica, record: PolicyRecord, now_ms: int) -> PolicyRecord:
     """Return the policy `record`, stamped with the current time if it changes how long chats are
-    kept.
+    kept, or whether it is the default policy.
 
     Deletion of idle chats is delayed after such a change, which leaves time to undo a mistake.
     """
@@ -354,7 +355,7 @@ def policy_config(config: Mapping[str, Any]) -> bytes:
     """Encode a policy's settings as JSON for storage. Raises `TooLarge` if the result exceeds
     `POLICY_CONFIG_BYTES_MAX`.
 
-    The size matters because the settings are copied into every context that uses the policy.
+    The size matters because every shard or context that has the policy keeps a copy.
     """
     data = encode_json(config)
     if len(data) > POLICY_CONFIG_BYTES_MAX:

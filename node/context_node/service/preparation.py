@@ -1,5 +1,9 @@
 """Prepares messages for the Raft log by counting their tokens and encoding them. Also counts the
-tokens of system prompts and tool definitions."""
+tokens of instructions and tool definitions, which together are called the preamble.
+
+Every loaded tokenizer takes memory, so a shard counts a policy's preamble only with the tokenizers
+that its contexts use.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -233,7 +237,7 @@ async def counted_copy(record: PolicyRecord, tokenizers: Iterable[str], at_ms: i
 
 
 async def count_policy(replica: Replica, ref: str | None, tokenizer: str, at_ms: int) -> None:
-    """Count the tokens in the system prompt and tools of the policy named `ref`, and store the
+    """Count the tokens in the instructions and tools of the policy named `ref`, and store the
     counts in the shard. This must happen once per tokenizer before contexts can use the policy."""
     policy = None if ref is None else replica.machine.policies.get(ref)
     if policy is not None and policy.record.preamble and tokenizer not in policy.sizes:

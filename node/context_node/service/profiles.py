@@ -55,8 +55,9 @@ class Profiles(Operations):
 
     @read(On.SHARD_REPLICA)
     async def scope_of(self, context_id: str) -> tuple[RecallScope, Source]:
-        """Return `(the chat's user, a reference to the chat's newest message)`. When a fact such as
-        "Lives in Oslo" is remembered, these record whom it is about and where it was learned.
+        """Return `(the chat's group, a reference to the chat's newest message)`. The group is the
+        chats that share remembered facts, usually one user's. When a fact such as "Lives in Oslo"
+        is remembered, the two values record whom it is about and where it was learned.
 
         Raises `ContextNotFound` for an unknown chat, and `Unprocessable` if the chat has memory
         turned off.

@@ -51,7 +51,8 @@ cannot starve.
 
 RETRIES_MAX = 8
 """How many more times to try a write that keeps conflicting with other writes to its context, after
-the first `FREE_ATTEMPTS` tries."""
+the first `FREE_ATTEMPTS` tries. New writes are blocked by then, but those that have already begun
+can still conflict with it."""
 
 
 class On(Enum):

@@ -48,7 +48,8 @@ def _find_added_fields(kind: Any, added: dict[type, list[Any]]) -> bool:
     when unused.
 
     Searches the type `kind` recursively, and returns whether it found any. Fills `added` with
-    `{struct class: defaults of its new fields}`.
+    `{struct class: defaults of its new fields}`. A struct that only contains such a struct gets an
+    empty list.
     """
     if not isinstance(kind, inspect.StructType | inspect.NamedTupleType):
         members = msgspec.structs.astuple(kind) if isinstance(kind, inspect.Type) else kind

@@ -29,7 +29,7 @@ def render_window(
 
 
 def preamble_settings(preamble: Preamble) -> dict[str, bytes]:
-    """Return a context's system prompt and tool definitions as `{"instructions": json, "tools":
+    """Return a context's instructions and tool definitions as `{"instructions": json, "tools":
     json}`, omitting any that is not set."""
     settings = {"instructions": preamble.instructions, "tools": preamble.tools}
     return {name: json for name, json in settings.items() if json}

@@ -3,12 +3,14 @@
 Add a `Migration` whenever you change a SQLite table or the encoding of a stored value.
 
 A database is migrated when it is opened, in one transaction. It also stores the SQL that undoes the
-migration, so that an older release can still open it.
+migration. So a node can go back to an older release until the upgrade is finalized, and a node that
+is not upgraded yet can install a snapshot from one that is.
 
 Backups and the archive are never migrated, so old values must stay readable:
 
 - Add fields only at the end of a stored struct, and give them defaults.
-- Leave a new field at its default until all nodes support it.
+- Leave a new field at its default until the cluster has switched to a protocol
+  version (feature level) that supports it.
 
 See also `state/shard/commands.py` and `state/records.py`.
 """

@@ -269,7 +269,8 @@ def abandon(connection: apsw.Connection) -> None:
     """Close a SQLite connection without checkpointing its WAL, and ignore any errors. Use this, for
     example, after an I/O error.
 
-    No commits are lost, because the WAL is verified and recovered when the database is next opened.
+    No durable commits are lost, because the WAL is verified and recovered when the database is next
+    opened.
     """
     try:
         connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)

@@ -137,8 +137,8 @@ class Restorer:
     async def _restart_if_empty(
         self, cluster: Cluster, identity_map: Object, observed: Observed, outcome: ReconcileOutcome
     ) -> bool:
-        """Request a restore from backup if a ContextCluster was recreated with empty volumes.
-        Returns whether a restore was requested.
+        """Request a restore from backup if a ContextCluster was recreated and all its volumes are
+        empty. The cluster then gets a new id. Returns whether a restore was requested.
 
         For example, a tool such as Velero may have brought back the Kubernetes objects without the
         data.

@@ -15,11 +15,12 @@ async def read_keys(
     kube: KubeClient, cluster: Cluster, issued: Collection[str], *, has_begun: bool, news: list[str]
 ) -> list[str]:
     """Read the clients' API keys from Kubernetes Secrets, in the one-line format that nodes load.
+    If the key that the operator should generate is missing, it is created.
 
     Raises `Unusable` if the keys are invalid, and `KubeError` if a request fails.
 
     Args:
-        issued: The key ids that are already in use elsewhere.
+        issued: The key ids that ContextKey resources already use.
         has_begun: Whether the cluster has run before.
         news: A list to which warnings are appended, such as that a lost key was replaced.
     """

@@ -107,7 +107,8 @@ class ContextKeyKeeper:
         self, cluster: Cluster, operator_key: str, before: Mapping[str, str], others: Sequence[str]
     ) -> list[str]:
         """Prepare the API keys that apps have requested with ContextKey resources. Returns one line
-        per key, for the file from which the nodes load their keys.
+        per key, for the file from which the nodes load their keys. A resource with an invalid spec
+        keeps its current keys.
 
         Args:
             before: The previous lines for these keys, by key id.

@@ -1,8 +1,8 @@
 """Manages the nodes' two TLS certificates: one for connections between nodes, and one for clients.
 
 They have separate certificate authorities (CAs), so changing `spec.tls` never affects connections
-between nodes. When a CA is replaced, both the old and the new one are trusted until all nodes have
-switched.
+between nodes. When a CA is replaced, the new one is trusted before any node uses it, and the old
+one stays trusted until all nodes have switched.
 """
 
 from collections.abc import Awaitable, Callable

@@ -35,8 +35,9 @@ class Blocked:
 class Succeeded:
     """The state of a backup or restore Job that has succeeded.
 
-    `result` is the JSON that the Job printed. `removed` lists the old backups that it deleted, and
-    may be truncated. `prune_error` says why deleting them failed, if it did.
+    `result` is the JSON that the Job printed. `removed` lists the old backups that it deleted, or
+    only the newest of them if there are many. `prune_error` says why deleting them failed, if it
+    did.
     """
 
     result: Object

@@ -84,8 +84,9 @@ def needs_machine(desired: Desired, observed: Observed) -> int | None:
 def is_safe_without(shard: ShardView, number: int, *, is_alive: bool) -> bool:
     """Return whether it is safe for a shard to lose its data on node `number`.
 
-    The up-to-date voting replicas on other nodes must form a quorum. If the node is still running
-    (`is_alive`), the rule is stricter: all other voting replicas must be up to date.
+    The shard must have a leader, and the up-to-date voting replicas on other nodes must form a
+    quorum. If the node is still running (`is_alive`), the rule is stricter: all other voting
+    replicas must be up to date.
     """
     voters = [one for one in shard.replicas if one.is_voter]
     if all(one.node != number for one in voters):
@@ -133,8 +134,9 @@ def crowded_pod(desired: Desired, observed: Observed) -> Pod | None:
 
 
 def pod_to_move(desired: Desired, observed: Observed) -> Pod | None:
-    """Return the pod that the operator should restart on another machine before a scale-down, or
-    None. The aim is that no machine ends up with a majority of a shard's replicas."""
+    """Return the pod that the operator should restart on another machine before a scale-down, so
+    that no machine ends up with a majority of a shard's replicas. Returns None if there is no such
+    pod, a restart was already tried, or automatic restarts are off."""
     pod = crowded_pod(desired, observed)
     # A pod that was created during this scale-down has already had its chance to move.
     return pod if pod and desired.rolls and pod.staying != str(desired.replicas) else None

@@ -421,8 +421,9 @@ def vacated(observed: Observed) -> set[int]:
 
 
 def is_complete(observed: Observed) -> bool:
-    """Return whether the cluster is fully healthy, so that one pod can safely be stopped. All pods
-    must be ready, and every shard must have a leader and all its replicas."""
+    """Return whether the cluster is healthy enough that one pod can safely be stopped. All pods
+    must be ready, and every shard must have a leader and all its replicas. Pods on lost machines
+    are ignored once they hold no replicas."""
     # Pods on lost machines are excused once their replicas have been rebuilt elsewhere.
     view, size, excused = observed.view, observed.set_replicas, vacated(observed)
     pods = [pod for pod in observed.pods if pod.ordinal < (size or 0)]

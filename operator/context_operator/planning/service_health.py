@@ -185,7 +185,7 @@ def _coarse_age(seconds: float) -> str:
 
 class Transitions:
     """Detects when an external service, such as Postgres, goes from healthy to failing or back, so
-    that each change is reported once."""
+    that each change is reported once. Unknown states are ignored."""
 
     def __init__(self) -> None:
         self._was: dict[str, bool] = {}

@@ -17,8 +17,8 @@ SILENCE = frozenset({"NoResponse", "QuorumLost", "NodesUnreachable", "NoLeader"}
 missing leader during an election."""
 
 LACKS = SILENCE | {"DiskFull", "PodsNotReady", "UnderReplicated", "CatchingUp"}
-"""The reason codes for all the ways in which a cluster can be unhealthy, such as `DiskFull` or
-`QuorumLost`."""
+"""The reason codes for all the cluster health problems that `find_shortfall` can report, such as
+`DiskFull` or `QuorumLost`."""
 
 
 def find_shortfall(observed: Observed) -> Diagnosis | None:

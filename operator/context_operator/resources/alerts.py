@@ -496,7 +496,7 @@ def _expected(role: str, metric: str, alert: str) -> str:
 
     - It has the label `contextstore=<role>`, such as `contextstore=node`.
     - It exported `metric` within the last day.
-    - The alert named `alert` is already active for it.
+    - The alert named `alert` is already active for it, and it still has scrape targets.
     """
     # The empty `context_cluster` excludes the per-cluster alerts that the operator installs, which
     # have the same names and carry the nodes' job.

@@ -138,7 +138,10 @@ def _erasures(
     cluster: Cluster, wished: BackupSpec, image: str, is_tls: bool, assigns_user: bool
 ) -> Object:
     """Build the spec of the CronJob that saves a list of erased data next to the backups. A restore
-    uses the list to avoid bringing that data back."""
+    uses the list to avoid bringing that data back.
+
+    Its Jobs also check whether another cluster writes backups to the same place.
+    """
     meta, where = cluster.metadata, location(wished.destination)
     status = cluster.status.get("backup") or {}
     is_alone = status.get("checkedDestination") == where and not status.get("otherClusters")

@@ -1,8 +1,11 @@
 """The ContextKey resource, with which an app requests an API key and receives it in a Secret. This
 module also generates and rotates those keys.
 
-The nodes always get a new key first, so that it already works when the app receives it. The
+The nodes get a newly generated key first, so that it already works when the app receives it. The
 operator need not store the key meanwhile, because it can derive it again from its own API key.
+
+The Secret also holds the key's rotation history (`Record`), in case the resource's status is lost.
+To prevent forgery, that history is trusted only if the resource is annotated with its hash.
 """
 
 import hashlib

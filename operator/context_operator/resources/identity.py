@@ -137,8 +137,9 @@ def compactor_keys(cluster: Cluster, keys: dict[str, str]) -> Object:
 
 
 def is_owned(cluster: Cluster) -> bool:
-    """Return whether deleting the cluster should also delete its generated Secrets and the
-    ConfigMap that holds its id. They are deleted only if its data volumes are."""
+    """Return whether deleting the cluster should also delete the objects that belong with its data,
+    such as those that hold its id, its shared secret and its default API key. They are deleted only
+    if its data volumes are."""
     return cluster.spec.storage.retention_policy.when_deleted == "Delete"
 
 

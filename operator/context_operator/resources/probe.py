@@ -16,8 +16,8 @@ def probe_pod(cluster: Cluster, template: Object) -> Object:
     """Build a throwaway pod that tests whether Kubernetes has a free machine for one more Context
     Store node.
 
-    The pod copies its scheduling requirements from `template`, and may not share a machine with an
-    existing node. It receives no traffic.
+    The pod copies its scheduling requirements from `template`, and may not share a machine with any
+    of this cluster's nodes. Its labels differ from theirs, so it receives no traffic.
     """
     name, pod = cluster.metadata.name, template["spec"]
     node = pod["containers"][0]

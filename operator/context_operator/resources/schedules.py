@@ -10,7 +10,7 @@ from cronsim import CronSim, CronSimError
 
 GRACE_S_MIN, GRACE_S_MAX = 10 * 60, 2 * 3600
 """The lower and upper bounds on how many seconds a scheduled backup may be late before an alert
-fires. Within these bounds, a backup may be late by one interval of its schedule."""
+fires. Within these bounds, a backup may be late by the longest interval of its schedule."""
 
 _NAMED = {
     "@hourly": "0 * * * *",

@@ -21,8 +21,11 @@ class Chosen:
     """The StatefulSet settings that the operator works out itself, instead of copying them from the
     ContextCluster.
 
-    - `replicas`: the number of pods. In a scale-down, it drops only after the data has moved.
-    - `assigns_user`: whether the platform chooses the pods' user id, as OpenShift does.
+    - `replicas`: the number of pods. In a scale-down, it drops only after the data has
+      moved.
+    - `image`: the nodes' container image.
+    - `assigns_user`: whether the platform chooses the pods' user and group, as OpenShift
+      does.
     """
 
     replicas: int
@@ -298,8 +301,9 @@ def container(cluster: Cluster, image: str) -> Object:
 def during_scale_down(cluster: Cluster, template: Object, size: int) -> Object:
     """Return the pod template to use while a cluster scales down from `size` pods.
 
-    Kubernetes normally keeps a cluster's pods on different machines. This template lets a pod share
-    a machine with one that is about to be removed.
+    The default scheduling rules prefer a separate machine for each pod. In this template they
+    ignore the pods that are about to be removed, so that a restarted pod can take one of their
+    machines.
     """
     name, staying = cluster.metadata.name, cluster.spec.replicas
     leaving = {

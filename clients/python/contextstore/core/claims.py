@@ -1,5 +1,6 @@
 """A lock that keeps two workers of an app from answering the same question. It is needed only for
-version 0.2 servers, which have no built-in locks.
+clusters without built-in locks: those that run version 0.2 or have not finished upgrading. Remove
+this module when 0.2 is no longer supported.
 
 Each worker sends a no-op write with the same idempotency key. The server accepts only one, and its
 sender holds the lock. The holder later uses a second key to signal that it has finished.

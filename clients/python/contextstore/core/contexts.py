@@ -42,8 +42,9 @@ MessageName = int | str
 """The seq or the id of a message."""
 
 INLINE_BYTES_MAX = 2048
-"""The size above which the client sends a hash of a context's settings instead of the settings
-themselves. This avoids resending a long system prompt with every request."""
+"""The size above which the client sends a hash of a context's settings, unless the node asks for
+the settings themselves. This avoids resending a long system prompt with every request. Settings
+with tools are hashed at any size."""
 
 
 class WindowRead(NamedTuple):
@@ -134,7 +135,7 @@ class ContextCalls:
     yield HTTP requests for the caller to send.
 
     `settings` holds the context's options, such as its model and budget. They are sent with every
-    append and window read.
+    append and window read, so that they apply even if another client uses different ones.
     """
 
     def __init__(

@@ -113,8 +113,8 @@ class Lease:
 
     def listen(self, is_listening: bool) -> None:
         """Start or stop long polling the node for news about the answer that this client is
-        writing. With long polling, the client learns at once when a user stops the answer or starts
-        watching it."""
+        writing. Long polling occupies a connection, but the client learns at once when a user stops
+        the answer or starts watching it."""
         was_listening, self._is_listening = self._is_listening, is_listening
         if is_listening and not was_listening and (keeper := self._keeper):
             keeper.set()

@@ -28,8 +28,8 @@ class Receipt:
     kept_profiles: list[str]
     """The ids of the profiles (facts remembered about a user) that were not erased.
 
-    When you erase by id prefix, a profile is kept if chats outside the prefix also use it. To
-    remove such a profile, erase by user:
+    When you erase by id prefix, a profile is kept if chats outside the prefix also use it. If it
+    belongs to the user whose data you are erasing, finish by erasing by user:
 
         store.erase(metadata={"user": "42"})
     """

@@ -36,7 +36,8 @@ POLL_INTERVAL_S = 0.5
 user's message."""
 PAGE = 200
 MARK = "turn"
-"""The metadata key under which an answer stores the id of its question."""
+"""The metadata key under which an answer stores the id of its question. The order of messages
+cannot show this, because other questions may arrive in between."""
 DRAFT = "incomplete"
 """The metadata key that flags a partial answer, saved while the model was still streaming. The flag
 disappears when the answer is completed, but stays if it is interrupted."""
@@ -108,8 +109,9 @@ class TurnCalls:
         self._is_hidden = False
         """Whether the user's question is hidden from the model, and so cannot be answered."""
         self._must_switch = regenerate is not None
-        """Whether to rewind the chat to the question being answered before calling the model. This
-        keeps the model from seeing its old answer when it regenerates one."""
+        """Whether to switch the chat back to the question being answered, or to its answer so far,
+        before calling the model. This keeps the model from seeing its old answer when it
+        regenerates one. It is also needed if an edit has created another branch."""
         self._draft: Draft | None = None
         """The message that the model is currently streaming, which is saved in the background as it
         grows. None while no message is streaming."""
@@ -270,7 +272,8 @@ class TurnCalls:
         self._lease = self._new_lease(f"{self._name}:{new_key()}")
 
     def _extras(self, response: JsonObject) -> dict[str, Any]:
-        """Return extra HTTP options for the request that stores a user's question.
+        """Return extra HTTP options for a request that stores a user's question or part of its
+        answer.
 
         To save round trips, the options ask the node to also:
 
@@ -431,7 +434,8 @@ class TurnCalls:
 
     def _note(self, message: JsonObject) -> None:
         """Remember a message read from the chat if it belongs to the answer to the current
-        question, whether that answer is finished or not."""
+        question, whether that answer is finished or not. Otherwise, note whether the chat has
+        continued past an unfinished answer."""
         metadata, parent = message["metadata"], message.get("parent", message["seq"] - 1)
         is_own = metadata.get(MARK) == self._id
         if is_own and not metadata.get(DRAFT):

@@ -18,8 +18,8 @@ because the same tool call has a newer result."""
 
 
 def blank_seqs(window: Window) -> list[int]:
-    """Return the seqs of recent empty messages and superseded tool results. The window omits these,
-    but agent frameworks need them.
+    """Return the seqs of the empty messages and superseded tool results that come after the last
+    message removed by compaction. The window omits these, but agent frameworks need some of them.
 
     `window` must have been fetched with `explain=True`.
     """

@@ -25,12 +25,13 @@ def are_foreign(messages: Iterable[JsonObject], types: Collection[str]) -> bool:
 
 
 def conversation(converted: Window, stored: Window) -> list[JsonObject]:
-    """Return a window's messages without the system prompt, which agent frameworks add themselves.
+    """Return a window's messages without the context's `instructions`, which agent frameworks add
+    themselves.
 
     Args:
         converted: The window in OpenAI's format, whose messages are returned.
         stored: The same window in Context Store's own format, which says what the
-            system prompt is.
+            instructions are.
     """
     messages, instructions = converted.messages, stored.body.get("instructions")
     # If the model's format has joined the instructions with a message, that message has to stay.

@@ -58,8 +58,8 @@ SNAPSHOT = "adk_state"
 """The message field that holds a snapshot of a Google ADK session's `state` dictionary, taken just
 before the message. With it, a session can load without replaying every earlier change."""
 RECALLED = "recalled"
-"""The `invocation_id` of the Google ADK events that this adapter makes up, for example to show the
-model a summary. Such events are never stored."""
+"""The `invocation_id` of the Google ADK events that carry text added by the store, such as a
+summary or recalled messages. Such events are never stored."""
 ERASED = "erased-"
 """The id prefix of the placeholder that stands in for an erased ADK event. Such placeholders exist
 only in memory."""

@@ -2,11 +2,12 @@
 
     graph = builder.compile(checkpointer=ContextStoreSaver(Store()))
 
-Each checkpoint is stored as several messages: one for the state, and others for the outputs of the
-graph's tasks. Messages of different checkpoints may be interleaved.
+Each checkpoint is stored as one message for the state, and others for the outputs of the graph's
+tasks. LangGraph saves in the background, so the outputs may arrive before the state, and even
+before earlier checkpoints.
 
-Only a checkpoint's first message is given an id. When a checkpoint is loaded by reading backwards,
-that id shows where to stop.
+Only a checkpoint's first message, of either kind, is given an id. When a checkpoint is loaded by
+reading backwards, that id shows that all of its outputs have been found.
 """
 
 import asyncio
@@ -480,8 +481,8 @@ class _Thread:
     """The ids of the large values in the graph's state, such as images, that are already stored and
     need not be uploaded again."""
     own_fields: set[str] | None = None
-    """The metadata keys that the checkpointer sets itself, or None before the first checkpoint is
-    saved.
+    """The metadata keys that the checkpointer sets itself, or None before a run's first checkpoint
+    is saved.
 
     Checkpoints also inherit their chat's metadata, which must not overwrite these keys.
     """

@@ -60,7 +60,8 @@ PLAIN_MEMBERS = ("type", "role", "content", "phase")
 Agents SDK. The SDK's converter for Chat Completions rejects any others."""
 BREAKPOINT = "prompt_cache_breakpoint"
 """The field of a content block that asks the provider to cache the prompt up to that block. We use
-it even for Claude, because the Agents SDK drops other caching fields."""
+it even for Claude, because the Agents SDK drops other caching fields. LiteLLM translates it for
+Claude."""
 DENIED, FROM_USER = {"denied": True}, {"written_by": "user"}
 """Message metadata that helps compaction decide what to keep.
 
@@ -135,8 +136,9 @@ class ContextStoreSession:
     async def get_items(self, limit: int | None = None, *, wrapper: Run = None) -> list[Any]:
         """Return the window's messages in the Agents SDK's format.
 
-        With a `limit`, return that many of the chat's newest messages instead, oldest first. A
-        negative limit is treated as no limit, as in the SDK's `SQLiteSession`.
+        With a `limit`, return that many of the chat's newest items (such as messages, tool calls
+        and results) instead, oldest first. A negative limit is treated as no limit, as in the SDK's
+        `SQLiteSession`.
         """
         if wrapper is not None and wrapper not in self._requests_seen:
             self._new_usage(wrapper)
@@ -193,10 +195,11 @@ class ContextStoreSession:
             taken |= new
 
     async def pop_item(self, *, wrapper: Run = None) -> Any | None:
-        """Remove and return the conversation's newest message, or return None if there is none.
+        """Remove and return the conversation's newest item, such as a message or a tool result, or
+        return None if there is none.
 
-        The agent no longer sees the message, but it remains in the stored history on a separate
-        branch. Concurrent callers never get the same message.
+        The agent no longer sees the item, but it remains in the stored history on a separate
+        branch. Concurrent callers never get the same item.
         """
         while True:
             try:

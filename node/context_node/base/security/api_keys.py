@@ -5,7 +5,8 @@ which has one JSON object per line and mode 0600.
 
 - The file holds only hashes. A secret is shown once, when its key is created.
 - The file is replaced atomically, by one process at a time, so no change is lost.
-- If the file becomes unreadable or invalid, the node keeps using the keys it has loaded.
+- An unreadable or invalid file never turns authentication off. The node keeps using
+  the keys it has loaded.
 
 Secrets are hashed with SHA-256 rather than bcrypt or argon2. They have 256 random bits, so they
 cannot be guessed even with a fast hash (NIST SP 800-63B §5.1.1.2 requires slow hashes only for
@@ -232,7 +233,8 @@ class KeyRing(Reloadable):
     """Holds all the API keys that a node accepts, and verifies clients' keys against them.
 
     Call `reload_if_changed` about every second and on SIGHUP, so that revoking a key needs no
-    restart. Long-lived connections should use `on_change` to check that their key is still valid.
+    restart. Long-lived connections must register with `on_change`, and check with `current` after
+    each change that their key is still valid.
 
     Use this class only from the event loop's thread. Verifying a key does no I/O.
     """

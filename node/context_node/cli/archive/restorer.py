@@ -61,8 +61,8 @@ class RestoreReport:
     reached the archive."""
     policies: int = 0
     erased: dict[str, list[int]] = field(default_factory=dict)
-    """The seqs of the messages that the restore left out because users had erased them, by context
-    id. `[0]` stands for a whole context."""
+    """The seqs of the messages that the restore kept erased although the archive still had their
+    content, by context id. `[0]` means that the whole context was left out."""
     failed: set[str] = field(default_factory=set)
     """The ids of the contexts that could not be restored, or that differ from the archive
     afterwards."""
@@ -102,7 +102,7 @@ class Restorable:
     messages after it. Postgres keeps these in the context's own row, because the messages table
     holds only final messages."""
     preamble: bytes = b""
-    """The context's system prompt and tool definitions, serialized as the nodes store them."""
+    """The context's own instructions and tool definitions, serialized as the nodes store them."""
 
 
 async def _restorable(archive: ArchiveReader, row: ArchivedContextRow) -> Restorable:

@@ -143,7 +143,7 @@ class Importer:
 
     async def _switch(self, path: str, head: int | None, count: int) -> None:
         """Make an imported chat show the branch that ends at seq `head`. A chat has several
-        branches if messages were edited.
+        branches if messages were edited or regenerated.
 
         Does nothing if the chat has grown beyond the `count` imported messages, because someone is
         already using it.
@@ -193,7 +193,8 @@ class Importer:
         imported (`messages`).
 
         Raises `ImportFailed` if the two differ at the highest seq that both have. Earlier
-        differences are taken to be edits, and are only counted in the import's report.
+        differences are taken to be edits, and are only counted in the import's report. Erased
+        messages are ignored.
         """
         different: list[int] = []
         last = 0

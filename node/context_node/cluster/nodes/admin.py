@@ -156,8 +156,8 @@ class ClusterAdmin:
     ) -> None:
         """Set or clear a node's administrative flags. None leaves a flag unchanged.
 
-        A `cordoned` node gets no new replicas. A `draining` node has its replicas moved away. A
-        `removed` node is no longer a member. Removing a node that still has replicas raises
+        A `cordoned` node gets no new replicas or leaders. A `draining` node has its replicas moved
+        away. A `removed` node is no longer a member. Removing a node that still has replicas raises
         `Unprocessable`.
 
         `epoch` is an optional fencing token: the call is refused if the cluster has seen a higher

@@ -132,7 +132,8 @@ class MemberConnections:
     @property
     def transport(self) -> Transport:
         """The transport for talking to other nodes. Before `start` or after `stop`, this raises
-        `NotShardLeader` so that the caller retries."""
+        `NotShardLeader`, which tells the caller that nothing was sent and that it is safe to
+        retry."""
         if self._transport is None:
             raise NotShardLeader("The node is not connected to the others now; try again shortly.")
         return self._transport

@@ -182,7 +182,7 @@ class Members:
         )
 
     def knows(self, number: int) -> bool:
-        """Return whether the node with this number is a current or former member of the cluster."""
+        """Return whether this node knows of a current or former cluster member with this number."""
         return self._record(number) is not None
 
     def _is_from_here(self, peer: PeerIdentity) -> bool:

@@ -47,8 +47,8 @@ class StoreRemoved(RuntimeError):
 
 
 class StoreCopied(StorageFailed):
-    """Raised at startup if this node's data directory is a copy of one that a running node already
-    uses."""
+    """Raised at startup if another running process uses a copy of the same data directory as this
+    node."""
 
 
 @dataclass(eq=False)

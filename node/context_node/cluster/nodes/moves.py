@@ -1,10 +1,10 @@
 """Moves a shard's replicas and leadership between nodes.
 
-To add a replica, the leader first asks the target node to create an empty one, and then adds it to
-the Raft group. Raft messages themselves never create a replica, because they may be stale.
+To add a replica, the leader first asks the target node to create an empty one, always with a new
+id. Only when that is safely on disk does the leader add it to the Raft group. Raft messages
+themselves never create a replica, because they may be stale.
 
-A node gives up leadership on an administrator's request, at shutdown, or if its disk or clock has a
-problem.
+A node gives up leadership on request, at shutdown, or if its disk or clock has a problem.
 """
 
 import asyncio

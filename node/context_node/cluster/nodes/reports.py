@@ -33,8 +33,9 @@ _encode = msgspec.msgpack.Encoder().encode
 # A node with at least this much disk space for new data does not report the amount.
 ROOM_BYTES_MAX = 1 << 30
 ROOM_UNIT_BYTES = 1 << 20
-"""A node reports its free disk space to the other nodes whenever the amount changes. It rounds the
-amount down to a multiple of this size, so that small writes do not trigger a report."""
+"""A node that is short of disk space (below `ROOM_BYTES_MAX`) reports its free space to the other
+nodes whenever the amount changes. It rounds the amount down to a multiple of this size, so that not
+every write triggers a report."""
 
 KEY_REPORT_DELAY_S = 0.02
 """Nodes share the usage of API keys in order to enforce rate limits across the cluster. A node

@@ -102,8 +102,8 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     replicas: tuple[ReplicaStatus, ...]
     epoch: int = 0
     """The highest fencing token that an operator process has sent to the cluster, or 0 if this node
-    does not know it yet. Admin requests with a lower token are refused, so that an operator that
-    has been replaced cannot make changes."""
+    has no replica of the cluster-wide state. Admin changes with a lower token are refused, so that
+    an operator that has been replaced cannot make changes."""
     factor: int = 0
     """The number of replicas that each shard should have, or 0 if the node has no copy of the
     cluster's settings yet."""

@@ -134,8 +134,8 @@ WithText = (
     | RebuildWindow
     | PinMessage
 )
-"""The commands that can carry message text. A late retry of one can put erased text back into the
-Raft log, whose files must then be wiped again."""
+"""Commands that change a context and can carry message text. A late retry of one can put erased
+text back into the Raft log, whose files must then be wiped again."""
 
 
 def load_context(

@@ -4,8 +4,9 @@ For each group, `Engine` logs new entries, sends messages to other nodes, applie
 and answers the waiting requests. `LogWriter` batches the writes of all groups, so that they share
 one fsync.
 
-An entry counts as stored only after its fsync. After a failed write, nothing more is written or
-acknowledged. See `docs/internals/rules.md` for the numbered list of these durability rules.
+The order of these steps is essential. An entry counts as stored only after its fsync. After a
+failed write, nothing more is written or acknowledged. See the durability rules P1 to P14 in
+`docs/internals/rules.md`.
 """
 
 import asyncio
@@ -457,16 +458,17 @@ class LogWriter:
         self._quiet_turns = 0
         self._opened_at = 0.0
         self._joining: deque[asyncio.Future[None]] = deque()
-        """One future for each request that is delaying its write in order to share an fsync. They
-        resolve when another write to the Raft log begins."""
+        """One future for each request that is delaying its write in order to share an fsync. Each
+        new batch of writes to the Raft log resolves one of them."""
         self._idle: asyncio.Event = asyncio.Event()
         self._idle.set()
 
     # --- batches ------------------------------------------------------------------------------
 
     def gather(self, replica: Replica, number: int, record: bytes) -> None:
-        """Queue a replica's `record` for the next batch of writes to the Raft log. `number`
-        identifies the record, and is passed to `replica.on_durable` once it is on disk."""
+        """Queue a replica's `record` for the next batch of writes to the Raft log. `number` is its
+        sequence number from raft-rs, and is passed to this writer's `on_durable` callback once the
+        record is on disk."""
         self._gathered.append((replica.shard, record))
         self._promises.append((replica, number))
 

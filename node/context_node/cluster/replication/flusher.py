@@ -23,7 +23,8 @@ from context_node.storage.errors import StorageCorrupt, StorageError
 
 FLUSH_PREPARATIONS = 3
 """New messages are compressed in the background before a database write. More can arrive meanwhile,
-so this step runs up to this many times."""
+so this step runs up to this many times. Any that remain are compressed during the write, which
+blocks the event loop."""
 
 SLICE_BYTES, THREAD_ABOVE_BYTES = 8 << 10, 64 << 10
 """Sizes that keep message compression from blocking the event loop.

@@ -5,8 +5,9 @@
 - `HeldMessages` holds Raft messages that may be sent only after an fsync.
 - `SnapshotAnnouncements` repeats a leader's offer of a snapshot until the follower fetches it.
 
-Every waiting request eventually gets a result or an error. A write that may or may not have taken
-effect gets the error `outcome_unknown`.
+Every waiting request eventually gets a result or an error. A write gets a result only if the entry
+applied at its log index has the term in which the write was proposed. A write that may or may not
+have taken effect gets the error `outcome_unknown`.
 """
 
 import asyncio
@@ -73,8 +74,9 @@ class Proposals:
         self.queued_bytes += proposal.size
 
     def at(self, index: int) -> Proposal | None:
-        """Return the pending write at this Raft log index, without removing it. Returns None if
-        there is none."""
+        """Return the pending write at this Raft log index, or None if there is none. The write
+        stays registered until `done`, so that it still gets an error if applying the entry
+        raises."""
         return self._waiting.get(index)
 
     def done(self, index: int, proposal: Proposal) -> None:

@@ -14,7 +14,7 @@ NOT_LED = "This node does not lead that shard now; try again shortly."
 
 NODE_SHIFT = 40
 """A replica's id is `node_number << NODE_SHIFT | random_bits`, so the id shows which node holds the
-replica."""
+replica. Node numbers are never reused, so an id never reappears on another disk."""
 
 
 def replica_id_on(node: int, random_bytes: bytes) -> int:

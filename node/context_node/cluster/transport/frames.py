@@ -33,8 +33,8 @@ CHARGE_BYTES_MIN = 512
 keeps the queue from holding a huge number of tiny messages."""
 
 WRITE_HIGH_BYTES = 256 * 1024
-"""How many bytes may be buffered on a socket to another node. Further messages wait in a queue,
-where urgent ones can go first."""
+"""While more than this many bytes are buffered on a socket to another node, further messages wait
+in a queue, where urgent ones can go first. It also limits the size of a batch of small messages."""
 
 WRITE_LOW_BYTES = 64 * 1024
 
@@ -89,8 +89,8 @@ class TransportLimits:
     silence_s: float = 5.0
     """A node closes a connection when it has received nothing on it for this many seconds."""
     frame_s: float = 30.0
-    """A node closes a connection if a message has begun to arrive but is still incomplete after
-    this many seconds."""
+    """A node closes a connection if a frame (one packet of the wire format) has begun to arrive but
+    is still incomplete after this many seconds."""
     requests_max: int = 8192
     """Maximum number of requests from one connection that are handled at once. Further ones are
     rejected. This is only a safety net, because the limits for each client normally apply first."""
@@ -195,7 +195,8 @@ class FrameReader:
 
     @property
     def is_partial(self) -> bool:
-        """Whether a message from the other node has begun to arrive but is not complete yet."""
+        """Whether a frame (one packet of the wire format) has begun to arrive but is not complete
+        yet."""
         return bool(self._buffer)
 
     def feed(self, data: bytes) -> Iterator[Item]:

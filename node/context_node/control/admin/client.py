@@ -87,10 +87,12 @@ class AdminClient:
     Args:
         url: The node's URL, with or without `/v1`.
         key: An API key with the scope `admin`, or None if the node needs none.
-        epoch: A fencing token, or 0 for none. Nodes reject this client's changes once they have
-            seen a higher token, which locks out an operator that has been replaced.
+        epoch: A fencing token, or 0 for none. Once nodes have seen a higher token, they
+            reject this client's changes to the cluster (but not to policies). This
+            locks out an operator that has been replaced.
         timeout_s: The timeout of each request.
-        tls: How to verify the node's certificate, if not with the system's trusted certificates.
+        tls: How to verify the node's certificate, if not with the system's trusted
+            certificates.
     """
 
     def __init__(

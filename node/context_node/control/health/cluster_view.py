@@ -294,7 +294,8 @@ def with_repairs(view: ClusterView, after_s: float) -> ClusterView:
     rebuilt elsewhere.
 
     A node is lost once it has been unreachable for `after_s` seconds. Nothing is marked if the
-    other nodes cannot take the replicas.
+    other nodes cannot take the replicas. The mark is not stored, so a node that returns gets
+    replicas again.
     """
     lost = repaired_nodes(view, after_s)
     nodes = [replace(node, draining=True) if node.number in lost else node for node in view.nodes]

@@ -59,7 +59,8 @@ class ServiceHealth:
     def __init__(self, view: ServiceView = CONNECTING) -> None:
         self.view = view
         self.failures: Counter[str] = Counter()
-        """How many calls to the external service have failed, by cause."""
+        """How many calls to the external service have failed, by cause. This includes failures that
+        did not make the service unhealthy."""
 
     def count(self, cause: str) -> None:
         """Count a failed call to an external service, such as Postgres, under its `cause`."""

@@ -33,11 +33,13 @@ class Demand:
 
     size: int
     costs: Mapping[int, int]
-    """The cost of placing the shard on each candidate node, by node number. A node that already has
-    the shard costs 0. Leave out the mandatory nodes, which belong in `fixed`."""
+    """The cost of each candidate node, by node number: how many changes it takes to put the shard's
+    voting replica or leader there, or 0 if it is there already. Leave out the mandatory nodes,
+    which belong in `fixed`."""
     fixed: tuple[int, ...] = ()
     """The nodes whose replica of this shard must not be moved, such as nodes that are down but may
-    come back. These replicas do not count when the load is balanced between nodes."""
+    come back. These replicas count when the shard is spread over zones and machines, but not when
+    the load is balanced between nodes."""
 
 
 def spread(

@@ -471,9 +471,9 @@ class _View:
     def leader_steps(self, busy: Sequence[int], is_settled: bool) -> list[TransferLeader]:
         """Plan which shards should get a different leader.
 
-        Leaders are always moved off cordoned and draining nodes. If `is_settled` says that no
-        replicas are moving, leaders are also spread evenly over the nodes. The shards in `busy` are
-        skipped.
+        Leaders are moved off cordoned and draining nodes whenever possible. If `is_settled` says
+        that no replicas are moving, leaders are also spread evenly over the nodes. The shards in
+        `busy` are skipped.
         """
         steps: list[TransferLeader] = []
         for group in (self._system, self._ordinary):
@@ -520,7 +520,8 @@ class _View:
 
 
 def system_factor(nodes: Collection[NodeInfo]) -> int:
-    """Return the number of voters for the Raft group that stores the cluster's member list.
+    """Return how many voters the Raft group that stores the cluster's member list should have,
+    given enough nodes.
 
     This is normally five. It is three if that is safer: with some layouts of nodes, losing one
     machine or zone would break a quorum of five voters, but not one of three.

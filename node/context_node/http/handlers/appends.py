@@ -398,8 +398,8 @@ class Upload:
             self.json = b"".join(pieces)
 
     async def resolve_references(self, service: Service, context_id: str) -> None:
-        """Replace links to stored files in this request's messages with the files themselves. A
-        client may send such a link instead of uploading a file again.
+        """Load the stored files that this request's messages link to, and treat them as if they had
+        been uploaded. A client may send such a link instead of uploading a file again.
 
         Raises an `ApiError` if a file does not exist, or if the files are too large in total.
         """

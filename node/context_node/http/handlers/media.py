@@ -1,8 +1,8 @@
 """Delivers attached files to clients: as downloads, as base64 inside JSON, or as links.
 
-A stored message holds only a placeholder (*stub*) for each file. Clients must never see a stub,
-because it contains a secret that prevents forgery. Pass every response with stored messages through
-this module to replace the stubs.
+A stored message holds only a placeholder (*stub*) for each file, and a random *file key* that tells
+real stubs from text that looks like one. Clients must never see a stub or a file key. Pass every
+response with stored messages through this module to replace the stubs and remove the keys.
 
 Uploaded files are untrusted. Any type that a browser could run as a page or script is served as
 `application/octet-stream`.

@@ -143,8 +143,8 @@ async def erase_message_by_id(call: Call, context_id: str, message_id: str) -> E
 async def erase_message(call: Call, context_id: str, seq: int) -> ErasedResponse:
     """Permanently erase a message.
 
-    An empty placeholder remains at the message's seq. The text and attached files are erased
-    everywhere, including windows, summaries and the Postgres archive. A retry is safe.
+    An empty placeholder remains at the message's seq. Its text is also removed from windows,
+    summaries and the Postgres archive, and its attached files are erased. A retry is safe.
 
     Copies of this context (forks) are not changed. The response lists them, so that you can erase
     the message there too.

@@ -67,9 +67,9 @@ async def get_window_for_settings(
 ) -> web.Response:
     """Read the window, using the settings in the request.
 
-    This works like the GET request, but the body can give settings such as the model or token
-    budget. If they differ from the context's current settings, the API key also needs the scope
-    `write`. A retry is safe.
+    This works like the GET request, but without `at_version` and `If-None-Match`. The body can give
+    settings such as the model or token budget. If they differ from the context's current settings,
+    the API key also needs the scope `write`. A retry is safe.
     """
     if query.at_version is not None:
         raise InvalidRequest("An earlier window has no settings; use GET.", field="at_version")

@@ -67,12 +67,12 @@ class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class SettingsBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Settings for one request, such as the model and the token budget.
 
-    If the request creates the context, they are saved as its settings. Otherwise they apply to this
-    request only. Two fields are saved in either case: `retention`, and `default_metadata`, which
-    fills in missing metadata keys.
+    Omitted fields come from the context. If the request creates the context, the given fields are
+    saved as its settings. Otherwise they apply to this request only. Two fields are saved in either
+    case: `retention`, and `default_metadata`, which fills in missing metadata keys.
 
     `instructions` (the system prompt) and `tools` are included in the window and count towards its
-    token budget. Set them to `null` to use the ones from the context's policy.
+    token budget. Set them to `null` to use the ones from the context's named policy.
     """
 
     token_budget: Budget | None = None
@@ -158,8 +158,8 @@ class AppendBody(CallBody, frozen=True):
     messages: Batch | None = None
     if_version: Version | None = None
     if_seq: Count | None = None
-    """Append only if the context's newest message has this seq. Use it to detect concurrent
-    writes."""
+    """Append only if the context's newest message, on any branch, has this seq (the context's
+    `last_seq`). Use it to detect concurrent writes."""
     window_version: Count | None = None
     """The `version` of the window that was sent to the model. It is stored with the appended
     assistant messages, so that you can later look up what the model saw."""
@@ -298,8 +298,8 @@ class CompactBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The messages to replace, as [from_seq, to_seq], inclusive."""
     through_seq: Seq | None = None
     replace_system: bool | None = None
-    """If true, the system messages in your `replacement` become the window's new system prompt. By
-    default, the window keeps its system prompt, and your system messages are converted to user
+    """If true, the system messages in your `replacement` replace those at the start of the window.
+    By default, the window keeps its leading system messages, and yours are converted to user
     messages. Cannot be combined with `covers`, which replaces only a range of messages."""
     if_version: Version | None = None
     if_incarnation: Annotated[str, Meta(pattern="^[0-9]{1,19}$")] | None = None

@@ -145,9 +145,9 @@ class PageQuery(MessageQuery, frozen=True):
     through: Through | None = None
     other_context: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
     """The id of another chat to read instead of the one in the URL, so that a model's tools can
-    look up the user's earlier chats. Both chats must have the same user. The policy's
-    `recall.scope` says which metadata field identifies the user. Messages hidden from the model are
-    left out."""
+    look up the user's earlier chats. The request fails unless both chats have the same user, so it
+    is safe to pass an id that a model has chosen. The policy's `recall.scope` says which metadata
+    field identifies the user. Messages hidden from the model are left out."""
 
 
 class TailQuery(MessageQuery, frozen=True):

@@ -73,8 +73,8 @@ class AppendResponse(msgspec.Struct, frozen=True):
     keeps two processes of your app from answering the same question. The field is absent if the
     append succeeded but the lease could not be updated."""
     page: "MessagesResponse | UnsetType" = UNSET
-    """The appended messages as they were stored, followed by any newer messages. Send `Prefer:
-    return=representation` to get this field and save a second request.
+    """The appended messages as they were stored, followed by any newer messages on any branch. Send
+    `Prefer: return=representation` to get this field and save a second request.
 
     It is absent if the messages have attached files, or if reading them back failed. The append has
     still succeeded.

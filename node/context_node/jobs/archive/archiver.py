@@ -237,7 +237,9 @@ class Archiver:
         """Make one pass over the shards that this node leads, copying their new messages to
         Postgres.
 
-        Returns True if there is more to do, so the caller should call again without a pause.
+        Returns True if there is more to do, so the caller should call again without a pause. A
+        shard's error is raised only if it may affect all shards, such as a lost connection, and no
+        shard could write.
         """
         led = await self._find_led()
         await self._has_new_uri()
@@ -284,7 +286,7 @@ class Archiver:
         return {shard: task.result() for shard, task in done.items() if not task.cancelled()}
 
     def _note_success(self) -> None:
-        """Update the archive's health after a successful write to Postgres.
+        """Update the archive's health after a pass over the shards that left no failure to retry.
 
         The archive is reported as healthy unless it has lost messages or has fallen too far behind.
         """

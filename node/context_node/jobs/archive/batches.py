@@ -1,8 +1,9 @@
 """Tracks which of a shard's messages still have to be copied to Postgres, and groups them into
 transactions.
 
-Each context's messages are copied in order, without gaps. The backlog is tracked only in memory, so
-a new leader scans the shard to find it.
+Each context's messages are copied in order, without gaps. A message is recorded as archived, or
+deleted from the nodes, only after Postgres has committed it (H6). The backlog is tracked only in
+memory, so a new leader scans the shard to find it.
 """
 
 import asyncio
@@ -49,6 +50,9 @@ class Backlog:
     """A queue of the ids of a shard's contexts that are waiting to be archived to Postgres.
 
     The attributes `messages` and `bytes` give the number and total size of the waiting messages.
+    The callback `is_behind` decides whether a context belongs in the queue. Besides new messages,
+    the reason can be changed settings, or archived messages that are due for deletion from the
+    nodes.
     """
 
     def __init__(

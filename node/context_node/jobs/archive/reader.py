@@ -149,8 +149,8 @@ class ArchiveReader:
         return verified(found, row.id, row.incarnation)
 
     async def preamble(self, row: ArchivedContextRow) -> bytes | None:
-        """Return a context's encoded system instructions and tool definitions, or None if they are
-        damaged or missing."""
+        """Return a context's encoded instructions and tool definitions, or None if they are damaged
+        or missing."""
         found = await self._value(sql.PREAMBLE, row.id, row.incarnation)
         return None if found is None else verified(found, row.id, row.incarnation)
 
@@ -178,8 +178,8 @@ class ArchiveReader:
         return content if sha256(content).digest() == digest else None
 
     async def position(self, context_id: str, incarnation: int) -> int | None:
-        """Return the seq of a context's newest archived message, or None if the context is not in
-        the archive. `incarnation` tells apart contexts that have used the same id."""
+        """Return the seq up to which a context is recorded as archived, or None if the context is
+        not in the archive. `incarnation` tells apart contexts that have used the same id."""
         found = await self._value(sql.POSITION, context_id, incarnation)
         return None if found is None else int(found)
 

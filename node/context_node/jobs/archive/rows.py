@@ -193,8 +193,8 @@ def verified(node_data: bytes, *columns: str | int | bytes) -> bytes | None:
     """Verify an archived row's checksum. Returns the row's binary payload, or None if the row is
     corrupt.
 
-    `node_data` is the checksum followed by the payload. `columns` are the row's other values, which
-    the checksum also covers.
+    `node_data` is the checksum followed by the payload. `columns` are the other values that the
+    checksum covers, as they were passed to `with_digest`.
     """
     data = node_data[_DIGEST_BYTES:]
     return data if with_digest(data, *columns) == node_data else None

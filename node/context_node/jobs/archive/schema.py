@@ -394,8 +394,8 @@ DROP_CHUNKS: Final = """
 """
 """SQL that deletes the content of attachments that no context uses any more.
 
-A shard's writes to Postgres run one at a time, so no context can start using an attachment while it
-is being deleted.
+Stored content belongs to one shard, and a shard's writes to Postgres run one at a time. So no
+context can start using an attachment while it is being deleted.
 """
 
 FILE_CHUNKS: Final = """

@@ -73,7 +73,7 @@ class ContextCopy:
         """Build the last record of a context that is being restored or copied.
 
         It follows the messages, and holds the rest of the context: settings, window, list of
-        attachments, and system prompt and tools (`preamble`).
+        attachments, and instructions and tools (`preamble`).
         """
         return ContextEnd(context_id, encode_record(meta, window), preamble, [*self.files.items()])
 
@@ -145,7 +145,7 @@ def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
 def new_window(extents: list[Extent], version: int) -> WindowRecord:
     """Create a minimal window record for a context that is being copied or restored.
 
-    It holds only the window's messages and summaries (`extents`) and the context's `version`. All
-    counters start at zero.
+    It holds only a list of the window's contents (`extents`) and the context's `version`. All
+    counters start at zero. The shard rebuilds the window when the copy is complete.
     """
     return WindowRecord(extents, 0, 0, 0, False, [], version, Totals(), b"")

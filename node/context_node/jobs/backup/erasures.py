@@ -224,8 +224,8 @@ async def load_trail(
     """Read the audit logs of the clusters `cluster_ids` from backup storage, in order to restore
     them into the cluster `target`.
 
-    Returns `{shard: events to add}`, in chronological order. Each list is cut to its last
-    `EVENTS_MAX` events.
+    Returns `{shard: events to add}`, in chronological order, without the events that `target`
+    recorded itself. Each list is cut to its last `EVENTS_MAX` events.
 
     A damaged file is reported to `on_notice` and skipped. Other failures raise `BackupError`.
     """
@@ -265,9 +265,10 @@ async def _saved_events(
     destination: Destination, folder: str, listed: set[str]
 ) -> AsyncIterator[list[AuditEvent]]:
     """Yield the audit events saved in a backup folder, one list per file. `listed` holds the paths
-    that the caller has found in the folder.
+    that the caller has found in the folder, and the folder's index may name more.
 
-    If a file is missing or damaged, `BackupDamaged` is raised after the others have been read.
+    If a file that the index names is missing or damaged, `BackupDamaged` is raised after the others
+    have been read. Without an index, every listed file must be readable.
     """
     index_path, read = f"{folder}/index", set[str]()
     for _ in range(_READS_MAX):  # A save may replace the last file in between.

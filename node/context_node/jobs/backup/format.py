@@ -115,9 +115,9 @@ class Versions(msgspec.Struct, frozen=True):
 OWN_VERSIONS: Final = Versions(__version__, DATA_FORMAT, NEWEST)
 
 _EARLIER_FORMATS: Final = {2: 3}
-"""The storage formats of earlier releases, as `{cluster protocol version: format version}`.
+"""The storage formats of earlier releases, as `{cluster's feature level: format version}`.
 
-A cluster keeps writing the old format until its upgrade is complete. Backups made meanwhile are
+A cluster keeps writing the old format until its upgrade is finalized. Backups made meanwhile are
 labelled with that format, so that the previous release can restore them.
 """
 
@@ -328,7 +328,8 @@ class BackupBatch(msgspec.Struct, array_like=True, gc=False):
     rows, the last one wins."""
     chunks: list[tuple[bytes, int, bytes]] = []
     """The content of the context's attached files, in order, as (file hash, chunk number, data). A
-    file that is attached in several contexts is backed up once for each."""
+    file that is attached in several contexts is backed up once for each, so removing one context
+    from a backup affects no other."""
 
 
 class Policies(NamedTuple):

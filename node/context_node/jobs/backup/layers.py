@@ -5,6 +5,9 @@ restore merges the layers.
 
 A file holds an index of contexts and then their database rows, as Zstandard-compressed MessagePack.
 Files are never modified, because several backups may share them.
+
+A finished backup must contain no invalid rows, and no rows of a permanently deleted context. To
+remove such rows, it writes new files in place of those that it would have reused.
 """
 
 import asyncio

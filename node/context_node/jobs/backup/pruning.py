@@ -31,7 +31,11 @@ backup exists. The delay lets the next backup reuse what was already uploaded.""
 @dataclass(frozen=True, slots=True)
 class Retention:
     """Which backups of each cluster to keep: the newest `keep_last`, plus all that are younger than
-    `keep_for_ms`. The newest backup is always kept. If both are None, all are kept."""
+    `keep_for_ms`. The newest backup is always kept. If both are None, all are kept.
+
+    If cluster B was restored from cluster A and `keep_for_ms` is set, A's backups count as B's, so
+    even A's newest backup can expire.
+    """
 
     keep_last: int | None = None
     keep_for_ms: int | None = None
@@ -54,9 +58,10 @@ async def prune(
     cluster: str = "",
 ) -> Pruned:
     """Remove the backups that `retention` does not keep, along with data files that are no longer
-    needed. `cluster` restricts this to clusters whose id has that prefix.
+    needed. `cluster` restricts expiry to clusters whose id has that prefix.
 
-    If `name` is given, only the backups with that name or id are removed.
+    If `name` is given, the backups with that name or id are removed instead, regardless of
+    `retention` and `cluster`.
 
     Raises `BackupRefused` if the name is unknown or a remaining manifest is damaged, and
     `BackupFailed` if the storage fails.

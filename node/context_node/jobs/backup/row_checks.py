@@ -98,7 +98,8 @@ _objects = msgspec.json.Decoder(dict[str, Any])
 
 
 def read_message(seq: int, body_json: bytes, packed_info: bytes) -> str | None:
-    """Validate a message from a backup, and return the id that the app gave it, if any.
+    """Validate a message from a backup or the Postgres archive, and return the id that the app gave
+    it, if any.
 
     `packed_info` holds the message's stored role and token counts. Raises one of the exceptions in
     `MALFORMED` if the JSON is invalid, or does not match `seq` or `packed_info`.
@@ -132,7 +133,7 @@ def message_id(body: bytes) -> str | None:
 
 
 def checked_items(extents: Sequence[Extent], messages: Mapping[int, BodyWithInfo]) -> list[Item]:
-    """Rebuild a window from a backup, and check that it matches the backed-up `messages`.
+    """Rebuild a window that is being restored, and check that it matches the restored `messages`.
 
     `extents` lists the window's contents, referring to messages by seq. Invalid data raises an
     exception listed in `MALFORMED`, such as `LookupError`.
@@ -159,7 +160,7 @@ def check_rewrite(version: int, record: bytes) -> None:
 
 
 def check_patched(rows: Sequence[PatchedRow]) -> None:
-    """Validate the backup rows that record edits to messages' metadata. Raises `Unprocessable` if
+    """Validate the restored rows that record edits to messages' metadata. Raises `Unprocessable` if
     one is malformed."""
     try:
         for row in rows:

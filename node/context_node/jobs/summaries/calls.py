@@ -156,10 +156,11 @@ def _find_proxy(url: str) -> str | None:
 
 
 def check_status(status: int, data: bytes, advices: Mapping[int, str] | None = None) -> None:
-    """Raise `RunError` if an HTTP request for a summary got a status other than 2xx.
+    """Raise `RunError` if an HTTP request to a model or a webhook got a status other than 2xx.
 
     If the input was at fault, for example too long, the error is the subclass `Refused`. `data` is
-    the response body. `advices` overrides the troubleshooting hints for each status.
+    the response body. `advices` maps statuses to troubleshooting hints, and replaces the default
+    hints.
     """
     if not 200 <= status < 300:
         code = _error_code(data)

@@ -354,12 +354,12 @@ class Scheduler:
         self, key: Key, pause_ms: Callable[[Compactor, bool], int]
     ) -> CompactorRun | None:
         """Choose the next messages to summarize in a context, and record the attempt in the Raft
-        log. Returns the job to run, or None if no summary is due.
+        log. Returns the job to run, or None if no summary is due or it cannot start now.
 
         Args:
             key: (shard, context id).
-            pause_ms: Returns how long to postpone the job, or 0. It is given the summary
-                model's settings, and whether the last attempt failed.
+            pause_ms: Returns how long to postpone the job, or 0. It is given the settings
+                of the model or webhook, and whether the last attempt left an error.
         """
         due = self.due.get(key)
         replica = self._shards.held(key[0])
@@ -578,8 +578,8 @@ async def _read_run(
 def _read_range(items: Sequence[Item], choice: Choice, last_seq: int) -> tuple[bytes, int]:
     """Return the input for a summary, as (JSON array of messages, total tokens).
 
-    `items` is the whole window, and `choice` is the range to summarize. `last_seq` is the context's
-    newest seq.
+    `items` is the whole window, plus any dropped messages that were fetched for this summary.
+    `choice` is the range to summarize. `last_seq` is the context's newest seq.
     """
     inside = items_in(items, choice.first, choice.last, last_seq)
     messages = b"[%b]" % b",".join([item.body for item in inside])

@@ -42,9 +42,11 @@ class Endings:
 
     async def seal(self, live: LiveContext, seq: int, ending: Interruption) -> None:
         """Mark the streaming answer `seq` as interrupted, and record the reason (`ending`) in its
-        metadata.
+        metadata. Text that was streamed since the last save is saved too, if the app has allowed
+        that.
 
-        Raises `VersionConflict` if a concurrent write changes the context first.
+        Raises `VersionConflict` if a concurrent write, such as the app's own final save, changes
+        the context first.
         """
         context, draft = require_context(live.replica, live.id), live.drafts.get(seq)
         if draft is None:
@@ -64,10 +66,12 @@ class Endings:
             live.drafts.pop(seq, None)
 
     async def mark(self, live: LiveContext, seq: int, ending: Interruption) -> int:
-        """Record that the answer to message `seq` was interrupted before any text was stored.
+        """Record an interruption when there is no unfinished message to mark: before the answer's
+        first word, or during a tool call. `seq` is the last message before the interruption.
 
         Appends an empty assistant message with the reason (`ending`) in its metadata, and returns
-        that message's seq. If the chat has already moved on, does nothing and returns `seq`.
+        that message's seq. The model never sees it. Returns `seq` if nothing was appended, for
+        example because the chat has already moved on.
         """
         meta = require_context(live.replica, live.id).meta
         version = meta.version

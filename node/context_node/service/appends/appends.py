@@ -1,7 +1,8 @@
 """Appends messages to a context: counts their tokens, and writes the messages to the Raft log.
 
-Clients can also copy a chat, including its edit history, by reading its messages and appending them
-unchanged to another context.
+Clients can also copy a chat by reading its messages and appending them unchanged to another
+context. The edit history is kept if the copy keeps the messages' seqs, as the import of a full
+export does. A copy of a single branch becomes a linear history.
 """
 
 import asyncio
@@ -117,8 +118,9 @@ class Appends(Operations):
     defaults: Defaults
     answers: LiveAnswers
     check_derived: Callable[[str, int], Awaitable[None]]
-    """A callback that erases any newly appended message that quotes erased text, as a search tool's
-    result might. It takes the context's id and the seq of the first new message."""
+    """A callback that erases newly appended messages that were made from an already erased message,
+    as a search tool's result might be. It takes the context's id and the seq of the first new
+    message."""
 
     @write(On.SHARD_LEADER)
     async def append(self, context_id: str, request: Append) -> Appended:
@@ -483,8 +485,8 @@ class Appends(Operations):
 
 def _with_window_basis(command: AppendMessages, context: Context) -> AppendMessages:
     """Return `command` with a precondition: it fails with `Stale` if the window is compacted or
-    edited before the command is applied. Use this when the command carries data computed from the
-    current window."""
+    otherwise rewritten before the command is applied. Call this before loading old messages into
+    the command, since such a change could make them outdated."""
     assert command.basis is not None
     if command.basis.epoch is not None:
         return command

@@ -35,14 +35,15 @@ fraction of the estimate is ignored, because the model cannot have been sent the
 def reported_extra(
     context: Context, billed: int, used: int, new: Sequence[PartInfo] = ()
 ) -> int | None:
-    """Return how many tokens to add to our count of a window, so that it matches the model
-    provider's count.
+    """Return how many tokens to add to our uncorrected count of a window, so that it matches the
+    model provider's count.
 
-    Returns None if the two already roughly agree, or if the provider's count is implausible.
+    Returns None if the stored correction is already close enough, or if the provider's count is
+    implausible.
 
     Args:
         billed: The provider's count of input tokens.
-        used: Our count of the same input.
+        used: Our count of the same input, including the stored correction.
         new: The content being appended. If it has tool calls, `billed` may be the total
             of several requests, which is useless for this comparison.
     """

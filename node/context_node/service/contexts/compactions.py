@@ -175,9 +175,12 @@ class Compactions(Operations):
     async def preview_policy(self, context_id: str, request: PreviewPolicy) -> PolicyPreview:
         """Preview how new settings would change a chat's window, without saving anything.
 
-        The chat is replayed with both the current and the new settings. If the request has sample
-        messages, they are replayed instead of the chat. Raises `Overloaded` if the replay takes too
-        long.
+        The chat is replayed with both the current and the new settings. Raises `Overloaded` if the
+        replay takes too long.
+
+        If the request has sample messages, they are replayed instead of the chat. The new settings
+        are then compared with the defaults, and `context_id` only selects the shard that does the
+        work.
         """
         try:
             async with asyncio.timeout(REPLAY_S), self._replays:

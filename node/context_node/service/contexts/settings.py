@@ -227,7 +227,7 @@ class ContextSettings:
         """Complete a `command` that changes a context's settings, so that it is ready for the Raft
         log.
 
-        This counts the tokens of the new system prompt and tools, and works out how the window must
+        This counts the tokens of the new instructions and tools, and works out how the window must
         change to suit the new settings.
         """
         state, context = replica.machine, replica.context(command.context_id)
@@ -265,7 +265,7 @@ class ContextSettings:
 
         Args:
             config: The new settings.
-            own: The new system prompt and tools.
+            own: The new instructions and tools of the context itself, not of its policy.
             replaces_counts: Whether to recount tokens even where the client gave a count.
         """
         state, meta = replica.machine, replica.machine.live_meta(context).copy()
@@ -303,8 +303,9 @@ class ContextSettings:
 
 
 def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> PutContext:
-    """Return `request` with the context's current model filled in, if it names no model. The model
-    is needed to work out the default token budget.
+    """Return `request` with the context's own model filled in, if it names no model. A model that
+    an append or a read has set as an override is ignored. The model is needed to work out the
+    default token budget.
 
     Raises `Unprocessable` if the cluster has not finished upgrading from release 0.2.
     """
@@ -353,7 +354,8 @@ def settings_needed() -> SettingsNeeded:
 
 
 def _has_hash(context: Context, call: CallSettings, read: ReadWindow | None) -> bool:
-    """Return whether the settings hash in a request matches the context's current settings.
+    """Return whether the settings hash in a request matches the context's current settings. Returns
+    False despite a match if the budget must still be raised for a larger model named in `read`.
 
     Clients send a hash of their settings to avoid repeating long instructions and tools in every
     request.

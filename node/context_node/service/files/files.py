@@ -111,12 +111,13 @@ class Files(Operations):
         on_progress: Callable[[], None] = lambda: None,
     ) -> AsyncIterator[None]:
         """A context manager that uploads attachments. Append the messages that use them inside the
-        block, because unused files are removed on exit.
+        block, because unused files are removed on exit. The context need not exist yet.
 
         `contents` maps each file's SHA-256 digest to its bytes, which must not be empty.
-        `on_progress` is called after each uploaded chunk.
+        `on_progress` is called after each uploaded section.
 
-        May raise `Unavailable`, `Overloaded` or `StorageLimitExceeded`.
+        May raise `Unavailable`, `Overloaded` or `StorageLimitExceeded`, in which case nothing is
+        written to the context.
         """
         new = await self.files_to_send(context_id, sorted(contents)) if contents else []
         if not new:

@@ -63,8 +63,8 @@ LONG_VERSIONS = REWRITES_MAX // 2
 The message has to be removed from each of those windows."""
 
 READ_BYTES = 1 << 20
-"""How many bytes of a chat's history to read at a time when looking for copies of an erased
-message's text."""
+"""How many bytes of a chat's history to read at a time when looking for messages that were derived
+from an erased message."""
 
 
 class Erasing(msgspec.Struct, frozen=True, array_like=True):
@@ -158,10 +158,11 @@ class MessageErasures(Operations):
         return erased_seqs(context.meta.history.erasures)
 
     async def _derived(self, context_id: str, first_seq: int) -> list[tuple[int, set[Source]]]:
-        """Find the messages that repeat text from other messages, as a search tool's results do.
+        """Find the messages that name other messages as their source, such as a search tool's
+        result or a remembered fact.
 
-        Scans the context from `first_seq` on. Each match is returned as `(its seq, the messages
-        that its text came from)`.
+        Scans the context from `first_seq` on. Each match is returned as `(its seq, its source
+        messages)`.
         """
         replica, found = self.shards.replica_for(context_id), list[tuple[int, set[Source]]]()
         while (context := replica.context(context_id)) and (known := context.meta.history.derived):

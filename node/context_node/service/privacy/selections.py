@@ -1,8 +1,9 @@
 """Finds or erases all of a user's data, one page at a time.
 
 The data includes the user's chats, which are selected by id prefix and metadata. It also includes
-the user's *profile*, a separate context of facts remembered about them. The profile is left out if
-an unselected chat still uses it.
+the user's *profile*, a separate context of facts remembered about them. A profile's id does not
+identify the user, so it is found through the chats. It is left out if an unselected chat still uses
+it.
 """
 
 import asyncio
@@ -103,7 +104,8 @@ class Selection:
     next: PageStart | None = None
     kept_profiles: list[str] = field(default_factory=list)
     """The ids of the user profiles that this export or erasure skips, because chats outside the
-    selection also use them. A profile holds the facts remembered about a user."""
+    selection also use them. A profile holds the facts remembered about a user. The list is always
+    empty when selecting by metadata."""
 
 
 @dataclass(kw_only=True, eq=False)

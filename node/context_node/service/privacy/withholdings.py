@@ -52,7 +52,7 @@ class Withholdings(Operations):
     """Keeps the model from relearning a fact that a user has asked it to forget.
 
     It hides the fact's source messages, so that the user's other chats cannot find them by
-    searching. All operations are idempotent.
+    searching. All operations are idempotent, and also work while a backup is being restored.
     """
 
     withdrawals: Withdrawals
@@ -151,8 +151,8 @@ class Withholdings(Operations):
 
     @read(On.SHARD_REPLICA)
     async def origins_in_shard(self, shard: int, scope: RecallScope) -> Origins:
-        """Return where each of a user's chats in this shard was forked (copied) from, or None for a
-        chat that is not a fork. `scope` identifies the user."""
+        """Return where each chat of the group `scope` in this shard was forked (copied) from, or
+        None for a chat that is not a fork. A group is usually one user's chats."""
         chats = chats_in_scope(await stored_replica(self.shards, shard), scope, self.tenants)
         return {context_id: _origin(meta.metadata) async for context_id, meta in chats}
 

@@ -41,8 +41,8 @@ class Ledger(Operations):
         accepted(await self.shards.replica(shard).propose(NoteUsage(self.now_ms(), charge, key)))
 
     async def usage(self, days: int, prefix: str) -> tuple[range, dict[Column, Sums]]:
-        """Sum the tokens that model calls have used in the last `days` days. Pass a `prefix` such
-        as `acme:` to count only that tenant.
+        """Sum the tokens that model calls have used in the last `days` days, including all
+        acknowledged writes. Pass a `prefix` such as `acme:` to count only that tenant.
 
         Returns the range of days (numbered from 1970, in UTC) and the totals. The totals are given
         by day, by model, by API key and by purpose.

@@ -1,4 +1,6 @@
-"""Searches a user's other chats for messages that recall can add to the current chat's window.
+"""Searches a user's other chats for messages that recall can add to the current chat's window. The
+group of chats that may quote each other is called a *scope*. It is usually one user's chats, but
+any metadata key can define it.
 
 All shards are searched, but slow or unreachable ones are skipped so that the client is not held up.
 

@@ -59,10 +59,12 @@ def read_said(
     rows: Iterable[BodyRow], question: str, chars_max: int, source: str = ""
 ) -> list[Said]:
     """Return the passage of each message that best matches `question`, to show to the model.
-    Passages are cut to about `chars_max` characters, and system messages are skipped.
+    Passages are cut to about `chars_max` characters. System messages and messages without text are
+    skipped.
 
     When the passages will be shown in a different chat, set `source` to the id of the chat they
-    come from. This masks any passwords and API keys in the text.
+    come from. This masks passwords and API keys in the text, and skips messages that were derived
+    from other messages.
     """
     # Messages that were derived from other messages are not quoted in other chats.
     messages = [

@@ -56,9 +56,10 @@ from context_windows.window.ranges import merged
 logger = logging.getLogger("contextstore.recall")
 
 DEFAULT_SHARES = {"always": 0.75, "asked": 0.75, "auto": 0.15}
-"""The fraction of a window that recalled messages may fill by default. It depends on the policy's
-`recall.when`: recall runs for every question (`always`), on request (`asked`), or when it seems
-useful (`auto`). `auto` gets little room because it aims to save cost."""
+"""The fraction of a window's room for history that recalled messages may fill by default. It
+depends on the policy's `recall.when`: recall runs for every question (`always`), on request
+(`asked`), or when it seems useful (`auto`). `auto` gets little room because it aims to save
+cost."""
 
 SHARE_MIN_WITH_NOTES = 0.18
 """The minimum default fraction of a window for recall, under a policy that keeps key sentences from
@@ -75,8 +76,8 @@ question. More would raise the cost and add only weak matches."""
 # the window. The bar is lower for a large window, which has a fair match for most questions.
 RATIO, LARGE_RATIO = 1.5, 1.0
 LARGE_BUDGET = 8_000
-"""With a token budget of at least this size, recall accepts weaker matches. A few extra messages
-add little to the cost of such a large window."""
+"""With a token budget of at least this size, recall's `auto` mode accepts weaker matches. A few
+extra messages add little to the cost of such a large window."""
 
 MESSAGES_PER_READ = 32
 MESSAGES_MAX = 2_000
@@ -108,7 +109,7 @@ class _Search:
     ratio: float
     free_tokens: int
     """How many tokens recall can add to the window without triggering compaction. It is negative if
-    the messages being appended already trigger it."""
+    the append may push messages out of the window even without recall."""
     has_profile: bool
 
 

@@ -54,10 +54,10 @@ class Peers(msgspec.Struct, frozen=True, array_like=True):
         return meta.visible() if context_id == self.own_id else meta.shared()
 
     def search(self, text: str, limit: int) -> SearchContexts:
-        """Build a request to search all of a user's chats for `text`.
+        """Build a request to search a whole group of chats, usually one user's, for `text`.
 
-        The results may include messages that must stay private to their own chat. Filter them with
-        `self.shown`.
+        The request also covers chats that this filter excludes, and messages that are hidden or
+        must stay private to their own chat. Filter the results with `self.shown`.
         """
         scope = self.scope
         return SearchContexts(text, scope.tenant, {scope.key: scope.value}, limit, limit)

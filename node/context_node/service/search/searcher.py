@@ -35,8 +35,8 @@ from context_node.storage.databases.search_index import ROWS_PER_STEP
 from context_windows.window.ranges import Range
 
 ROWS_PER_WORD_MAX: Final = 10_000
-"""If a query word occurs in more than this many messages of a shard, only the newest of them are
-considered. This bounds the cost of searching for common words."""
+"""If a query word occurs in more than this many of the messages searched in a shard, only the
+newest of them are considered. This bounds the cost of searching for common words."""
 
 ROWS_PER_READ: Final = 1_000
 

@@ -204,8 +204,8 @@ class Searches(Operations):
         """Search the messages and titles of many contexts, and return the best matches. The search
         sees every acknowledged write.
 
-        For a search on behalf of a chat, `peers` limits the results to the chats that it may read,
-        usually those of the same user.
+        For a search on behalf of a chat, `peers` limits the results to the messages that it may
+        read, usually in the same user's chats.
         """
         indexes = await self.lists.read_indexes()
         parts = []
@@ -448,7 +448,7 @@ async def choose_contexts(
     Args:
         shards: The number of shards, each of which gets an equal part of `CONTEXTS_MAX`.
         shown: An optional filter. Given a context, it returns the seqs to search, or
-            None to skip that context.
+            None to skip that context. With this filter, titles are not searched.
     """
     wanted = ListFilter(
         ListContexts(request.prefix, "active", request.metadata, "-last_message_at")

@@ -124,8 +124,8 @@ class StreamReads(Operations):
         Args:
             cursor: The last seq that the client has. Pass 0 for the whole history, or -1
                 for new messages only. If this seq is a streamed answer, it may be resent.
-            format: The message format for partial answers. The default, `parts`, is the
-                store's native format.
+            format: The format of incremental updates to a streaming answer. Whole messages
+                always come in the store's native format, `parts`.
 
         Raises:
             CursorAhead: The chat has not reached `cursor` yet.

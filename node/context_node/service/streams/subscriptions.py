@@ -2,14 +2,15 @@
 
 The client first gets the messages that it has missed, and then live events. The main kinds are:
 
-- `message`: a whole message, in order of seq. A streaming answer is sent again when it is saved.
+- `message`: a whole message, in order of seq. A streaming answer is sent again when
+  it is saved.
 - `delta`: more text for a streaming answer.
 - `gap`: messages were skipped, because the client fell too far behind.
-- `compaction`: the window was shortened.
-- `branch`: the chat went back to an earlier message, as after an edit.
+- `compaction`: the window was shortened. It follows the messages that caused it.
+- `branch`: the chat switched to another version of its history, as after an edit.
 
 Messages are read from storage when the client is ready for them, so a slow client builds up no
-queue.
+queue. The events built here contain placeholders for files, never their contents.
 """
 
 import asyncio
@@ -78,8 +79,9 @@ class Subscription:
         Args:
             lag_max: The largest backlog of unsent messages. Beyond it, messages are skipped.
             window_state: Returns a JSON description of the chat's current window.
-            format: The format in which to send a streaming answer, such as `openai`.
-            piece_of: Returns the text that a streaming message has gained since its last save.
+            format: The format of a streaming answer's `delta` events, such as `openai`.
+            piece_of: Returns the text that a streaming message has gained since its last
+                save.
         """
         meta, erased = context.meta, erased_seqs(context.meta.history.erasures)
         self._replica = replica
@@ -421,8 +423,8 @@ def notify_subscriptions(replica: Replica, event: Event) -> None:
 class _MessageFrames:
     """Encodes a chat's messages as events for one subscriber.
 
-    It remembers the last message sent. If that message grows, only the new text is sent, as a
-    `delta` event.
+    It remembers the last message sent. If that message grows, usually only the changes are sent, as
+    a `delta` event. A delta always applies to the last whole message plus the deltas since.
     """
 
     def __init__(self, format: str, piece_of: Callable[[int], Piece | None]) -> None:

@@ -1,8 +1,10 @@
-"""Creates forks: new contexts that start as a copy of another chat, up to a chosen message.
+"""Creates forks: new contexts that start as a copy of one branch of another chat, up to a chosen
+message.
 
 Messages are copied in batches, and the fork becomes visible only when it is complete. If a message
 is erased from the original meanwhile, the copying starts over. Later erasures do not affect the
-fork (see `docs/promises.md`).
+fork. So every fork either lacks the erased text, or is listed in the erasure's response (H8 in
+`docs/promises.md`).
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence

@@ -69,8 +69,8 @@ requests."""
 
 
 class _LoadChecker:
-    """Validates one batch of the data that a shard receives when a backup is restored or a chat is
-    copied. All earlier batches must already be in the shard's database."""
+    """Validates one part of the data that a shard receives when contexts are restored or a chat is
+    copied. All earlier parts must already be in the shard's database."""
 
     def __init__(self, replica: Replica, shards: int, load: Upload) -> None:
         self.clock_ms = 0
@@ -78,8 +78,9 @@ class _LoadChecker:
         writes to the shard must not get an earlier timestamp."""
         self.configs: set[Config] = set()
         self.preambles: set[tuple[Preamble, str]] = set()
-        """A `(system prompt and tools, tokenizer name)` pair for each context being restored or
-        copied. Used to check that this node can count their tokens."""
+        """An `(instructions and tools, tokenizer name)` pair for each context being restored or
+        copied that has its own instructions or tools. Used to check that this node can count their
+        tokens."""
         self._replica = replica
         self._store = replica.store
         self._shards = shards
@@ -87,7 +88,8 @@ class _LoadChecker:
         """How many messages and file chunks have arrived so far for the context that is being
         restored or copied. The next batch must continue exactly there."""
         self._batches: list[RowBatch] = []
-        """The batches of rows received so far for the context that is being restored or copied."""
+        """The batches of rows that this checker has seen so far for the context that is being
+        restored or copied."""
         self._chunks: dict[tuple[bytes, int], bytes] = {}
         self._ids: set[str] = set()
         self._messages_bytes = 0
@@ -258,10 +260,11 @@ class Loads(Operations):
 
     @write(On.SHARD_LEADER)
     async def load_rows(self, shard: int, part: LoadPart, start: Upload | None) -> None:
-        """Validate and store one batch of rows (`part`) while a backup is restored or a chat is
+        """Validate and store the next `part` of the rows while contexts are restored or a chat is
         copied. Safe to retry.
 
-        With the first batch, pass a description of the whole transfer as `start`.
+        With the first part, pass a description of the whole transfer as `start`. A backup needs
+        none, because its transfer starts when the restore begins.
         """
         await reserve_memory(_unpacked_size(part))
         await take_turn()
@@ -354,8 +357,8 @@ class Loads(Operations):
 
 
 async def check_countable(preamble: Preamble, tokenizer: str) -> None:
-    """Check that the tokens of a restored context's system instructions and tools (`preamble`) can
-    be counted. Raises `Unprocessable` if they are malformed or `tokenizer` is unknown."""
+    """Check that the tokens of a context's or policy's instructions and tools (`preamble`) can be
+    counted. Raises `Unprocessable` if they are malformed or `tokenizer` is unknown."""
     if tokenizer not in tokens.TOKENIZERS:
         raise Unprocessable(f"This version has no tokenizer {tokenizer!r}.", field="tokenizer")
     try:

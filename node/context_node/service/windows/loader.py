@@ -203,8 +203,9 @@ class WindowLoader:
         window must already be loaded (`Replica.load_window`).
 
         Args:
-            meta: The settings to use, such as the model and the token budget.
-            changed: The new system prompt and tools if the settings are changing, else None.
+            meta: The settings to use, such as the token budget, and the hidden messages.
+            changed: The context's new instructions and tools if its settings are changing,
+                else None.
         """
         past, config = PastWindows(self.histories, replica, context), meta.config
         rules = replica.rules_in_force(self._rules)

@@ -94,8 +94,8 @@ class WindowAtMessage(NamedTuple):
     """The token budget and other limits that this window was compacted to fit. None if no message
     has been removed or shortened."""
     is_refill: bool = False
-    """Whether previously dropped messages were added back while rebuilding this window. If so, it
-    may exceed its token budget, and the caller must trim it."""
+    """Whether this window was rebuilt from the history for other settings, which can bring dropped
+    messages back. If so, it may exceed its token budget, and the caller must compact it."""
     too_old: tuple[Range, ...] = ()
     hidden: tuple[Range, ...] = ()
     """The seq ranges of the messages that were left out of this window because a client has hidden

@@ -38,7 +38,11 @@ class Wanted(NamedTuple):
     limits: Limits
     is_change: bool = False
     """Whether the window is being rebuilt because the context's settings, such as its token budget,
-    have changed."""
+    are changing.
+
+    The rebuild then prefers to start from a past window that had the new settings, because it may
+    still be in the provider's prompt cache.
+    """
 
     @property
     def reach_tokens(self) -> int:
@@ -83,7 +87,7 @@ class NewestMessages:
         self._count_max = count_max
         self._sums: list[int] = []
         """Cumulative token counts, going backwards through the chat: element `i` is the total for
-        the newest `i + 1` messages."""
+        the newest `i + 1` messages. Hidden messages count as 0."""
         self._size_bytes = 0
 
     async def start(self, tokens: int, down_to: int = 0) -> int:
@@ -158,7 +162,8 @@ def without_replaced_entries(
     """Return a window's contents without the notes that a client's own summary has superseded.
 
     Notes are details, such as ids, that the window keeps from dropped messages. If a client has
-    summarized messages 1 to 20, the notes from those messages are removed.
+    summarized messages 1 to 20, the notes from those messages are removed. Only a summary that
+    starts at message 1 has this effect.
 
     Args:
         extents: The window's contents.

@@ -59,8 +59,9 @@ PACKED_BYTES_MIN = 16 * 1024
 worth the effort."""
 
 Prefix = tuple[int, bytes]
-"""Identifies the first n messages of a window, as `(n, hash of their JSON)`. A client that has
-cached those messages sends this, so that the node can leave them out of its response."""
+"""Identifies the first n items of a window's list, such as `messages`, as `(n, hash of their
+JSON)`. A client that has cached those items sends this, so that the node can leave them out of its
+response. With n = 0, it identifies a whole field, such as `tools`."""
 
 _PREFIX = Struct(f">I{DIGEST_BYTES}s")
 
@@ -256,8 +257,9 @@ class Array:
         self._digests = list(accumulate(rest, _chained, initial=finalized.digest(finalized.count)))
 
     def digest(self, count: int) -> bytes:
-        """Return a hash of the window's first `count` messages. A client that presents the same
-        hash already has those messages, so they need not be sent again."""
+        """Return a hash of the array's first `count` elements, such as a window's first messages. A
+        client that presents the same hash already has those elements, so they need not be sent
+        again."""
         later = count - self._finalized.count
         return self._finalized.digest(count) if later < 0 else self._digests[later]
 
@@ -425,8 +427,8 @@ class RenderedWindow:
         """Return how many of a window's first messages are already cached as JSON. Call this before
         `render`.
 
-        `epoch` acts as the cache key. Pass a different value after the window is compacted or
-        edited, to clear the cache.
+        `epoch` acts as the cache key. Pass a different value after any change to the window other
+        than an append, such as a compaction, to clear the cache.
         """
         self.document = None
         # Cached output is valid only for the same writer arguments. `prefix_hash` covers the

@@ -164,7 +164,7 @@ class WindowReads(Operations):
     @read(On.SHARD_REPLICA)
     async def window(self, context_id: str, request: ReadWindow) -> WindowJson:
         """Return a context's window in the requested format. A client that has cached an earlier
-        window can ask for only the changes.
+        window can ask for only the changes, and gets no body if its ETag matches.
 
         Raises `VersionConflict` if the context's version is not `request.if_version`. Reading a
         past window may also raise the errors of `PastWindows.at_version`.
@@ -293,8 +293,9 @@ class WindowReads(Operations):
     ) -> WindowView:
         """Return the window that `request` asks for, before conversion to a provider's format.
 
-        If the request sets a different token budget, the result is a copy fitted to that budget.
-        `entry` is the context's cache entry, which saves repeating that work on the next read.
+        The result may be a compacted copy, for example if the request sets its own token budget or
+        the policy has changed. `entry` is the context's cache entry, which saves repeating that
+        work on the next read.
         """
         rules, budget_tokens = self.rules, request.budget_tokens
         has_new_default = replica.machine.has_new_default(context)
@@ -424,8 +425,8 @@ async def _past_view(
 ) -> WindowView:
     """Return an earlier `version` of a context's window.
 
-    Past settings are not stored. The result shows the current token budget, and omits the system
-    prompt and tools if they have changed since.
+    Past settings are not stored. The result shows the current token budget, and omits the context's
+    instructions and tools if they have changed since.
     """
     view = present_view(replica, context, rules)
     view.meta = meta = view.meta.copy()
@@ -562,7 +563,7 @@ def _with_model(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMet
 
     Args:
         wanted: The new model's token budget and tokenizer.
-        sizes: The tokens in the system prompt and tools, counted for the new model.
+        sizes: The new model's token counts for the context's instructions and tools.
     """
     config = replace(
         meta.config,
@@ -574,7 +575,7 @@ def _with_model(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMet
 
 
 def _with_sizes(meta: ContextMeta, sizes: Sizes) -> ContextMeta:
-    """Return a copy of a context's state in which the token counts of the system prompt and tool
+    """Return a copy of a context's state in which the token counts of its instructions and tool
     definitions are replaced by `sizes`."""
     # Keep upward corrections from a provider's usage reports, because they may stand for tools that
     # every request has. Downward corrections may not hold for another window.

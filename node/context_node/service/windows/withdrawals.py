@@ -1,7 +1,8 @@
 """Removes copies of a deleted or hidden message from the user's other chats.
 
 Recall can copy text from one chat into the window of another, in any shard. So every shard is asked
-to remove such copies, with retries until all have done so. See docs/promises.md for the guarantee.
+to remove such copies, with retries until all have done so. Messages that were derived from erased
+ones are erased too. See H8 in docs/promises.md for the guarantee.
 
 This cleanup is called a *withdrawal*. To wait for it, wrap the deletion:
 
@@ -118,11 +119,11 @@ class Withdrawals(Operations):
         )
 
     async def keep_finishing(self) -> None:
-        """Periodically retry unfinished cleanups after erasures, in the shards that this node
-        leads. Runs until cancelled.
+        """Periodically retry unfinished cleanups after messages were deleted or hidden, in the
+        shards that this node leads. Runs until cancelled.
 
-        Recall may have copied a message into other chats' windows before it was erased. The cleanup
-        removes those copies.
+        Recall may have copied those messages into other chats' windows. The cleanup removes the
+        copies.
         """
         while True:
             await asyncio.sleep(FINISH_S)

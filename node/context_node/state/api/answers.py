@@ -24,8 +24,9 @@ Interruption = Literal["stopped", "failed", "abandoned"]
 """The reasons why a streamed answer can end before the model has finished it."""
 
 LEASE_LEVEL: Final = 3
-"""The version of the cluster's protocol that introduced leases, the locks that apps hold while they
-generate an answer. Leases are refused until the whole cluster has been upgraded to it."""
+"""The version of the cluster's protocol that introduced leases (the locks that apps hold while they
+generate an answer) and the streaming of unsaved text. Both need the whole cluster to be upgraded to
+it."""
 
 LEASE_S: Final = 12
 """How many seconds an app that is streaming an answer may go without a save or a heartbeat. After
@@ -50,8 +51,8 @@ class Piece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
 
     seq: Seq
     offset: Count
-    """The position in the answer's text at which `text` begins, in Unicode code points. Everything
-    before it has already been saved."""
+    """The position at which `text` begins within its `part` of the answer, in Unicode code points.
+    Everything before it has already been saved."""
     text: Annotated[str, msgspec.Meta(max_length=PIECE_CHARS_MAX)]
     part: Count = 0
     """An answer is a list of content blocks, its `parts`. This is the index of the block to which

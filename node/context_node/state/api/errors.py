@@ -70,8 +70,8 @@ class SettingsNeeded(ApiError):
 
 class VersionGone(ApiError):
     """A client asked for an earlier version of a window that can no longer be reconstructed. If the
-    cause is a restore from a backup, `details["oldest_version"]` is the oldest version
-    available."""
+    cause is a restore from the archive or a fork, `details["oldest_version"]` is the next version
+    that is available."""
 
     code = "version_gone"
 
@@ -161,6 +161,8 @@ class Stale(Unavailable):
 
     For example, another write may have changed the context first. The leader normally prepares the
     write again. If it gives up, the client sees `Unavailable`.
+
+    `details["calls"]` may list tool calls that the write must bring back into the window.
     """
 
 

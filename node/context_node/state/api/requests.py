@@ -108,9 +108,9 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     """Set this to read the window as it was at an earlier version number of the context. None reads
     the current window."""
     local: int | None = None
-    """Allows a possibly stale read from this node's replica instead of the leader. The value is the
-    oldest version of the context that the client accepts, so 0 accepts any. None reads from the
-    leader."""
+    """Allows a possibly stale read from this node's replica, without asking the leader. The value
+    is the oldest version of the context that the client accepts, so 0 accepts any. With None, the
+    read reflects every acknowledged write."""
     nearest: Literal["earlier", "later"] | None = None
     """If the client asks for a past window that is no longer available, return the nearest earlier
     or later one instead. None turns this fallback off."""
@@ -238,8 +238,9 @@ class Compact(msgspec.Struct, frozen=True):
     if_version: int | None = None
     rebuild: bool = False
     replace_system: bool = False
-    """Whether this compaction replaces the system prompt too. If false, the prompt stays, and any
-    new system messages in `replacement` become user messages."""
+    """Whether a compaction that replaces the window from its start replaces the system prompt too.
+    If false, the prompt stays, and any new system messages in `replacement` become user
+    messages."""
     key: str | None = None
     if_incarnation: int | None = None
     """Fail unless the context's `incarnation` has this value. None skips the check.
@@ -256,7 +257,7 @@ Clients can change them, so they cannot be trusted."""
 
 class Fork(msgspec.Struct, frozen=True):
     """A request to copy a conversation, up to message `seq`, into a new context. If `seq` is None,
-    the copy ends at the newest finished message.
+    the copy ends at the last message of the current branch.
 
     If `metadata` is given, the copy gets it instead of the original's metadata. The fields
     `forked_from` and `forked_at_seq` are added to say where the copy came from.

@@ -30,8 +30,8 @@ from context_windows.preparation.fields import JsonObject
 
 
 def shown_setting(json: bytes) -> Any:
-    """Decode the stored JSON of a system prompt or of tool definitions, for use in an API response.
-    Empty bytes give `UNSET`, which omits the field from the response."""
+    """Decode the stored JSON of a context's or policy's instructions or tools, for use in an API
+    response. Empty bytes give `UNSET`, which omits the field from the response."""
     return msgspec.json.decode(json) if json else UNSET
 
 

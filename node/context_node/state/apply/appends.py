@@ -118,12 +118,12 @@ class Thinking(NamedTuple):
     """The version number of the window that was sent in the latest model call. An agent may make
     several calls for one answer."""
     overtaken_call: str | None = ""
-    """Marks how much of an answer's reasoning predates the last compaction. Claude rejects such
-    reasoning.
+    """Marks how much of an answer's reasoning predates the last change to the window, such as a
+    compaction. Claude rejects such reasoning.
 
     - "": none of it.
     - A tool call's id: everything up to that call.
-    - None: all of it.
+    - None: all of it is assumed to, because no call id marks the boundary.
     """
 
     def overtaken_in(self, message: PreparedMessage) -> int:
@@ -284,8 +284,9 @@ def _revise(
 def _prepare_revision(context: Context, row: IdRow) -> tuple["FormerRevision", Window]:
     """Prepare to update a streaming message, which `row` identifies.
 
-    Returns `(the message's state before the update, the context's window)`. If the message is last
-    in the window, it is taken out so that the caller can append its new version.
+    Returns `(the message's state before the update, the window to put the update into)`. If the
+    message is last in the context's window, the returned window lacks it, so that the caller can
+    append its new version.
     """
     meta, window, seq = context.meta, context.window, row.seq
     opened, (_, body, encoded) = meta.open_message(seq), context.recent_row(seq)
@@ -625,13 +626,13 @@ def _note_extension(
     former: FormerRevision | None,
     needs_record: bool,
 ) -> None:
-    """Update a window's bookkeeping after an append. If necessary, save a snapshot so that this
-    window can be looked up later.
+    """Update a window's bookkeeping after an append that only added messages at its end. If
+    necessary, save a snapshot so that this window can be looked up later.
 
     Args:
         added: The appended messages.
         items_before: The window's length before the append.
-        former: If the append updated a streaming message, that message's old state.
+        former: If the append updated the window's last message, its old state.
         needs_record: Save a snapshot in any case.
     """
     meta, window, first_seq = context.meta, context.window, added[0].seq

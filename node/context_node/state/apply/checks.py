@@ -110,7 +110,7 @@ def conflict(context: Context, message: str) -> VersionConflict:
 
 def check_unevictable(window: Window, command: AppendMessages, *, is_beginning: bool) -> None:
     """Raise `Unprocessable` if an append would overfill the window with content that compaction
-    cannot drop, such as pinned messages or the system prompt.
+    cannot drop: pinned messages, the system prompt, or tool calls without results.
 
     `is_beginning` means that the chat has only system messages so far, so further ones extend the
     system prompt.
@@ -162,7 +162,8 @@ def window_basis(context: Context) -> Basis:
     """Return a fingerprint of a context's window, used to reject updates that were computed from an
     outdated window.
 
-    Compaction, edits and a change of model all alter the fingerprint. Appending messages does not.
+    A change of model, a compaction, an erasure or any other rewrite of the window alters the
+    fingerprint. Merely appending messages does not.
     """
     meta = context.meta
     return Basis(

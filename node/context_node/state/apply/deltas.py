@@ -1,6 +1,10 @@
 """Applies the Raft command that adds text to the end of a streaming message.
 
 Only release 0.2 writes that command, so this module can go when support for 0.2 ends.
+
+The command must have the same effect as saving the whole message, with one exception. A message
+stores how many tokens it would have if truncated, and these numbers may be only upper bounds until
+`count_cuts` corrects them.
 """
 
 from msgspec.structs import replace

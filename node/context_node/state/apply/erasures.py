@@ -364,10 +364,11 @@ def _has_system_summary(items: Sequence[Item]) -> bool:
 
 
 def _fitting(items: Iterator[Item], room: int, plan: Plan, needs_one: bool) -> list[Item]:
-    """Take messages from `items` until `room` tokens are used up, to refill a window after an
-    erasure.
+    """Take messages from `items` until `room` tokens are used up or a size limit is reached, to
+    refill a window after an erasure.
 
-    With `needs_one`, go over the limit if necessary to get one message that a model can respond to.
+    With `needs_one`, go over the limits if necessary to get one message that a model can respond
+    to.
     """
     taken: list[Item] = []
     size = 0
@@ -489,7 +490,7 @@ def _had_text(
         result: What the earlier request returned.
         scope: The messages being erased.
         versions: The window versions that were created by summarizing those messages.
-        was_patched: Whether those messages' metadata was ever edited.
+        was_patched: Whether the metadata of message `scope.seq` was edited.
     """
     match result:
         case Appended(first_seq, last_seq):

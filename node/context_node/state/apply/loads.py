@@ -157,7 +157,8 @@ def exists(context_id: str) -> ContextExists:
 
 def _check_policy(state: ShardState, config: Config) -> None:
     """Raise `Unavailable` if this shard cannot use the policy named in `config` yet. The shard
-    needs a copy of the policy, and a token count for the policy's system prompt."""
+    needs a copy of the policy, and a token count of the policy's instructions for the tokenizer in
+    `config`."""
     if (ref := config.policy.ref) is not None and ref not in state.policies:
         raise Unavailable(
             f"The policy {ref!r} has not reached this shard yet; try again shortly.",

@@ -1,5 +1,5 @@
 """Detects Raft commands that would block the event loop for too long, because they process a long
-window, a large system prompt or large tool definitions."""
+window, large instructions or large tool definitions (promise S1 in docs/promises.md)."""
 
 from collections.abc import Sequence
 
@@ -58,8 +58,8 @@ LARGE_PREAMBLE_BYTES = 128 << 10
 
 
 def has_large_preamble(command: Command) -> bool:
-    """Return whether a Raft command holds a system prompt and tool definitions so large that
-    processing them would block the event loop."""
+    """Return whether a Raft command sets instructions and tool definitions so large that processing
+    them would block the event loop."""
     if type(command) is CopyPolicy or type(command) is PutPolicyCommand:
         return command.record.size_bytes > LARGE_PREAMBLE_BYTES
     if type(command) is not PutConfig or (change := command.preamble) is None:

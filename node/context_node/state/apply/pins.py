@@ -102,7 +102,8 @@ def find_unit(rows: Sequence[StoredMessage], seq: int, call_id: str = "") -> lis
     """Return message `seq` from `rows`, together with its matching tool calls or results. Providers
     reject a call without its result, and vice versa.
 
-    If the message has several tool calls, `call_id` can select just one.
+    If the message has several tool calls, `call_id` can select just one. A message that cannot
+    appear in a window is returned alone, with all of its parts marked as skipped.
     """
     by_seq = {row.seq: row for row in rows}
     members = unit_items(map(restored_item, rows), seq, call_id)

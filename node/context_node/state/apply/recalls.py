@@ -3,6 +3,8 @@
 The shard's leader has already searched the history, and sends the matches along with the question.
 This module chooses among them while the question is appended. Only then is it known which messages
 are still in the window.
+
+Adding the matches never triggers a compaction that removes them again.
 """
 
 from collections.abc import Sequence, Set

@@ -38,7 +38,8 @@ def has_references(command: Command) -> bool:
 
 def by_reference(command: AnyReturning, context: Context | None) -> AnyReturning:
     """Shrink a large Raft command by leaving out the content of messages that every replica already
-    stores. Each replica reads those messages from its own database instead."""
+    stores. Each replica reads those messages from its own database instead. Messages that may still
+    change keep their content."""
     messages = returning(command)
     if sum([len(message.body) for message in messages]) <= CARRIED_BYTES_MAX:
         return command

@@ -321,7 +321,7 @@ def _replaced_whole(
 
 def _waiting_units(context: Context, links: Links, summaries: Sequence[Item]) -> set[int]:
     """Find the messages that must stay when a client replaces the whole window with `summaries`: a
-    streaming answer, and tool calls that await results.
+    streaming answer, and unanswered tool calls that `summaries` does not repeat.
 
     Related messages, such as a call and its results, form a group in `links`. Returns the Python
     `id()` of each group to keep.

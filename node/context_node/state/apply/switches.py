@@ -3,6 +3,9 @@
 This is needed when the chat switches to another version of its history (a branch), for example from
 a regenerated answer back to the original. It is also used for other changes, such as a new token
 budget.
+
+A window only ever holds messages of the active branch, and every switch stores a snapshot of the
+window.
 """
 
 import dataclasses

@@ -86,8 +86,9 @@ def shared_state(context: Context | None) -> SharedState | None:
 
 
 def note_withdrawal(state: ShardState, index: int, context: Context, before: SharedState) -> None:
-    """Schedule a cleanup of other chats if a Raft command has erased or hidden messages in this
-    one. Recall may have copied those messages into the other chats' windows.
+    """Schedule a cleanup of other chats if a Raft command has purged this one, or has changed what
+    recall may copy from it, for example by erasing a message. The other chats' windows may already
+    hold copies.
 
     Call this after applying the command at log `index`. Pass `shared_state(context)` from before
     the command as `before`.
@@ -137,7 +138,8 @@ def _key(scope: RecallScope) -> int:
 
 def withdraw_quotes(state: ShardState, command: WithdrawQuotes) -> Event | None:
     """Remove text that recall has copied into a context's window, for example because the original
-    was erased. `command.sources` names the chats that the text came from.
+    was erased. `command.sources` names the chats that the text came from. This does not postpone
+    the context's expiry.
 
     Returns an event for subscribers, or None if the window had no such text.
     """

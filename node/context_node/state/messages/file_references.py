@@ -2,7 +2,8 @@
 of transferring its content.
 
 Files are stored apart from their messages, which keep only a placeholder, or *stub*. This module
-converts stubs to URL paths and back. A path in a message's ordinary text is left alone.
+converts stubs to URL paths and back, so a message that was read with paths can be appended again
+without loss. A path in a message's ordinary text is left alone.
 """
 
 import re
@@ -52,7 +53,8 @@ def find_references(messages: Any) -> list[tuple[FileField, bytes]]:
     field, the file's SHA-256)` pairs.
 
     A reference is the file's download path, sent in place of its base64 data. Raises `FormatError`
-    if a reference is in a URL field, because model providers cannot fetch it.
+    if a reference is in a field that takes only links and no inline data, because model providers
+    cannot fetch it.
     """
     found = []
     for holder, name in file_fields(messages):

@@ -62,8 +62,8 @@ _PIECE: Final = re.compile(rf".{{1,{_PIECE_CHARS}}}(?: |$)|.{{1,{_PIECE_CHARS}}}
 """Splits text into short pieces, at spaces where possible, because Unicode normalization takes
 quadratic time on a run of combining marks."""
 _SIGN: Final = re.compile("[™℠№]")
-"""Matches symbols such as ™, which are removed before indexing. Unicode normalization would
-otherwise turn "Acme™" into the single word "AcmeTM"."""
+"""Matches symbols such as ™, which are replaced by a space before indexing. Unicode normalization
+would otherwise turn "Acme™" into the single word "AcmeTM"."""
 _UNSPACED_RUN: Final = re.compile(f"[{UNSPACED}]+")
 _ACCENT: Final = re.compile(
     "[\xad\u0300-\u036f\u0591-\u05bd\u05bf-\u05c7\u0610-\u061a\u0640\u064b-\u065f\u0670\u200d"

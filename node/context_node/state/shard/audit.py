@@ -79,8 +79,8 @@ class AuditFilter(msgspec.Struct, frozen=True):
     request_id: str = ""
     subject: str = ""
     prefix: str = ""
-    """Match only the events caused by one tenant's API keys. The tenant is given by the prefix of
-    its context ids, such as `acme:`."""
+    """Match only the events caused by API keys whose tenant prefix begins with this string. A
+    tenant prefix, such as `acme:`, is the start of all of a tenant's context ids."""
     since_ms: int = 0
 
 

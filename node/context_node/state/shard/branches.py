@@ -25,7 +25,7 @@ BRANCHES_MAX = 10_000
 about 7 bytes to store."""
 LEFT_MAX = 1_000
 """How many earlier branches of a chat can get their old window back when the user returns to them.
-A branch is a variant of the conversation, created by editing a message."""
+A branch is a variant of the conversation, created by editing or regenerating a message."""
 
 _first = itemgetter(0)
 
@@ -39,8 +39,9 @@ class Branch:
     """
 
     ranges: list[Range]
-    """The seqs of the messages in this variant of the chat, as sorted inclusive ranges. For
-    example, `[(1, 2), (5, 6)]` if the user edited question 3, so that 5 and 6 replaced 3 and 4."""
+    """The seqs of the messages in this variant of the chat, as sorted inclusive ranges that are
+    never adjacent. For example, `[(1, 2), (5, 6)]` if the user edited question 3, so that 5 and 6
+    replaced 3 and 4."""
 
     @property
     def head(self) -> int:
@@ -124,15 +125,15 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
     omitted: tuple[Range, ...] = ()
     """The seq ranges that hold only empty placeholders.
 
-    Copying a chat leaves out superseded messages, such as an answer that was later regenerated.
-    Placeholders fill the gaps, so that the other messages keep their seqs.
+    Forking a chat copies one branch and leaves out the others, such as other variants of a
+    regenerated answer. Placeholders fill the gaps, so that the copied messages keep their seqs.
     """
 
     def omits(self, seq: int) -> bool:
         """Return whether message `seq` is only an empty placeholder.
 
-        When a chat is copied, placeholders stand in for superseded messages, such as an answer that
-        was later regenerated.
+        Forking a chat copies one branch. Placeholders stand in for the messages of the others, such
+        as other variants of a regenerated answer.
         """
         return bool(self.omitted) and seq in Branch(list(self.omitted))
 

@@ -139,12 +139,12 @@ class Changes:
     """Pending deletions of expired idempotency keys. `(first, last, cutoff_ms)` means: in the
     contexts with database ids `first` to `last`, delete the keys older than `cutoff_ms`."""
     erased_ids: list[tuple[int, int]] = field(default_factory=list)
-    """The newly erased messages, as (context's primary key, seq) pairs. The database still holds a
-    hash of each one's content. That hash must be wiped, because it could confirm a guess at the
-    text."""
+    """The messages whose content was just erased in whole or in part, as (context's primary key,
+    seq) pairs. The database still holds a hash of each one's content. That hash must be wiped,
+    because it could confirm a guess at the text."""
     erased_keys: list[tuple[int, bytes]] = field(default_factory=list)
-    """The idempotency keys of requests that wrote now-erased messages, as (context's primary key,
-    idempotency key) pairs.
+    """The idempotency keys of requests that may have contained now-erased text, such as a message
+    or a summary of it, as (context's primary key, idempotency key) pairs.
 
     Each key is stored with a hash of its request. That hash must still be wiped, or it could
     confirm a guess at the erased text.

@@ -106,8 +106,9 @@ class AdvanceEpoch(msgspec.Struct, frozen=True, array_like=True, tag="epoch-adva
     """A Raft command that stops an old instance of the Kubernetes operator from acting after a new
     one has taken over.
 
-    Each new instance has a higher `epoch`, which it sends before changing the cluster. The command
-    is refused if the cluster has already seen a higher one.
+    Each new instance has a higher `epoch`. The command records it, and is refused if the cluster
+    has already seen a higher one. It is sent before a change to a single shard, such as moving a
+    replica, because such a change does not pass through the cluster-wide log.
     """
 
     at_ms: int

@@ -6,7 +6,8 @@ differ between nodes, such as times, token counts and defaults.
 
 Replicas must agree even during an upgrade, when they run different releases. If you add a command,
 list it in `SINCE`. If you change what one does, make the change depend on
-`Rules.compaction_revision`. CONTRIBUTING.md has the steps.
+`Rules.compaction_revision`. Leaders use neither until the cluster's feature level is raised, so a
+node can be downgraded until then. CONTRIBUTING.md has the steps.
 """
 
 from collections.abc import Mapping, Sequence
@@ -132,9 +133,11 @@ class Basis(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class Recount(msgspec.Struct, frozen=True, array_like=True):
-    """New token counts for one message or summary, after its context has switched to another model.
+    """New token counts for one message or summary, as after its context has switched to another
+    model.
 
     `counts` has a number for every content part of the full message, such as a text or a tool call.
+    `kind` and `seq` identify the item. Summaries with the same seq are matched in order.
     """
 
     kind: int
@@ -188,7 +191,8 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
     window stays."""
     messages: tuple[StoredMessage, ...] = ()
     """The messages that the window gains when a chat switches branches, for example from a
-    regenerated answer back to the original."""
+    regenerated answer back to the original. This includes any that the current window holds only in
+    an altered form."""
     prompt_seq: int = 0
     """The seq of the last of the system messages that open the conversation, or 0 if there are
     none."""
@@ -204,8 +208,8 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
     different prompt.
     """
     trimmed_for: Limits | None = None
-    """The token limits that forced messages out of the window when the chat switched branches, or
-    None if everything fit. If the budget later grows, those messages can be brought back."""
+    """The token limits that last forced content out of the new window, or None if everything has
+    always fit. If the budget later grows, that content can be brought back."""
     evicted: tuple[Range, ...] = ()
     """The seq ranges of the messages dropped to make the window fit when a chat switches branches,
     for example back to the version before an edit."""
@@ -214,7 +218,8 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
     Unlike messages dropped for lack of room, they will not be summarized."""
     too_old: tuple[Range, ...] = ()
     """When a window is rebuilt, for example after a user edits a question, these are the seq ranges
-    of the old messages that do not fit into it."""
+    of the old messages that were not even read, because newer ones fill it. They are reported as
+    evicted."""
     hidden: tuple[Range, ...] = ()
     """The seq ranges of the messages that a user has hidden from the model. Recorded when a window
     is rebuilt, so that the API can explain why they are missing."""
@@ -460,8 +465,8 @@ class ResetTimes(ContextWrite, frozen=True, tag="reset-times/1"):
 class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     """A command that erases a message's content and leaves an empty placeholder.
 
-    Any summary that covers the message is deleted too, and the other summarized messages return to
-    the window. If some of those exist only in Postgres, the command carries them in `archived`.
+    Any summary that covers the message is deleted too, and the other summarized messages may return
+    to the window. If some of those exist only in Postgres, the command carries them in `archived`.
     """
 
     incarnation: int

@@ -16,8 +16,8 @@ overflows, its oldest ranges are dropped and never summarized.
 """
 
 GIVE_UP_FAILURES = 8
-"""The number of failed attempts in a row after which a range of messages is left without a summary.
-This keeps one bad message from blocking all of a chat's later summaries."""
+"""After this many failures in a row, each range of evicted messages gets only one attempt at a
+summary. This keeps one bad message from blocking all of a chat's later summaries."""
 
 LATE = "There was no response in time."
 

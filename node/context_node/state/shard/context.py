@@ -233,10 +233,10 @@ class WindowMeta(msgspec.Struct, array_like=True):
     """The sorted seq ranges that a client has explicitly replaced in the window, for example with
     its own summary. These messages stay out even if the token budget grows."""
     earlier_extras: tuple[tuple[int, tuple[int, int, int]], ...] = ()
-    """How far our token counts differed from the provider's, for each model and prompt that the
-    context used earlier. Kept to correct our counts if the context switches back.
+    """How far our token counts differed from the provider's, for the last few models and prompts
+    that the context used earlier. Kept to correct our counts if the context switches back.
 
-    Each entry is `(checksum of the model and prompt, last three differences)`.
+    Each entry is `(checksum of the model and prompt, last three differences)`. The newest is last.
     """
 
     def note_by_hand(self, covers: Range) -> None:
@@ -287,8 +287,8 @@ class ArchivePosition(msgspec.Struct, array_like=True):
 
 
 class SideRows(msgspec.Struct, array_like=True):
-    """Change counters for a context's instructions, tools, message metadata and files. Backups and
-    the archive use the counters to copy only what has changed."""
+    """Sizes and change counters for a context's instructions, tools, message metadata and files.
+    Backups and the archive use the counters to copy only what has changed."""
 
     preamble_revision: int = 0
     """The context's revision number when its own system instructions or tool definitions last
@@ -446,8 +446,9 @@ class ContextMeta(msgspec.Struct, array_like=True):
 def extra_tokens(meta: ContextMeta) -> int:
     """Return the tokens that a model request needs besides its messages.
 
-    This covers the system prompt, tool definitions and the model's chat template. If the provider's
-    usage reports show that we have been counting too few tokens, the difference is added too.
+    This covers the context's instructions, tool definitions and the model's chat template. If the
+    provider's usage reports show that we have been counting too few or too many tokens, the result
+    is corrected by the difference.
     """
     return meta.window.preamble.sizes.tokens + opening_tokens(meta.config) + calibration(meta)
 
@@ -481,8 +482,8 @@ def calibration_max(meta: ContextMeta) -> int:
 
 
 def adopt_preamble(meta: ContextMeta, preamble: Preamble) -> None:
-    """Update a context's state (`meta`) with the hash and token counts of `preamble`, its system
-    prompt and tools.
+    """Update a context's state (`meta`) with the hash and token counts of `preamble`, its
+    instructions and tools.
 
     If the preamble has changed and the chat already has messages, the caller must also save a
     snapshot of the window with `ShardState.note_rewrite`.
@@ -644,8 +645,9 @@ POOR_CACHE_TOKENS_MIN = 50_000
 hit rate. Below that, the waste is negligible."""
 
 REWRITTEN_MAX = 256
-"""How many recent changes to its window a context remembers. They are used to detect that a summary
-became outdated while a model was writing it."""
+"""How many recent changes to its window a context remembers. They are used to detect conflicting
+writes, such as a summary that became outdated while a model was writing it. A summary that predates
+a forgotten change is refused."""
 
 
 class KeyRow(msgspec.Struct, frozen=True, array_like=True):
@@ -711,8 +713,8 @@ class Context:
 
     @property
     def sealed_count(self) -> int:
-        """How many of the window's first messages are final, so that their JSON can be cached. The
-        rest may still change, such as an answer that is still streaming."""
+        """How many of the window's first entries stay the same when a message is appended or a
+        streaming answer grows, so that their JSON can be cached."""
         return self.window.sealed_count(self.meta.open_seq)
 
     @property
@@ -815,10 +817,10 @@ class Context:
         self.meta.window.give_up(from_seq, to_seq)
 
     def was_rewritten_since(self, version: int, from_seq: int, to_seq: int) -> bool:
-        """Return whether messages `from_seq` through `to_seq` have been summarized or otherwise
-        changed in the window since the context had this `version`.
+        """Return whether any of the messages `from_seq` through `to_seq` has been summarized or
+        otherwise explicitly changed in the window since the context had this `version`.
 
-        Only recent changes are remembered, so a very old `version` always gives True.
+        Only recent changes are remembered, so a `version` that is too old to tell gives True.
         """
         if version < self.rewritten_floor:
             return True
@@ -917,8 +919,8 @@ def is_over_budget(meta: ContextMeta) -> bool:
 
 
 def problems(meta: ContextMeta) -> list[Attention]:
-    """Return the problems for which a context is flagged: a window that is over budget, summaries
-    that keep failing, or a prompt cache hit rate below 50%."""
+    """Return the problems for which a context is flagged: a window that is over budget, failing
+    summaries, or a prompt cache hit rate below 50% although the window was sent several times."""
     run, used = meta.window.run, meta.history.usage
     billed = sum([each.input_tokens for each in used])
     # A cache can only help once the window has been sent several times.

@@ -3,8 +3,9 @@
 Identical files are stored once per shard, under their SHA-256. A file is kept while a context or an
 upload refers to it.
 
-Uploads of duplicates are never skipped, for two reasons. Some replica may already have deleted its
-copy. And skipping would reveal to a tenant that someone else has stored the same file.
+Replicas delete unused files at different times, so no command may depend on whether a file is
+stored. Uploads of duplicates are therefore never skipped. Skipping would also reveal to a tenant
+that someone else has stored the same file.
 """
 
 from dataclasses import dataclass, field

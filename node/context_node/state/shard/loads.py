@@ -81,7 +81,7 @@ class LoadPart(msgspec.Struct, frozen=True, array_like=True):
     """One chunk of the rows that are written to a shard when chats are restored or copied. Each
     chunk is one Raft log entry, and `number` counts them from 1.
 
-    An empty chunk tells the shard that a restore is complete.
+    When a backup is restored, an empty last chunk tells the shard that the restore is complete.
     """
 
     name: str
@@ -161,6 +161,9 @@ class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
     An incarnation number tells a context apart from deleted ones with the same id. It is the Raft
     log index of the context's creation, plus this offset. The index alone could repeat, because a
     restore starts a new log.
+
+    A restore sets the offset from the clock. Restored contexts get the offset itself as their
+    number.
     """
 
 

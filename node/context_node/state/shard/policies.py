@@ -387,7 +387,8 @@ def changed_configs(
 def _changed_config(old: Config, command: PutConfig, policies: dict[str, Policy]) -> Config:
     """Return a context's settings with the changes in `command` applied.
 
-    A new model also brings its default budget and tokenizer, unless the client has chosen its own.
+    A new model also brings its default budget and tokenizer, unless the client or a policy has set
+    these.
     """
     target = old.target_ratio if command.target_ratio is None else command.target_ratio
     defaults = command.defaults

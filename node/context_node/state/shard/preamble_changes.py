@@ -1,7 +1,8 @@
 """Stores and changes a context's *preamble*: the system instructions and tool definitions that are
 sent with every window.
 
-A preamble is large and rarely changes, so it is kept in a database row of its own.
+A preamble is large and rarely changes, so it is kept in a database row of its own. The leader
+counts its tokens, because the code that applies Raft commands has no tokenizer.
 """
 
 import msgspec
@@ -23,16 +24,16 @@ class PreambleInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
     digest: bytes = b""
     sizes: Sizes = Sizes()
     version: int | None = 0
-    """The version number that the context had when its system prompt or tool definitions last
+    """The version number that the context had when its instructions or tool definitions last
     changed. None while such a change is being applied."""
 
 
 class PreambleChange(msgspec.Struct, frozen=True, array_like=True):
-    """An update to a context's system prompt (`instructions`) and tool definitions (`tools`). None
-    leaves a value unchanged.
+    """An update to a context's own `instructions` and tool definitions (`tools`). None leaves a
+    value unchanged.
 
-    `digest` is a hash of the resulting prompt and tools. `sizes` has their token counts, as counted
-    by `tokenizer`.
+    `digest` is a hash of the resulting instructions and tools. `sizes` has their token counts, as
+    counted by `tokenizer`.
     """
 
     instructions: bytes | None
@@ -68,8 +69,8 @@ def changed_preamble(
 
 
 def not_counted() -> Stale:
-    """Build the error for a write whose token count for the system prompt or tools is out of date.
-    On this error, the leader counts again and retries the write."""
+    """Build the error for a write whose token count for the instructions or tools is missing or out
+    of date. On this error, the leader counts again and retries the write."""
     return Stale(
         "The instructions, the tools or the model changed during the request; retry.",
         retry_after_s=1,

@@ -93,9 +93,10 @@ class WatchRetention(msgspec.Struct, frozen=True, array_like=True, tag="retentio
 
 
 class ForgetKeys(msgspec.Struct, frozen=True, array_like=True, tag="forget-keys/1"):
-    """A Raft command that deletes idempotency keys older than `before_ms`.
+    """A Raft command that expires all of a shard's idempotency keys older than `before_ms`.
 
-    Each command covers one batch of contexts: those with primary keys from `first` to `last`.
+    Each command deletes their rows for one batch of contexts: those with primary keys from `first`
+    to `last`.
     """
 
     at_ms: int

@@ -121,8 +121,8 @@ class ShardState:
         self.policies: dict[str, Policy] = {}
         self.clock_ms = clock_ms
         self.reached_ms = 0
-        """The highest time (Unix ms) that the shard's clock showed before it was set back, or 0 if
-        it never was.
+        """The highest time (Unix ms) that the shard's clock, or that of a restored backup, showed
+        while it was wrongly ahead, or 0 if it never was.
 
         It is logged with each erasure. Otherwise an erasure could seem older than a backup made
         before it, and restoring that backup would bring the data back.
@@ -471,8 +471,9 @@ class ShardState:
             outcome: What compaction removed.
             command: The name of the operation that changed the window.
             base_version: The version of the earlier window that this one was built from.
-            changed_seq: The first message whose content was updated, if any.
-            hidden: The seq ranges that a user has just hidden from the model.
+            changed_seq: The first seq affected by a change that the window's seq ranges
+                do not show, such as an update to a message's content.
+            hidden: The seq ranges that were just removed because a user has hidden them.
             is_trimmed: Whether the operation dropped messages for lack of room.
             margin: How many tokens the budget can grow before dropped messages are
                 brought back.

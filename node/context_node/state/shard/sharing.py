@@ -77,7 +77,7 @@ def profile_scope(context_id: str, metadata: bytes) -> RecallScope | None:
 
 
 def named_scopes(tenant: str, metadata: bytes) -> list[RecallScope]:
-    """Return the groups of chats that a context belongs to, for recall across chats.
+    """Return the groups of chats that a context could belong to, for recall across chats.
 
     Each string or number in its metadata gives one group. For example, `"user": "ann"` gives the
     group of all Ann's chats within the tenant.
@@ -136,8 +136,8 @@ class Withdrawal(msgspec.Struct, frozen=True, array_like=True):
     context_id: str
     scopes: tuple[RecallScope, ...]
     erased: tuple[int, ...] = ()
-    """The seqs of the erased messages whose copies must be removed from other chats. `(0,)` means
-    that the whole chat was erased."""
+    """The seqs of the erased messages. Remembered facts and tool results that copy them must be
+    erased too. `(0,)` means that the whole chat was erased."""
 
 
 class _Titled(msgspec.Struct):

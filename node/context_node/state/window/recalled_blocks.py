@@ -161,7 +161,8 @@ def with_shared_blocks(
     """Preserve the text recalled from a user's other chats when a window is rebuilt. Returns the
     new window's entries with that text added.
 
-    Text that was recalled for a question is kept only if that question is still in the window.
+    Text that was recalled for a question is kept only if that question is still in the window, and
+    everything that it quotes from this chat is in `visible`.
 
     Args:
         items: The new window's entries.

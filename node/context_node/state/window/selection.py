@@ -3,7 +3,7 @@
 - The oldest turns go first. A turn is a user message with everything that answers it.
 - Only the current turn may be split, and never between a tool call and its result.
 - Messages that must stay in the window are never chosen.
-- Any earlier summary is included, so that the new one replaces it.
+- An earlier summary among those turns is included, so that the new one replaces it.
 """
 
 from collections.abc import Iterator, Sequence
@@ -23,12 +23,12 @@ GAIN_MIN = 0.1
 available for messages."""
 
 STARTS_MAX = 4
-"""How many messages to try as the start of a range to summarize. The oldest message does not always
-work: it could be a tool call that still awaits its result."""
+"""How many starting points to try in each run of messages that may be summarized. The oldest
+message does not always work: it could be a tool call that still awaits its result."""
 
 TRIES_MAX = 8
-"""How many nearby ranges to try when choosing messages to summarize. The ideal range may be
-unusable, for example because it separates a tool call from its result."""
+"""How many end points to try for each starting point when choosing messages to summarize. The ideal
+range may be unusable, for example because it separates a tool call from its result."""
 
 
 class Choice(NamedTuple):

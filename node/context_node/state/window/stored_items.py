@@ -80,7 +80,8 @@ def shared_blocks(extents: Iterable[Extent]) -> list[Recalled]:
 def without_shared(extents: Sequence[Extent], count: int) -> tuple[list[Extent], int]:
     """Filter a window's entries (`extents`), dropping any text recalled from other chats.
 
-    Returns the remaining entries, and how many of the first `count` entries are among them.
+    Returns the remaining entries, and how many of the window's first `count` messages remain. One
+    entry can stand for a range of messages.
     """
     kept = [each for each in extents if type(each) is not Recalled or not each.sources]
     return kept, count - len(shared_blocks(extents_between(extents, 0, count)))

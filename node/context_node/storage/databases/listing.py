@@ -201,8 +201,8 @@ class PrefixTotals:
         return [self._sums[prefix] for prefix in prefixes]
 
     def growth(self, written: Iterable[Size], deleted: Sequence[int]) -> dict[str, Totals]:
-        """Return how a database write will change the storage used under each context id prefix,
-        such as a tenant's `acme:`. Call this before the write.
+        """Return how a database write will change the storage used under each cached context id
+        prefix, such as a tenant's `acme:`. Call this before the write.
 
         Args:
             written: The new sizes of the contexts to write.

@@ -33,8 +33,8 @@ def pack(body: bytes, info: bytes) -> bytes:
 def unpack(packed: bytes) -> tuple[bytes, bytes]:
     """Decompress a stored message, and return `(body, info)`.
 
-    `body` is the message's JSON, and `info` encodes its role and token counts. Raises
-    `zstandard.ZstdError` if the data is corrupt.
+    `body` is the message's JSON, and `info` encodes facts about it, such as its role and token
+    counts. Raises `zstandard.ZstdError` if the data is corrupt.
     """
     body, _, info = _codecs.decompressor.decompress(packed).partition(_SEPARATOR)
     return body, info

@@ -29,8 +29,8 @@ PART_BYTES = 200
 estimating how long it will take to index."""
 
 CHECKED_BYTES_MIN = 16 << 10
-"""Once this many bytes of new messages are waiting to be written to the database, they are
-compressed in advance, so that the write itself is quick."""
+"""While fewer than this many bytes of changes are waiting to be written to the database, the write
+is always quick, so they are not checked for messages to compress in advance."""
 
 Words = tuple[int, bytes]
 """What the search index stores for a message: its word count, and the sorted 32-bit hashes of its

@@ -144,8 +144,8 @@ class StateChanges:
     """The named policies to store, as rows of (name, change counter, deleted flag, encoded
     policy)."""
     preambles: list[tuple[int, bytes]] = field(default_factory=list)
-    """The changed system prompts and tool definitions to store, as rows of (context's primary key,
-    encoded prompt and tools)."""
+    """The contexts' changed instructions and tool definitions to store, as rows of (context's
+    primary key, encoded instructions and tools)."""
 
 
 class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -244,10 +244,12 @@ def context_row(
 
     Args:
         ordinal: The row's primary key.
-        meta: The context's settings and counters. Call `Context.record` first to update them.
+        meta: The context's settings and counters. Call `Context.record` first to update
+            them.
         record: The encoded context.
-        own: The context's system prompt and tools.
-        terms: The hashes under which the context is indexed, for filtering lists of contexts.
+        own: The instructions and tools that are set on the context itself.
+        terms: The hashes under which the context is indexed, for filtering lists of
+            contexts.
     """
     times = meta.created_at_ms, meta.updated_at_ms
     sizes = (

@@ -1,13 +1,13 @@
 """The full-text search index of a shard's messages. It stores 32-bit hashes of words, and no text.
 
-A message is indexed in the transaction that stores it, and stays indexed after it moves to the
-archive. It is in exactly one of two tables:
+Unless search is turned off, a message is indexed in the transaction that stores it. It stays
+indexed after it moves to the archive. An indexed message is in exactly one of two tables:
 
 - `search_words` has one row for each recent or long message.
 - `search_blocks` holds the rest. Each row, or *block*, is a small inverted index of
   consecutive messages from one context.
 
-Replicas build blocks at different times, so their tables need not be identical.
+Replicas may build blocks at different times, so their tables need not be identical.
 """
 
 from array import array

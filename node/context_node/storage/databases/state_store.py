@@ -216,8 +216,8 @@ class StateStore:
         return ContextRow(*row) if row is not None else None
 
     def preamble(self, ordinal: int) -> Preamble:
-        """Return a context's system prompt and tool definitions, not including any that it inherits
-        from a policy. `ordinal` is the context's primary key."""
+        """Return a context's own instructions and tool definitions, not including any that it
+        inherits from a policy. `ordinal` is the context's primary key."""
         row = self._one("SELECT record FROM preambles WHERE ordinal=?", (ordinal,))
         return NO_PREAMBLE if row is None else decode_preamble(row[0])
 

@@ -1,5 +1,7 @@
 """The tables of a shard's database, and the statements that write them.
 
+The main tables are:
+
 - `contexts`: one row per context. Its primary key, `ordinal`, is never reused.
 - `messages`: the messages, grouped by context for fast reads.
 - `keys`, `message_ids`: hashed idempotency keys and message ids, to detect retries.

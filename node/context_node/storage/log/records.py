@@ -310,7 +310,8 @@ class ShardSpans:
         """Forget the shard's Raft log entries from index `first` on, because a new leader is
         overwriting them.
 
-        Returns the numbers of the SQLite rows that held them. Other shards may still use the same
+        Returns the SQLite row number of each record that is no longer needed. A record that also
+        holds earlier entries, or a term and vote, is kept. Other shards may still use the same
         rows, so the caller must only decrement each row's reference count.
         """
         freed: list[int] = []

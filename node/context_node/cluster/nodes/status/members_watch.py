@@ -153,7 +153,8 @@ class MembersWatch:
         """Return `{node number: seconds of downtime}` for the nodes that no other node can reach.
         This decides when a node is replaced.
 
-        Time during a cluster-wide outage is not counted.
+        So that a wider outage does not get nodes replaced, time counts only while the Raft group
+        that stores the member list has a leader, as far as this node can see.
         """
         return self._unreachable_s
 

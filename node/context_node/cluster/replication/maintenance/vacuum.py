@@ -86,8 +86,8 @@ class Vacuum:
 
     @property
     def is_clean(self) -> bool:
-        """Whether all permanently deleted contexts are known to have been wiped from the node's
-        files."""
+        """Whether all permanently deleted contexts that this process knows of have been wiped from
+        the node's files."""
         return not (self.is_due or self._has_skipped or self._engine.is_failed)
 
     async def run(self) -> None:

@@ -1,8 +1,8 @@
 """Salvages a shard's damaged or incomplete database, so that stopped nodes can be backed up.
 
 Missing messages are fetched from the Postgres archive if possible. Messages and attachments that
-cannot be recovered are replaced with placeholders. Their contexts also lose their idempotency keys
-and past windows.
+cannot be recovered are replaced with placeholders, so that all seqs stay the same and reads do not
+fail. Their contexts also lose their idempotency keys and past windows.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
