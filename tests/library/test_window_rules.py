@@ -20,7 +20,7 @@ def test_w15_w16_w17_w18_hold_in_generated_chats(seed: int) -> None:
     assert set(faults_in(*generated(seed))) == {("calls", "")}
 
 
-@pytest.mark.parametrize("complaints", [1, 2])
+@pytest.mark.parametrize("complaints", [2, 5])
 @pytest.mark.parametrize("long_step_lines", [300, 450, 600])
 def test_a_long_step_does_not_displace_an_agents_task(
     complaints: int, long_step_lines: int
@@ -34,10 +34,17 @@ def test_a_long_step_does_not_displace_an_agents_task(
     task = {"role": "user", "content": "The parser drops the last row. " * 150}
     run = [task, *step(20), *step(20)]
     for _ in range(complaints):
-        run += [*step(20), *step(long_step_lines, "Send only one command.")]
+        run += step(long_step_lines, "Send only one command.")
     run += step(20) * 30
     for end in range(1, len(run) + 1, 2):
         assert fit(run[:end], model="gpt-5", budget=4_000).messages[0] == task
+
+
+def test_w15_holds_in_a_chat_in_which_a_person_once_pasted_output() -> None:
+    texts = ["The parser drops the last row. " * 150, "Run it.", "<returncode>0</returncode>"]
+    texts += [*["Good.", "And then?"] * 8, "I should check that.\n" * 650, "Shorten that."]
+    chat = [{"role": ("user", "assistant")[n % 2], "content": text} for n, text in enumerate(texts)]
+    assert fit(chat, model="gpt-5", budget=4_000).messages[-3:] == chat[-3:]
 
 
 @pytest.mark.slow

@@ -36,6 +36,9 @@ OPEN_REQUESTS_MAX = 4
 """How many of the first requests of an unanswered exchange stay. Some apps add one at each step."""
 ANSWER_MESSAGES_MAX = 3
 """Some apps split an answer into several messages. So many of the last ones count as the answer."""
+COMMAND_AGE_MAX = 12
+"""After this many messages without the output of a command, a conversation counts as a chat again.
+A person may paste such output too."""
 OUTPUT_SHARE = 0.25
 """The fraction of the window that older messages leave for a newest one which must be truncated."""
 STEPS_SHARE = 0.35
@@ -82,8 +85,8 @@ class KeptConversation(KeptUnits):
         self._keep_if_free(exchanges[-1].requests[-1:])
         # Without tool calls, a step looks like a final answer, and an app's complaint about it like
         # a new request. One long step must not cost the agent its task for the rest of the run.
-        if self._has_plain_outputs(turns):
-            self._keep_task(exchanges)
+        if command := self._last_command(turns):
+            self._keep_task(exchanges, command)
         self._keep_if_free(exchanges[-1].answer)
         self._reserve_newest_step()
         self._keep_open(exchanges[-1])
@@ -125,13 +128,17 @@ class KeptConversation(KeptUnits):
                 self.analysis.keep(unit)
                 self.analysis.whole.append(unit)
 
-    def _keep_task(self, exchanges: Sequence[Exchange]) -> None:
-        """Keep the conversation's first request, if need be truncated."""
+    def _keep_task(self, exchanges: Sequence[Exchange], command: list[Unit]) -> None:
+        """Keep the conversation's first request, if need be truncated. `command` is the agent's
+        newest command with its output."""
         first = next((unit for each in exchanges for unit in each.requests), None)
         if first is None or not self._is_first_request(first):
             return
         if not self._keep_whole(first, [], DOCUMENT_SHARE):
             self._take([first], self._least_share(first), TASK_SHARE, NOTE_TOKENS_MIN)
+        # No quote could replace a long task, so the next compaction must recognize the agent too.
+        if not self._is_quotable(first):
+            self._keep(command, 1.0)
 
     def _reserve_newest_step(self) -> None:
         others = [at for at in self.analysis.units if at.floor and at not in self.analysis.whole]
@@ -291,11 +298,19 @@ class KeptConversation(KeptUnits):
         seq, gaps = self._first(oldest).seq, self.analysis.gaps
         return seq <= OPENING_MAX and not (gaps and gaps[0] < seq)
 
-    def _has_plain_outputs(self, turns: Sequence[Turn]) -> bool:
-        """Whether this is an agent that gets the output of its commands as user messages."""
-        outputs = (unit for turn in turns for step in turn.steps for unit in step[1:])
-        # A picture without words has no typed text either, but may come from a person.
-        return not self.analysis.has_calls and not all(map(self._has_media, outputs))
+    def _last_command(self, turns: Sequence[Turn]) -> list[Unit]:
+        """For an agent that gets the output of its commands as user messages, return the newest
+        command and its output. For any other conversation, return an empty list."""
+        if self.analysis.has_calls:
+            return []
+        steps = [step for turn in turns for step in turn.steps]
+        for command, *outputs in reversed(steps):
+            if self._first(steps[-1][0]).seq - self._first(command).seq > COMMAND_AGE_MAX:
+                break
+            # A picture without words has no typed text either, but may come from a person.
+            if outputs and not self._has_media(outputs[0]):
+                return [command, outputs[0]]
+        return []
 
     def _is_from_user(self, unit: Unit) -> bool:
         item = self._first(unit)
