@@ -40,9 +40,16 @@ def test_a_long_step_does_not_displace_an_agents_task(
         assert fit(run[:end], model="gpt-5", budget=4_000).messages[0] == task
 
 
-def test_w15_holds_in_a_chat_in_which_a_person_once_pasted_output() -> None:
-    texts = ["The parser drops the last row. " * 150, "Run it.", "<returncode>0</returncode>"]
-    texts += [*["Good.", "And then?"] * 8, "I should check that.\n" * 650, "Shorten that."]
+@pytest.mark.parametrize(("outputs", "later_turns"), [(1, 1), (2, 8)])
+def test_w15_holds_in_a_chat_in_which_a_person_pasted_output(
+    outputs: int, later_turns: int
+) -> None:
+    texts = ["The parser drops the last row. " * 150, *["Run it.", "Output:\n42"] * outputs]
+    texts += [
+        *["Good.", "And then?"] * later_turns,
+        "I should check that.\n" * 650,
+        "Shorten that.",
+    ]
     chat = [{"role": ("user", "assistant")[n % 2], "content": text} for n, text in enumerate(texts)]
     assert fit(chat, model="gpt-5", budget=4_000).messages[-3:] == chat[-3:]
 

@@ -36,9 +36,9 @@ OPEN_REQUESTS_MAX = 4
 """How many of the first requests of an unanswered exchange stay. Some apps add one at each step."""
 ANSWER_MESSAGES_MAX = 3
 """Some apps split an answer into several messages. So many of the last ones count as the answer."""
-COMMAND_AGE_MAX = 12
-"""After this many messages without the output of a command, a conversation counts as a chat again.
-A person may paste such output too."""
+COMMANDS_MIN, COMMAND_AGE_MAX = 2, 16
+"""A conversation without tool calls counts as an agent's run if its last `COMMAND_AGE_MAX` messages
+have the output of `COMMANDS_MIN` commands. One is not enough, because a person may paste it."""
 OUTPUT_SHARE = 0.25
 """The fraction of the window that older messages leave for a newest one which must be truncated."""
 STEPS_SHARE = 0.35
@@ -85,8 +85,8 @@ class KeptConversation(KeptUnits):
         self._keep_if_free(exchanges[-1].requests[-1:])
         # Without tool calls, a step looks like a final answer, and an app's complaint about it like
         # a new request. One long step must not cost the agent its task for the rest of the run.
-        if command := self._last_command(turns):
-            self._keep_task(exchanges, command)
+        if commands := self._last_commands(turns):
+            self._keep_task(exchanges, commands)
         self._keep_if_free(exchanges[-1].answer)
         self._reserve_newest_step()
         self._keep_open(exchanges[-1])
@@ -128,9 +128,9 @@ class KeptConversation(KeptUnits):
                 self.analysis.keep(unit)
                 self.analysis.whole.append(unit)
 
-    def _keep_task(self, exchanges: Sequence[Exchange], command: list[Unit]) -> None:
-        """Keep the conversation's first request, if need be truncated. `command` is the agent's
-        newest command with its output."""
+    def _keep_task(self, exchanges: Sequence[Exchange], commands: list[Unit]) -> None:
+        """Keep the conversation's first request, if need be truncated. `commands` are the
+        agent's newest commands with their outputs."""
         first = next((unit for each in exchanges for unit in each.requests), None)
         if first is None or not self._is_first_request(first):
             return
@@ -138,7 +138,7 @@ class KeptConversation(KeptUnits):
             self._take([first], self._least_share(first), TASK_SHARE, NOTE_TOKENS_MIN)
         # No quote could replace a long task, so the next compaction must recognize the agent too.
         if not self._is_quotable(first):
-            self._keep(command, 1.0)
+            self._keep(commands, 1.0)
 
     def _reserve_newest_step(self) -> None:
         others = [at for at in self.analysis.units if at.floor and at not in self.analysis.whole]
@@ -298,19 +298,19 @@ class KeptConversation(KeptUnits):
         seq, gaps = self._first(oldest).seq, self.analysis.gaps
         return seq <= OPENING_MAX and not (gaps and gaps[0] < seq)
 
-    def _last_command(self, turns: Sequence[Turn]) -> list[Unit]:
+    def _last_commands(self, turns: Sequence[Turn]) -> list[Unit]:
         """For an agent that gets the output of its commands as user messages, return the newest
-        command and its output. For any other conversation, return an empty list."""
-        if self.analysis.has_calls:
-            return []
+        commands and their outputs. For any other conversation, return an empty list."""
         steps = [step for turn in turns for step in turn.steps]
-        for command, *outputs in reversed(steps):
-            if self._first(steps[-1][0]).seq - self._first(command).seq > COMMAND_AGE_MAX:
-                break
-            # A picture without words has no typed text either, but may come from a person.
-            if outputs and not self._has_media(outputs[0]):
-                return [command, outputs[0]]
-        return []
+        if self.analysis.has_calls or not steps:
+            return []
+        oldest_seq = self._first(steps[-1][0]).seq - COMMAND_AGE_MAX
+        recent = [step for step in steps if self._first(step[0]).seq >= oldest_seq]
+        # A picture without words has no typed text either, but may come from a person.
+        commands = [step[:2] for step in recent if step[1:] and not self._has_media(step[1])]
+        if len(commands) < COMMANDS_MIN:
+            return []
+        return [unit for step in commands[-COMMANDS_MIN:] for unit in step]
 
     def _is_from_user(self, unit: Unit) -> bool:
         item = self._first(unit)
