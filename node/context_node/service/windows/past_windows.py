@@ -30,7 +30,7 @@ from context_node.state.shard.branches import Branch, seqs_in
 from context_node.state.shard.commands import Rules, StoredMessage
 from context_node.state.shard.context import Context, ContextMeta
 from context_node.state.shard.erasures import erased_seqs
-from context_node.state.shard.hiding import may_reveal, spans, without_derived
+from context_node.state.shard.hiding import Hidden, may_reveal, spans, without_derived
 from context_node.state.shard.past_windows import (
     PastWindow,
     RewriteRecord,
@@ -246,7 +246,7 @@ class PastWindows:
             unnamed = [(at.first, at.last) for at in old if type(at) is Summary]
             unnamed += [*rewrite.uncovered, *(later if changed else ())]
             later = without(later, too_old) if changed else later
-        replacements = self._valid_replacements(replacements, meta, prompt_seq)
+        replacements = self._valid_replacements(replacements, hidden, prompt_seq)
         summaries = [summary for each in replacements for summary in each.summaries]
         covered = merged(bounds for each in replacements for bounds in each.covered)
         await next_slice()
@@ -339,11 +339,10 @@ class PastWindows:
         return version
 
     def _valid_replacements(
-        self, replacements: Sequence[Replacement], meta: ContextMeta, prompt_seq: int
+        self, replacements: Sequence[Replacement], hidden: list[Hidden], prompt_seq: int
     ) -> list[Replacement]:
-        """Drop the summaries that could reveal a message which `meta` hides, or that cover one
-        which `meta` shows again."""
-        hidden = meta.hidden(prompt_seq)
+        """Drop the summaries that could reveal a `hidden` message, or that cover a message which
+        is just being shown again."""
         shown = Branch(without(spans(self._context.meta.hidden(prompt_seq)), spans(hidden)))
         return [
             each
