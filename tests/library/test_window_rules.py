@@ -22,7 +22,7 @@ def test_w15_w16_w17_w18_hold_in_generated_chats(seed: int) -> None:
 
 @pytest.mark.parametrize("complaints", [2, 5])
 @pytest.mark.parametrize("long_step_lines", [300, 450, 600])
-def test_a_long_step_does_not_displace_an_agents_task(
+def test_w15_a_long_step_does_not_displace_an_agents_task(
     complaints: int, long_step_lines: int
 ) -> None:
     """mini-swe-agent answers a malformed step with a complaint, which looks like a new request."""
