@@ -12,24 +12,36 @@ from pathlib import Path
 PACKAGE = Path(__file__).resolve().parent.parent / "clients/python/contextstore"
 SOURCE, TARGET = PACKAGE / "async_store.py", PACKAGE / "store.py"
 
+DOCSTRING = '''"""The synchronous client, for programs without an event loop."""
+
+# Do not edit: `make generate` writes this file from `async_store.py`.'''
+
 REPLACED = (
-    (r'^""".*?"""', '"""The client for threads. `tools/make_sync_client.py` makes it."""'),
-    (r"import anyio\n|with anyio\.CancelScope.*\n +", ""),
+    (r"import anyio\n", ""),
+    (r"with anyio\.CancelScope.*\n +", ""),
     (r"AsyncGenerator\[(.+), None\]", r"Generator[\1, None, None]"),
-    (r"Awaitable, |Awaitable\[(\w+)\]", r"\1"),
+    (r"Awaitable, ", ""),
+    (r"Awaitable\[(\w+)\]", r"\1"),
     (r"\bAsync(?=[A-Z])", ""),
-    (r"\basync |\bawait ", ""),
-    (r"\basyncio\b", "time"),
+    (r"\basync ", ""),
+    (r"\bawait ", ""),
+    (r"import asyncio\n", "import time\n"),
+    (r"\basyncio\.sleep\b", "time.sleep"),
     (r"__a(?=enter__|exit__)", "__"),
-    (r"\basync_(?=transport)| +A `ClientSession` of aiohttp.*\n", ""),
+    (r"\basync_(?=transport)", ""),
+    (r" +A `ClientSession` of aiohttp.*\n", ""),
+    (r'(?s)\A""".*?"""', DOCSTRING),
 )
 
 
-def sync_client() -> str:
-    """The source of `store.py`."""
-    text = SOURCE.read_text("utf-8")
+def sync_client(source: str) -> str:
+    """The text of `store.py`, given that of `async_store.py`. Raises `SystemExit` if a pattern
+    matches nothing, because the source has then changed in a way that needs a look."""
+    text = source
     for pattern, replacement in REPLACED:
-        text = re.sub(pattern, replacement, text)
+        text, count = re.subn(pattern, replacement, text)
+        if not count:
+            raise SystemExit(f"{SOURCE.name} has no match for {pattern}: update {__file__}.")
     for arguments in (["check", "--fix", "--unsafe-fixes", "--select=I,UP028"], ["format"]):
         command = [sys.executable, "-m", "ruff", *arguments, "--quiet", "-"]
         command += ["--stdin-filename", str(TARGET)]
@@ -40,4 +52,4 @@ def sync_client() -> str:
 
 
 if __name__ == "__main__":
-    TARGET.write_text(sync_client(), "utf-8")
+    TARGET.write_text(sync_client(SOURCE.read_text("utf-8")), "utf-8")

@@ -352,6 +352,7 @@ def test_a_rejected_key_says_where_it_comes_from() -> None:
     assert isinstance(error, contextstore.AccessDenied) and "CONTEXTSTORE_API_KEY" in error.message
 
 
+@pytest.mark.slow
 def test_windows_of_a_surprising_size_are_logged(
     store: Store, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -470,10 +471,15 @@ def test_a_child_can_use_a_window_cache_that_another_thread_had_locked_at_the_fo
     subprocess.run([sys.executable, "-c", FORK_IN_CACHE], check=True, timeout=60)
 
 
+@pytest.mark.slow
 def test_the_synchronous_client_is_made_from_the_asynchronous_one() -> None:
-    from make_sync_client import TARGET, sync_client
+    from make_sync_client import SOURCE, TARGET, sync_client
 
-    assert TARGET.read_text("utf-8") == sync_client(), "run tools/make_sync_client.py"
+    source = SOURCE.read_text("utf-8")
+    assert TARGET.read_text("utf-8") == sync_client(source), "run tools/make_sync_client.py"
+    assert (contextstore.store.__doc__ or "").startswith("The synchronous client")
+    with pytest.raises(SystemExit, match="no match for import anyio"):
+        sync_client(source.replace("import anyio\n", ""))
 
 
 def test_the_clients_have_the_librarys_definitions_of_the_history_tools() -> None:
@@ -483,6 +489,7 @@ def test_the_clients_have_the_librarys_definitions_of_the_history_tools() -> Non
         assert path.read_text("utf-8") == content, "run make generate"
 
 
+@pytest.mark.slow
 def test_the_client_imports_only_what_it_installs() -> None:
     """It works without the server's packages, and without any SDK."""
     package = ROOT / "clients/python/contextstore"

@@ -1,5 +1,6 @@
-"""The client for time. `tools/make_sync_client.py` generates the synchronous client, `store.py`,
-from this file."""
+"""The synchronous client, for programs without an event loop."""
+
+# Do not edit: `make generate` writes this file from `async_store.py`.
 
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
