@@ -30,6 +30,7 @@ ARGS :=
 NAME :=
 DATA :=
 IMAGE := contextstore:$(VERSION)
+PLATFORM :=
 
 include bench/targets.mk
 
@@ -44,7 +45,7 @@ help:
 
 ##@ Try
 
-run: $(VENV)/.node ## Run a node on http://127.0.0.1:4000, with its data in ./data (ARGS="--port 4100")
+run: setup-node ## Run a node on http://127.0.0.1:4000, with its data in ./data (ARGS="--port 4100")
 	exec $(BIN)/contextstore dev $(ARGS)
 
 kube: $(VENV)/.python ## Start a local Kubernetes with the operator and a cluster (ARGS=--delete, ARGS=--help)
@@ -57,12 +58,12 @@ demo: $(VENV)/.python ## Compare the model's bill under several ways to trim (DA
 
 ##@ Check
 
-# Many tests wait for elections and timeouts, so each core can take two processes.
-TESTERS ?= $(shell echo $$(( 2 * $$(getconf _NPROCESSORS_ONLN) )))
+# Many tests wait for elections and timeouts, so two cores can take three processes.
+TESTERS ?= $(shell echo $$(( 3 * $$(getconf _NPROCESSORS_ONLN) / 2 )))
 TESTS = -m pytest -m "not slow" --in-memory -n $(TESTERS) --dist loadfile $(ARGS)
 TEST_PYTHON := $(WITH) postgres,helm,node,minio $(BIN)/python
 
-test: $(VENV)/.tests ## Run the tests, in three to six minutes (ARGS="tests/contexts -k pins")
+test: setup-tests ## Run the tests, in about two minutes (ARGS="tests/contexts -k pins")
 	PYTHONHASHSEED=0 $(TEST_PYTHON) $(TESTS)
 
 e2e: setup ## Test the operator on a local Kubernetes (hours; with more cores ARGS="-n 3 --dist loadfile" uses three; ARGS="-m core" runs the most important)
@@ -116,8 +117,8 @@ docs: setup ## Build the documentation into site/
 dist: setup ## Build wheels, clients, chart, install.yaml, SBOM and checksums into dist/ (IMAGE=REPOSITORY:TAG)
 	$(WITH) rust,node,helm,syft $(BIN)/python tools/dist.py --image "$(IMAGE)" $(ARGS)
 
-image: ## Build the container image with Docker (IMAGE=REPOSITORY:TAG)
-	docker build --build-arg VERSION=$(VERSION) --tag "$(IMAGE)" .
+image: ## Build the container image with Docker (IMAGE=REPOSITORY:TAG; PLATFORM=linux/amd64 for other machines than this)
+	docker build $(if $(PLATFORM),--platform "$(PLATFORM)" )--build-arg VERSION=$(VERSION) --tag "$(IMAGE)" .
 
 clean: ## Remove .venv, caches and build results, but no data
 	rm -rf $(VENV) build dist site node/*.egg-info library/*.egg-info node/context_node/*.so \
@@ -141,6 +142,8 @@ coverage: setup
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report
 	$(BIN)/coverage html --directory build/coverage/html
+	$(BIN)/coverage json --quiet -o build/coverage/report.json
+	@$(BIN)/python tools/package_coverage.py build/coverage/report.json
 
 # Without --strict, a package that is missing on PyPI would count as free of vulnerabilities.
 audit: setup
@@ -153,38 +156,76 @@ audit: setup
 
 # Steps of the targets above.
 
-setup: $(VENV)/.installed
+# The steps of a set-up run side by side, so that downloads do not wait for the compiler.
+STEPS := $(MAKE) --silent --no-print-directory -j
 
-# Debian's Python has no ensurepip without python3-venv, but it may have pip.
+setup-node:
+	@$(STEPS) $(VENV)/.node
+
+setup:
+	@$(STEPS) $(VENV)/.node $(VENV)/.dev
+
+setup-tests:
+	@$(STEPS) $(VENV)/.tests
+
+# Benchmarks and fault tests get the extension as it is released.
+setup-optimized:
+	@$(STEPS) $(VENV)/.optimized $(VENV)/.dev
+
+# The machine's pip saves the seconds that ensurepip takes, which Debian's Python may also lack.
+# Its option --python came with 22.3.
 $(VENV)/.python: requirements/build.lock
 	@test -n "$(PYTHON)" || { echo "Found none of the Pythons that we test: $(TESTED_PYTHONS)." \
 		"Install one, or try another with PYTHON=/path/to/python3" >&2; exit 1; }
 	@echo "Creating $(VENV)"
-	@if $(PYTHON) -c 'import ensurepip' 2>/dev/null || ! $(PYTHON) -c 'import pip' 2>/dev/null; \
-	then $(PYTHON) -m venv $(VENV); pip="$(BIN)/python -m pip"; \
-	else $(PYTHON) -m venv --without-pip $(VENV); pip="$(PYTHON) -m pip --python $(BIN)/python"; fi; \
-	$$pip install --quiet --disable-pip-version-check --require-hashes -r $<
+	@if $(PYTHON) -c 'import pip; exit([*map(int, pip.__version__.split(".")[:2])] < [22, 3])' 2>/dev/null; \
+	then $(PYTHON) -m venv --without-pip $(VENV); pip="$(PYTHON) -m pip --python $(BIN)/python"; \
+	else $(PYTHON) -m venv $(VENV); pip="$(BIN)/python -m pip"; fi; \
+	$$pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
+	@touch $@
+
+$(VENV)/.packages: $(VENV)/.python requirements/node.lock clients/python/pyproject.toml library/pyproject.toml
+	@echo "Installing the packages of a node"
+	@$(INSTALL) --quiet --require-hashes -r requirements/node.lock
+	@$(INSTALL) --quiet --no-deps --no-build-isolation -e library -e clients/python
 	@touch $@
 
 RUST_SOURCES := $(wildcard $(addprefix node/native/,Cargo.toml Cargo.lock src/*.rs src/*/*.rs))
 
-$(VENV)/.node: $(VENV)/.python requirements/node.lock pyproject.toml clients/python/pyproject.toml library/pyproject.toml $(RUST_SOURCES)
-	@echo "Installing the packages of a node"
-	@$(INSTALL) --quiet --require-hashes -r requirements/node.lock
-	@$(INSTALL) --quiet --no-deps --no-build-isolation -e library -e clients/python
-	@echo "Building the Rust extension (a minute or two the first time)"
-	@$(WITH) rust $(INSTALL) --no-deps --no-build-isolation --reinstall -e .
+# `$(call build_server,PROFILE)` compiles the extension with a profile of Cargo.toml, and makes a
+# wheel that points at the sources (PEP 660). Through uv, the build would lock .venv against the
+# other steps, and hide cargo's progress.
+build_server = rm -rf build/editable && PYTHONWARNINGS=ignore SETUPTOOLS_RUST_CARGO_PROFILE=$(1) \
+	$(WITH) rust $(BIN)/python -c 'import setuptools.build_meta as backend; \
+	backend.build_editable("build/editable", {"--global-option": "--quiet"})' >/dev/null
+
+$(VENV)/.extension: $(VENV)/.python pyproject.toml $(RUST_SOURCES)
+	@echo "Building the Rust extension (about a minute the first time)"
+	@$(call build_server,quick)
+	@$(INSTALL) --quiet --no-deps --reinstall build/editable/*.whl
 	@touch $@
 
-$(VENV)/.installed: $(VENV)/.node requirements/dev.lock
+$(VENV)/.node: $(VENV)/.extension $(VENV)/.packages
+	@touch $@
+
+$(VENV)/.optimized: $(VENV)/.node
+	@echo "Optimizing the Rust extension (about two minutes the first time)"
+	@$(call build_server,release)
+	@touch $@
+
+$(VENV)/.dev: $(VENV)/.packages requirements/dev.lock
 	@echo "Installing the packages for development"
 	@$(INSTALL) --quiet --require-hashes -r requirements/dev.lock
 	@touch $@
 
+$(VENV)/.programs: $(VENV)/.python requirements/programs.lock
+	@$(TEST_PYTHON) -c ''
+	@touch $@
+
 # Otherwise each process of the first run would compile all modules. That run reports any error.
-$(VENV)/.tests: $(VENV)/.installed
+$(VENV)/.tests: $(VENV)/.node $(VENV)/.dev $(VENV)/.programs
 	@echo "Compiling the tests"
-	@$(TEST_PYTHON) -m pytest --collect-only >/dev/null || true
+	@for half in a-g h-z; do $(TEST_PYTHON) -m pytest --collect-only tests/[$$half]*/ >/dev/null & done; wait
 	@touch $@
 
 %/node_modules/.installed: %/package-lock.json | $(VENV)/.python
@@ -196,11 +237,12 @@ wheel: $(VENV)/.python
 	rm -rf build/wheel build/lib* clients/python/build library/build
 	PYTHONWARNINGS=ignore $(WITH) rust $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir build/wheel . ./library ./clients/python
 
-chat-nextjs: $(VENV)/.node clients/typescript/node_modules/.installed examples/chat-nextjs/node_modules/.installed
+chat-nextjs:
+	@$(STEPS) $(VENV)/.node clients/typescript/node_modules/.installed examples/chat-nextjs/node_modules/.installed
 	$(WITH) node npm --prefix clients/typescript run --silent build
 	$(BIN)/contextstore dev $(ARGS) & trap "kill $$! 2>/dev/null || true" EXIT; \
 	$(WITH) node npm --prefix examples/chat-nextjs run dev
 
-chat-python: $(VENV)/.node
+chat-python: setup-node
 	$(BIN)/contextstore dev $(ARGS) & trap "kill $$! 2>/dev/null || true" EXIT; \
 	$(BIN)/uv run --no-project --with ./clients/python --with aiohttp --with openai examples/chat-python/chat.py

@@ -66,12 +66,17 @@ def set_up(commit: str) -> Path:
     """Clone and set up `commit`. Returns the path of its `contextstore` command."""
     name = git("rev-parse", "--short=12", f"{commit}^{{commit}}")
     folder = ROOT / "build" / "versions" / name
-    if not (folder / ".venv" / ".installed").exists():
+    if not (folder / ".set-up").exists():
         print(f"setting up {name} in {folder.relative_to(ROOT)} (some minutes)", file=sys.stderr)
         shutil.rmtree(folder, ignore_errors=True)
         git("clone", "--quiet", "--no-checkout", str(ROOT), str(folder))
         git("-C", str(folder), "checkout", "--quiet", name)
-        subprocess.run(["make", "setup"], cwd=folder, check=True, stdout=subprocess.DEVNULL)
+        # Until 0.3, every build was optimized.
+        target = (
+            "setup-optimized" if "setup-optimized" in (folder / "Makefile").read_text() else "setup"
+        )
+        subprocess.run(["make", target], cwd=folder, check=True, stdout=subprocess.DEVNULL)
+        (folder / ".set-up").touch()
     return folder / ".venv" / "bin" / "contextstore"
 
 

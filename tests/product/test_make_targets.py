@@ -1,7 +1,7 @@
 """Each make target that README names works in a new clone, with only its own set-up.
 
-`make test` is the exception: `.ci/run` begins with it. The others are tested only by
-`.ci/run install`.
+`.ci/run` begins with `make test`, and `test_readme.py` has `make image`. The others are tested only
+by `.ci/run install`.
 """
 
 import os
@@ -51,7 +51,7 @@ def make(clone: Path, *words: str) -> str:
 def test_every_target_of_readme_has_a_test() -> None:
     named = re.findall(r"(?:^|`)make ([a-z]+)", (ROOT / "README.md").read_text("utf-8"), re.M)
     tested = [name.split("_")[2] for name in globals() if name.startswith("test_make_")]
-    assert {"run", "test"} <= set(named) <= {"test", *tested}
+    assert {"run", "test"} <= set(named) <= {"test", "image", *tested}
 
 
 @pytest.mark.slow

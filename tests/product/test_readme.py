@@ -4,7 +4,9 @@
 commands for Kubernetes.
 """
 
+import os
 import re
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -43,7 +45,7 @@ def stored_texts(app: dict[str, str]) -> list[str]:
 def test_readme_has_only_the_blocks_that_are_tested() -> None:
     assert re.findall(r"^```\w+\n(\w+(?: \w+)?)", README, re.MULTILINE) == [
         *("make run", "curl", "import", "from contextstore"),
-        *("make chat", "make kube", "from context_windows"),
+        *("make chat", "make kube", "make image", "from context_windows"),
     ]
 
 
@@ -76,6 +78,22 @@ def test_the_chat_in_python_stores_a_turn(app: dict[str, str]) -> None:
     PYTHON_SDKS.install()
     PYTHON_SDKS.run("-c", block_with("Store", PAGE, "python"), environment=app)
     assert stored_texts(app) == [QUESTION, ANSWER]
+
+
+def test_the_image_is_built_for_the_platform_pushed_and_installed(tmp_path: Path) -> None:
+    """No Docker runs here, so it only prints its arguments. Helm renders what it would install."""
+    (tmp_path / "docker").write_text('#!/bin/sh\necho docker "$@"\n')
+    (tmp_path / "docker").chmod(0o755)
+    script = block_with("make image", PAGE, "sh").replace("helm install", "helm template")
+    environment = clean_environment(PATH=f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
+    if not shutil.which("helm"):
+        skip_outside_ci("helm is not installed; `make test` installs it")
+
+    output = run(script, ROOT, environment)
+
+    [image] = re.findall(r"^docker build --platform linux/amd64 .*--tag (\S+) \.$", output, re.M)
+    assert f"docker push {image}\n" in output
+    assert re.search(rf'image: "?{re.escape(image)}', output)
 
 
 def test_the_library_prints_what_its_comment_says(capsys: pytest.CaptureFixture[str]) -> None:
