@@ -5,11 +5,13 @@ import gc
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
+from pathlib import Path
 from typing import Any
 
 import pytest
 import uvloop
 
+from support.machine.cpu_times import CpuTimes
 from support.machine.examples import configure_examples
 from support.machine.loops import Run
 from support.machine.temporary_files import keep_temporary_files_in_memory
@@ -22,11 +24,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--in-memory", action="store_true", help="keep temporary files in /dev/shm, if it has room"
     )
+    parser.addoption("--cpu-times", type=Path, help="write each test's CPU time to this file")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("in_memory"):
         keep_temporary_files_in_memory()
+    if path := config.getoption("cpu_times"):
+        config.pluginmanager.register(CpuTimes(path))
+    gc.disable()  # Until the tests are collected, nearly all that is made stays.
     configure_examples(has_seed=config.getoption("hypothesis_seed") is not None)
 
 
@@ -55,6 +61,7 @@ def pytest_collection_finish() -> None:
     """Keep the garbage collector away from modules and collected tests, which live to the end."""
     gc.freeze()
     gc.set_threshold(20_000)
+    gc.enable()
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -11,7 +11,7 @@ import httpx
 
 from support.gateway.model_server import KEY, Json
 from support.machine.waiting import wait_until
-from support.nodes.processes import COMMAND, RunningNode, running_process
+from support.nodes.processes import RunningNode, running_command
 
 
 @dataclass
@@ -71,10 +71,11 @@ def running_gateway(
     key: str = "any",
     authority: str = "",
     upstream_key: str = KEY,
+    fresh: bool = False,
 ) -> Iterator[Gateway]:
-    """On a free port. Its calls have this key."""
+    """On a free port. Its calls have this key. `fresh`: in a new interpreter, as for measuring
+    its memory."""
     words = [
-        *COMMAND,
         "gateway",
         "--port",
         "0",
@@ -83,9 +84,8 @@ def running_gateway(
         upstream,
         *options,
     ]
-    with running_process(
-        words, ready=False, UPSTREAM_API_KEY=upstream_key, CONTEXTSTORE_CA_CERT=authority
-    ) as running:
+    variables = {"UPSTREAM_API_KEY": upstream_key, "CONTEXTSTORE_CA_CERT": authority}
+    with running_command(words, ready=False, fresh=fresh, **variables) as running:
         url, headers = announced_url(running), {"Authorization": f"Bearer {key}"}
         with httpx.Client(base_url=url, headers=headers, timeout=120, trust_env=False) as http:
             yield Gateway(url, running, http)

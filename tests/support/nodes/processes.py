@@ -137,6 +137,15 @@ def running_node(
     False, and is killed at the end if it still runs. `fresh`: in a new interpreter, so that it
     looks to other programs like any node."""
     words = [command, "--host", "127.0.0.1", "--port", "0", "--data-dir", str(data_dir), *arguments]
+    with running_command(words, ready=ready, fresh=fresh, **environment) as node:
+        yield node
+
+
+@contextmanager
+def running_command(
+    words: Sequence[str], *, ready: bool = True, fresh: bool = False, **environment: str
+) -> Iterator[RunningNode]:
+    """As `running_node`, for any `contextstore WORDS` that keeps running."""
     if fresh:
         with running_process([*COMMAND, *words], ready=ready, cwd=None, **environment) as node:
             yield node
