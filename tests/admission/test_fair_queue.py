@@ -100,6 +100,7 @@ def steady(client: str, rate: float, step_s: float, steps: int = 1) -> list[Requ
     return [Request(times.uniform(0, 6), client, step_s, steps) for _ in range(round(6 * rate))]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("step_s", "steps"), [(0.002, 1), (0.001, 20), (0.02, 1)])
 def test_at_three_times_the_capacity_the_excess_is_refused_and_a_light_client_hardly_waits(
     step_s: float, steps: int
@@ -115,6 +116,7 @@ def test_at_three_times_the_capacity_the_excess_is_refused_and_a_light_client_ha
     assert max(loop.latencies["heavy"][-20:]) < LIMITS.queue_wait_s
 
 
+@pytest.mark.slow
 def test_clients_that_all_ask_for_too_much_get_equal_time_whatever_their_requests_cost() -> None:
     loads = (
         steady("small", 1000, 0.001) + steady("large", 200, 0.02) + steady("long", 30, 0.001, 50)

@@ -72,6 +72,7 @@ class UnreliableArchive:
         raise AssertionError("nothing to erase")
 
 
+@pytest.mark.slow
 def test_an_unexpected_error_only_delays_the_archive() -> None:
     async def check() -> None:
         archive, shards = UnreliableArchive(), ShardDirectory(1)

@@ -249,6 +249,7 @@ def test_a_stream_has_all_trimmed_messages_also_if_a_patch_has_made_one_smaller(
     run(check())
 
 
+@pytest.mark.slow
 def test_a_missing_message_is_an_error_never_a_shorter_history(dsn: str, tmp_path: Path) -> None:
     async def check() -> None:
         async with archived_node(tmp_path, dsn, tail_keep=5, cache_bytes=0) as node:
@@ -263,6 +264,7 @@ def test_a_missing_message_is_an_error_never_a_shorter_history(dsn: str, tmp_pat
     run(check())
 
 
+@pytest.mark.slow
 def test_a_node_without_archive_settings_names_them(dsn: str, tmp_path: Path) -> None:
     async def check() -> None:
         async with archived_node(tmp_path, dsn, tail_keep=5) as node:
@@ -277,6 +279,7 @@ def test_a_node_without_archive_settings_names_them(dsn: str, tmp_path: Path) ->
     run(check())
 
 
+@pytest.mark.slow
 def test_archived_messages_are_cached_until_a_purge(dsn: str, tmp_path: Path) -> None:
     async def check() -> None:
         async with archived_node(tmp_path, dsn, tail_keep=5) as node:
@@ -296,6 +299,7 @@ def test_archived_messages_are_cached_until_a_purge(dsn: str, tmp_path: Path) ->
     run(check())
 
 
+@pytest.mark.slow
 def test_a_lower_limit_trims_messages_that_were_archived_before(dsn: str, tmp_path: Path) -> None:
     async def check() -> None:
         async with archived_node(tmp_path, dsn, tail_keep=None) as node:
@@ -363,6 +367,7 @@ def test_clients_learn_which_messages_cannot_be_read(own: PostgresServer, tmp_pa
         assert history(node, "talk")[:20] == whole
 
 
+@pytest.mark.slow
 def test_a_shard_that_leaves_the_node_during_a_read_is_unavailable(
     dsn: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -387,6 +392,7 @@ def test_a_shard_that_leaves_the_node_during_a_read_is_unavailable(
     run(check())
 
 
+@pytest.mark.slow
 def test_h6_a_branch_returns_from_the_archive(dsn: str, tmp_path: Path) -> None:
     async def check() -> None:
         async with archived_node(tmp_path, dsn, tail_keep=5) as node:

@@ -34,6 +34,7 @@ async def filled(node: ArchivedNode, count: int = 30) -> None:
     await node.life.flush_all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "damage",
     [
@@ -78,6 +79,7 @@ def test_s1_a_damaged_row_is_refused_and_stops_no_shard(
     run(check())
 
 
+@pytest.mark.slow
 def test_h1_an_archived_message_never_replaces_a_different_acknowledged_one(
     dsn: str, tmp_path: Path
 ) -> None:
@@ -119,6 +121,7 @@ def test_h1_an_archived_message_never_replaces_a_different_acknowledged_one(
     run(check())
 
 
+@pytest.mark.slow
 def test_a_leader_that_stays_fenced_off_reports_it(dsn: str, tmp_path: Path) -> None:
     async def check() -> None:
         async with archived_node(tmp_path, dsn, tail_keep=None) as node:
@@ -133,6 +136,7 @@ def test_a_leader_that_stays_fenced_off_reports_it(dsn: str, tmp_path: Path) -> 
     run(check())
 
 
+@pytest.mark.slow
 def test_commits_always_wait_for_the_disk(dsn: str) -> None:
     async def check() -> None:
         name = dsn.rpartition("/")[2].partition("?")[0]
@@ -221,6 +225,7 @@ def test_one_of_many_reads_connects_and_the_number_that_waits_is_limited(
     in_time(check)
 
 
+@pytest.mark.slow
 def test_a_context_purged_during_a_read_of_the_archive_is_not_found(
     dsn: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -245,7 +250,7 @@ def test_a_context_purged_during_a_read_of_the_archive_is_not_found(
     run(check())
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["pin", "rebuild", "stream", "export"])
 def test_no_data_of_a_purged_context_reaches_the_next_with_its_id(
     dsn: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str

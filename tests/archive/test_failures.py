@@ -251,6 +251,7 @@ def other_role(own: PostgresServer, password: str = "one of its own") -> str:
     )
 
 
+@pytest.mark.slow
 def test_a_changed_password_needs_no_restart(own: PostgresServer, tmp_path: Path) -> None:
     file = tmp_path / "uri"
     file.write_text(other_role(own))

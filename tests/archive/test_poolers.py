@@ -116,6 +116,7 @@ def test_an_archive_is_verified_and_restored_through_a_pooler(
     assert asyncio.run(kept_by_sessions(pooled)) == set()
 
 
+@pytest.mark.slow
 def test_postgres_ends_slow_and_silent_transactions_behind_a_pooler_too(pooled: str) -> None:
     async def check() -> None:
         hasty = Postgres(lambda: PostgresOptions(pooled, command_timeout_s=7.0))

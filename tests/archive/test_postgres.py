@@ -42,6 +42,7 @@ def watched(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return ways
 
 
+@pytest.mark.slow
 def test_a_message_written_twice_is_stored_once_byte_for_byte(dsn: str) -> None:
     async def check(postgres: Postgres) -> None:
         first, second = message(1, '  spaces \t and "quotes" 🙂 '), message(2)
@@ -72,6 +73,7 @@ def test_a_message_written_twice_is_stored_once_byte_for_byte(dsn: str) -> None:
     run(dsn, check)
 
 
+@pytest.mark.slow
 def test_after_a_good_batch_the_next_one_is_expected_to_be_new(
     dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -97,6 +99,7 @@ def test_after_a_good_batch_the_next_one_is_expected_to_be_new(
     run(dsn, check)
 
 
+@pytest.mark.slow
 def test_rows_that_were_expected_to_be_new_but_exist_are_left_unchanged(
     dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -131,6 +134,7 @@ def test_rows_that_were_expected_to_be_new_but_exist_are_left_unchanged(
     run(dsn, check)
 
 
+@pytest.mark.slow
 def test_a_batch_in_one_statement_writes_the_same_rows_as_steps_do(
     dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -252,6 +256,7 @@ def test_text_that_jsonb_cannot_store_is_kept_in_raw_only(dsn: str) -> None:
     run(dsn, check)
 
 
+@pytest.mark.slow
 def test_a_replaced_leader_cannot_write_or_erase(dsn: str) -> None:
     async def check(postgres: Postgres) -> None:
         await postgres.write(0, 5, [message(1)], [mark("talk", 7, 1)])
@@ -281,6 +286,7 @@ def test_an_open_transaction_of_an_old_leader_cannot_commit_after_a_newer_one(ds
     run(dsn, check)
 
 
+@pytest.mark.slow
 def test_a_batch_in_one_statement_is_fenced_and_checked_like_steps(
     dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -326,6 +332,7 @@ def test_a_batch_in_one_statement_is_fenced_and_checked_like_steps(
     run(dsn, check)
 
 
+@pytest.mark.slow
 def test_an_abandoned_batch_cannot_write_after_a_later_erasure(dsn: str) -> None:
     """Postgres runs the statement only after its context was erased."""
 
@@ -367,6 +374,7 @@ def test_an_abandoned_batch_cannot_write_after_a_later_erasure(dsn: str) -> None
     run(dsn, check)
 
 
+@pytest.mark.slow
 def test_a_large_batch_is_written_in_parts_and_in_one_statement_if_new(
     dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,6 +25,7 @@ from support.machine.tcp_proxy import tcp_proxy
 from support.machine.waiting import until
 
 
+@pytest.mark.slow
 def test_nodes_that_start_together_create_the_schema_once(dsn: str) -> None:
     async def check(_postgres: Postgres) -> None:
         others = [archive(dsn, "another") for _ in range(4)]
@@ -39,6 +40,7 @@ def test_nodes_that_start_together_create_the_schema_once(dsn: str) -> None:
     run(dsn, check)
 
 
+@pytest.mark.slow
 def test_an_older_schema_is_migrated_once_and_keeps_its_rows(
     dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -54,6 +56,7 @@ def test_an_older_schema_is_migrated_once_and_keeps_its_rows(
     run(dsn, check)
 
 
+@pytest.mark.slow
 def test_postgres_keeps_no_statistics_about_the_texts_of_messages(dsn: str) -> None:
     async def check(_postgres: Postgres) -> None:
         without = await query(
@@ -79,6 +82,7 @@ def test_a_newer_schema_and_that_of_another_cluster_are_left_unchanged(dsn: str)
     run(dsn, check)
 
 
+@pytest.mark.slow
 def test_each_error_has_a_cause_and_no_message_contains_the_password(dsn: str) -> None:
     async def check(postgres: Postgres) -> None:
         async def cause(uri: str) -> str:
@@ -166,6 +170,7 @@ def test_a_missing_file_of_the_uri_is_named_as_the_reason(dsn: str) -> None:
     asyncio.run(check())
 
 
+@pytest.mark.slow
 def test_a_server_that_does_not_respond_is_abandoned_in_time(
     server: PostgresServer, dsn: str
 ) -> None:
@@ -196,6 +201,7 @@ def test_a_server_that_does_not_respond_is_abandoned_in_time(
     run(dsn, check)
 
 
+@pytest.mark.slow
 def test_the_lock_of_a_vanished_leader_is_released(server: PostgresServer, dsn: str) -> None:
     """Its machine lost power during a transaction, so the server sees no end of the connection."""
 
@@ -221,6 +227,7 @@ def test_the_lock_of_a_vanished_leader_is_released(server: PostgresServer, dsn: 
     run(dsn, check)
 
 
+@pytest.mark.slow
 def test_postgres_ends_statements_after_the_clients_timeout(dsn: str) -> None:
     async def check(_: Postgres) -> None:
         hasty = Postgres(lambda: PostgresOptions(dsn, command_timeout_s=7.0))

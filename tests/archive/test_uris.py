@@ -152,6 +152,7 @@ def test_a_file_with_a_uri_may_have_a_bom_and_line_ends_but_must_be_utf_8(tmp_pa
         read_file(tmp_path / "missing")
 
 
+@pytest.mark.slow
 def test_a_database_that_cannot_store_every_text_is_refused(server: PostgresServer) -> None:
     async def check() -> None:
         connection = await asyncpg.connect(server.dsn)

@@ -72,6 +72,7 @@ async def serving(folder: Path, dsn: str) -> AsyncIterator[tuple[Served, Any]]:
         yield Served(node.life, api, node.life.clock), node.archived
 
 
+@pytest.mark.slow
 async def test_the_queries_of_the_manual_count_each_turn_once(dsn: str, tmp_path: Path) -> None:
     usage = {"input_tokens": 100, "output_tokens": 10, "model": "m"}
     async with serving(tmp_path, dsn) as (one, archived):
@@ -111,6 +112,7 @@ async def test_the_queries_of_the_manual_count_each_turn_once(dsn: str, tmp_path
     assert calls == [('{"id": 7}', ERROR)] * 3
 
 
+@pytest.mark.slow
 async def test_hosted_tools_and_text_that_jsonb_refuses_are_there(dsn: str, tmp_path: Path) -> None:
     async with serving(tmp_path, dsn) as (one, archived):
         parts = [*HOSTED, {"type": "text", "text": "a\0\0\\u0000"}]

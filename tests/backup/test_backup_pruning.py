@@ -300,6 +300,7 @@ async def test_verify_names_each_damaged_object_and_the_next_backup_replaces_it(
     assert intact in last.objects()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("damage", ["missing", "cut", "marks", "policies"])
 async def test_a_backup_notices_damage_of_its_base_without_verify(
     node: NodeLife, damage: str
@@ -338,6 +339,7 @@ async def test_an_unreadable_manifest_is_refused_and_keeps_all_objects(node: Nod
     await check_backup(destination, await find_backup(destination, None))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("retention", "old_goes_on", "kept"),
     [

@@ -127,6 +127,7 @@ def test_the_newest_replica_counts_also_with_entries_that_are_not_committed(tmp_
     run(check())
 
 
+@pytest.mark.slow
 def test_a_shard_without_a_replica_is_named_and_the_others_are_restored(tmp_path: Path) -> None:
     async def check() -> None:
         old = await life(tmp_path / "old", shards=4).start()
@@ -194,6 +195,7 @@ async def test_h8_an_archive_that_is_behind_brings_back_no_erased_message(tmp_pa
     assert [len(body["parts"]) for body in bodies] == [0, 0, 1]
 
 
+@pytest.mark.slow
 def test_h7_a_damaged_message_gets_a_placeholder_and_forks_are_whole(
     tmp_path: Path,
 ) -> None:
@@ -224,6 +226,7 @@ def test_h7_a_damaged_message_gets_a_placeholder_and_forks_are_whole(
     run(check())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_damaged", [False, True])
 async def test_h1_writes_that_read_old_messages_survive_a_replay_without_trims(
     tmp_path: Path, is_damaged: bool
@@ -288,6 +291,7 @@ async def test_h8_the_log_completes_a_fork_of_a_repaired_state_and_erases_its_me
     await new.stop()
 
 
+@pytest.mark.slow
 async def test_a_lost_file_becomes_a_note_and_its_contexts_stay_readable(tmp_path: Path) -> None:
     lost, kept = (png(8, 8, padding=100_000 + number) for number in range(2))
     lost_part, kept_part = (

@@ -98,6 +98,7 @@ def test_b3_a_restored_node_equals_its_origin_and_goes_on_alike(tmp_path: Path, 
     run(check())
 
 
+@pytest.mark.slow
 def test_b3_no_client_is_served_until_the_restore_is_complete(tmp_path: Path) -> None:
     async def check() -> None:
         async with pair(tmp_path, new=1) as both:
@@ -128,6 +129,7 @@ def test_b3_no_client_is_served_until_the_restore_is_complete(tmp_path: Path) ->
     run(check())
 
 
+@pytest.mark.slow
 def test_b3_a_cancelled_restore_leaves_nothing_and_erases_nothing_of_the_next(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -38,6 +38,7 @@ def test_s5_a_rejected_key_ends_the_command() -> None:
         find_after(problem(401, "unauthenticated"))
 
 
+@pytest.mark.slow
 def test_only_a_missing_context_is_taken_for_one() -> None:
     assert find_after(problem(404, "context_not_found")) is None
     with pytest.raises(WorkFailed, match="404 route_not_found"):

@@ -95,6 +95,7 @@ def test_import_keeps_all_messages_in_order(node: RunningNode, tmp_path: Path) -
     assert get(node, "/v1/contexts/chat-000")["token_budget"] == 3000
 
 
+@pytest.mark.slow
 def test_h4_a_second_import_writes_nothing(node: RunningNode, tmp_path: Path) -> None:
     """H4."""
     file = write_lines(tmp_path / "chats.jsonl", [conversation(number) for number in range(10)])

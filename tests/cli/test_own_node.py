@@ -67,6 +67,7 @@ def environment(node: RunningNode, folder: Path, secret: str = "secret") -> dict
     }
 
 
+@pytest.mark.slow
 def test_the_cluster_secret_allows_every_command_on_the_nodes_machine(
     node: RunningNode, folder: Path
 ) -> None:

@@ -85,6 +85,7 @@ def node(tmp_path: Path) -> Iterator[RunningNode]:
         yield running
 
 
+@pytest.mark.slow
 @pytest.mark.full
 @pytest.mark.parametrize(
     "commands",
@@ -126,6 +127,7 @@ def test_a_table_comes_in_and_goes_out_equal_with_its_times(
         assert window["messages"] and IP not in json.dumps(window)
 
 
+@pytest.mark.slow
 def test_times_that_go_backwards_are_refused_unless_asked(node: RunningNode) -> None:
     rows = b"chat_id,role,content,created_at\na,bot,Hello,2024-05-02\na,user,Hi,2024-05-01\n"
     command = ["import", "-", "--url", node.url]
@@ -137,6 +139,7 @@ def test_times_that_go_backwards_are_refused_unless_asked(node: RunningNode) -> 
     assert send(f"{node.url}/v1/contexts/a")["created_at"].startswith("2024-05")
 
 
+@pytest.mark.slow
 def test_a_second_import_keeps_the_metadata_that_an_app_has_added(node: RunningNode) -> None:
     rows = b"chat_id,user_id,role,content\na,42,user,Hi\n"
     command, url = ["import", "-", "--url", node.url], f"{node.url}/v1/contexts/a"

@@ -298,6 +298,7 @@ def test_a_node_that_was_not_heard_for_long_is_probed_again() -> None:
     assert (played.asked(8), played.asked()) == (["service"], ["b"])
 
 
+@pytest.mark.slow
 def test_a_client_that_reaches_no_node_rarely_tries_again() -> None:
     played = Played()
     played.members, played.hosts = list("abcdefghi"), {"service": "a"}

@@ -63,6 +63,7 @@ def test_an_earlier_message_that_grew_comes_once_and_the_cursor_stays() -> None:
     assert seqs(following, switch + event("message", seq=1, revision=2) + second) == [1, 2]
 
 
+@pytest.mark.slow
 def test_an_answer_grows_behind_the_next_question(chat: Context) -> None:
     answer = {"id": "a", "role": "assistant", "content": "It", "open": True}
     chat.append(answer)

@@ -35,6 +35,7 @@ def test_the_library_has_the_same_definitions(format: str) -> None:
     assert HistoryTools.definitions(format) == history_tools(format)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "given"),
     [
@@ -52,6 +53,7 @@ def test_the_library_gives_the_same_result(filled: Context, name: str, given: An
     assert HistoryTools(START).call(name, given) == filled.run_history_tool(name, given)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("format", ["openai", "parts"])
 def test_the_library_gives_the_same_hints(node: RunningNode, format: Any) -> None:
     history = [

@@ -37,6 +37,7 @@ async def main(chat: Context, other: AsyncContext, turn: Turn) -> None:
 """
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("format", TYPES)
 def test_a_request_has_the_keys_of_its_type(store: Store, format: str) -> None:
     tools = [{"name": "track", "input_schema": {"type": "object"}}]

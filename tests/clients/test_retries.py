@@ -103,6 +103,7 @@ def test_a_call_that_waits_says_so(caplog: pytest.LogCaptureFixture) -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_write_whose_response_is_lost_takes_effect_once(node: RunningNode) -> None:
     with (
         tcp_proxy(int(node.url.rpartition(":")[2])) as wire,

@@ -52,6 +52,7 @@ def test_w12_a_window_grows_back_after_a_smaller_model_has_read_it(workers: list
     assert large.token_budget == 204_000 and large.messages == [QUESTION, ANSWER] * 60
 
 
+@pytest.mark.slow
 def test_w12_two_workers_each_get_their_own_settings(workers: list[Store]) -> None:
     id = next(IDS)
     workers[0].context(id, **ENGLISH).append([QUESTION, ANSWER] * 20)
@@ -70,6 +71,7 @@ def test_w12_two_workers_each_get_their_own_settings(workers: list[Store]) -> No
     assert workers[0].context(id).info().last_seq == 64
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("settings", [ENGLISH, GERMAN])
 def test_a_step_with_unchanged_settings_is_one_request_without_the_tools(
     urls: list[str], workers: list[Store], settings: dict[str, object]

@@ -205,6 +205,7 @@ def texts(chat: Context) -> list[str]:
     return [each["content"] for each in chat.window("openai").messages]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["m1", 1, "a1", 4])
 def test_an_answer_is_regenerated_by_its_name_or_that_of_its_question(
     chat: Context, name: int | str
@@ -384,6 +385,7 @@ def test_with_threads_followers_get_live_text_and_a_stop_ends_the_block(chat: Co
     assert texts(chat)[1] == shown
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("streams", [False, True])
 @pytest.mark.parametrize("how", ["edit", "regenerate", "purge"])
 def test_a_slow_model_does_not_undo_what_has_replaced_its_turn(

@@ -15,6 +15,7 @@ from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, un
 from support.nodes.in_process import SHARDS, NodeLife, run
 
 
+@pytest.mark.slow
 def test_h5_every_node_shows_a_write_that_another_node_acknowledged(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)
@@ -86,6 +87,7 @@ def test_h5_a_read_waits_until_its_read_index_is_applied(tmp_path: Path) -> None
     run(check())
 
 
+@pytest.mark.slow
 def test_a_policy_is_in_force_on_every_leader_when_its_change_returns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -23,6 +23,7 @@ from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, un
 from support.nodes.in_process import SHARDS, life, run
 
 
+@pytest.mark.slow
 def test_w5_replicas_agree_after_any_entry_under_load(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)
@@ -79,6 +80,7 @@ def test_w5_a_comparison_finds_the_node_with_one_wrong_byte(tmp_path: Path) -> N
     run(check())
 
 
+@pytest.mark.slow
 def test_a_comparison_with_a_dead_node_compares_the_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -96,6 +98,7 @@ def test_a_comparison_with_a_dead_node_compares_the_others(
     run(check())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("step", "advice"), [(1, "newer version"), (-2, "older version")])
 def test_w5_an_entry_of_another_revision_of_compaction_is_not_applied(
     tmp_path: Path, step: int, advice: str
@@ -117,6 +120,7 @@ def test_w5_an_entry_of_another_revision_of_compaction_is_not_applied(
     run(check())
 
 
+@pytest.mark.slow
 def test_a_command_of_a_newer_version_stops_only_its_shard(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -162,6 +166,7 @@ def test_s4_an_older_version_refuses_the_data_of_a_newer_one(tmp_path: Path) -> 
     run(check())
 
 
+@pytest.mark.slow
 def test_s4_a_downgraded_node_exits_if_the_feature_level_was_raised(tmp_path: Path) -> None:
     """The node was down when the others finished the upgrade, so its disk has the old level."""
 

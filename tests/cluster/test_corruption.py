@@ -58,7 +58,7 @@ async def check_repaired(cluster: TestCluster, texts: list[str]) -> None:
     assert [name for name in files if "snapshot" not in Path(name).name] == []
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 2], ids=["the leader", "two of three"])
 def test_h7_a_scrub_finds_a_wrong_bit_and_the_cluster_repairs_it(
     count: int, tmp_path: Path
@@ -100,6 +100,7 @@ async def _done(step: Awaitable[None]) -> bool:
     return True
 
 
+@pytest.mark.slow
 def test_h7_a_node_whose_log_has_lost_entries_does_not_vote(tmp_path: Path) -> None:
     """With the node that missed them, it would be a majority that gives their seqs out again."""
 

@@ -88,6 +88,7 @@ def test_the_admin_api_of_a_node_without_connections_is_unavailable(tmp_path: Pa
     run(check())
 
 
+@pytest.mark.slow
 def test_a_forwarded_write_is_unknown_after_an_error_and_refused_by_a_busy_leader(
     tmp_path: Path,
 ) -> None:
@@ -118,6 +119,7 @@ def test_a_forwarded_write_is_unknown_after_an_error_and_refused_by_a_busy_leade
     run(check())
 
 
+@pytest.mark.slow
 def test_a_leader_admits_forwarded_calls_as_requests_of_their_client(tmp_path: Path) -> None:
     async def check() -> None:
         limits = HttpLimits(admission=AdmissionLimits(queue_wait_s=0.01))
@@ -142,6 +144,7 @@ def test_a_leader_admits_forwarded_calls_as_requests_of_their_client(tmp_path: P
     run(check())
 
 
+@pytest.mark.slow
 def test_a_policy_is_stored_once_even_if_a_shard_refuses_its_copy(tmp_path: Path) -> None:
     """A new leader of the shard copies the policy later. After any other error the outcome is
     unknown, as the policy itself is stored."""

@@ -22,6 +22,7 @@ from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, un
 from support.nodes.in_process import SHARDS, NodeLife, run
 
 
+@pytest.mark.slow
 def test_s3_the_death_of_any_node_costs_no_data_and_no_availability(tmp_path: Path) -> None:
     """S3, H1: each node in turn is killed under load and started again."""
 
@@ -100,6 +101,7 @@ def test_after_a_lost_quorum_reads_and_writes_are_refused(tmp_path: Path) -> Non
     run(check())
 
 
+@pytest.mark.slow
 def test_a_node_that_is_far_behind_catches_up_by_snapshot(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)
@@ -182,6 +184,7 @@ def test_s2_entries_kept_for_followers_never_fill_the_log(tmp_path: Path) -> Non
     run(check())
 
 
+@pytest.mark.slow
 def test_a_member_recovers_from_a_full_disk_and_reconnects(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path, retry_full_disk_s=0.05).start(3)

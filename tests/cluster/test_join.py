@@ -146,6 +146,7 @@ def test_a_removed_node_exits_and_joins_with_a_new_store_if_allowed(tmp_path: Pa
     run(check())
 
 
+@pytest.mark.slow
 def test_a_running_node_that_may_renew_exits_when_it_is_removed(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(1)
@@ -166,6 +167,7 @@ def test_a_running_node_that_may_renew_exits_when_it_is_removed(tmp_path: Path) 
     run(check())
 
 
+@pytest.mark.slow
 def test_every_node_reports_its_policies(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)

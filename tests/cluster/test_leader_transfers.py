@@ -129,6 +129,7 @@ async def write_and_hand_over(
     await cluster.stop()
 
 
+@pytest.mark.slow
 def test_p4_pending_writes_succeed_after_a_leader_transfer(tmp_path: Path) -> None:
     """The new leader has them in its log and commits them, so no client notices the transfer."""
 
@@ -154,6 +155,7 @@ def test_p4_pending_writes_succeed_when_their_node_stops(
     run(check())
 
 
+@pytest.mark.slow
 def test_p4_a_replica_that_becomes_the_only_member_keeps_ticking(tmp_path: Path) -> None:
     """The other replicas may be removed while this follower is stalled. It must tick to respond to
     pending writes and to start an election."""
@@ -318,6 +320,7 @@ def test_a_transfer_fails_if_the_leader_stops_before_it_ends(tmp_path: Path) -> 
     run(check())
 
 
+@pytest.mark.slow
 def test_a_transfer_times_out_without_ticks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

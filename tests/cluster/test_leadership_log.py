@@ -112,6 +112,7 @@ def has_line(caplog: pytest.LogCaptureFixture, pattern: str) -> bool:
     return any(re.match(pattern, record.getMessage()) for record in caplog.records)
 
 
+@pytest.mark.slow
 def test_a_stopping_node_logs_the_leaderships_that_it_hands_over(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -168,6 +169,7 @@ class Writers:
         await asyncio.gather(*self._tasks)
 
 
+@pytest.mark.slow
 def test_p4_a_leader_that_lost_its_quorum_logs_it_and_responds_to_all_writers(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -27,6 +27,7 @@ def keeps_members(node: NodeLife) -> bool:
     return node.node.store.log is not None and bool(node.node.store.log.notes.nodes)
 
 
+@pytest.mark.slow
 def test_a_single_node_grows_into_a_cluster_for_ever(tmp_path: Path) -> None:
     """Afterwards its data directory cannot be served without the cluster."""
 
@@ -61,6 +62,7 @@ def test_a_member_does_not_start_with_another_number_of_shards(tmp_path: Path) -
     run(check())
 
 
+@pytest.mark.slow
 def test_s3_a_restarted_node_without_the_system_group_still_knows_the_members(
     tmp_path: Path,
 ) -> None:

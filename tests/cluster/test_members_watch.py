@@ -73,6 +73,7 @@ def test_s3_dead_nodes_and_a_lost_volume_are_known_everywhere(tmp_path: Path) ->
     run(check())
 
 
+@pytest.mark.slow
 def test_an_interrupted_network_is_named_and_hides_no_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -15,6 +15,7 @@ from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, un
 from support.nodes.in_process import SHARDS, run
 
 
+@pytest.mark.slow
 def test_s4_a_shard_moves_under_load_and_leaves_no_files_behind(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)
@@ -67,6 +68,7 @@ def test_s4_a_shard_moves_under_load_and_leaves_no_files_behind(tmp_path: Path) 
     run(check())
 
 
+@pytest.mark.slow
 def test_steps_are_idempotent_and_harmful_ones_are_refused(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)
@@ -117,6 +119,7 @@ def test_a_replica_id_contains_the_number_of_its_node(tmp_path: Path) -> None:
     run(check())
 
 
+@pytest.mark.slow
 def test_a_new_leader_reports_members_only_after_an_entry_of_its_term(tmp_path: Path) -> None:
     """Its configuration may be seconds old. A replica that was added in that time would be dropped
     (found by a chaos run)."""
@@ -134,6 +137,7 @@ def test_a_new_leader_reports_members_only_after_an_entry_of_its_term(tmp_path: 
     run(check())
 
 
+@pytest.mark.slow
 def test_h1_a_blank_replica_is_kept_until_its_leader_adds_it(tmp_path: Path) -> None:
     """If the node dropped it too early, the learner could never catch up, and the shard's moves
     would wait for it for ever."""

@@ -76,6 +76,7 @@ def led_by(node: NodeLife) -> int:
     return sum(replica.group.is_leader for replica in node.replicas)
 
 
+@pytest.mark.slow
 def test_s3_a_slow_disk_moves_leaderships_unless_all_disks_are_slow(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -78,7 +78,7 @@ SUMMARIES = {
 }
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(("respond", "reason"), SUMMARIES.values(), ids=SUMMARIES)
 async def test_a_wrong_summary_changes_nothing_and_the_context_says_why(
     tmp_path: Path, respond: Responder, reason: str
@@ -166,6 +166,7 @@ async def test_a_redirect_is_not_followed(tmp_path: Path) -> None:
         assert other.asked == []
 
 
+@pytest.mark.slow
 async def test_an_endpoint_that_changes_its_mind_is_used_again(tmp_path: Path) -> None:
     async with endpoint(json_responder({}, 503)) as model, compacting_node(tmp_path) as node:
         await node.policy("summarize", {"endpoint": model.url, "model": "m"})
@@ -219,6 +220,7 @@ async def test_a_wrong_key_does_not_pause_others_with_the_same_endpoint(
         await node.summarised("d")
 
 
+@pytest.mark.slow
 async def test_a_second_response_on_the_connection_is_ignored(tmp_path: Path) -> None:
     body = b'{"replacement":[{"role":"user","content":"%s"}]}'
     first, second = (
@@ -247,6 +249,7 @@ async def test_a_second_response_on_the_connection_is_ignored(tmp_path: Path) ->
         assert texts == {"one"}
 
 
+@pytest.mark.slow
 async def test_appends_and_rewrites_during_a_run_are_kept(tmp_path: Path) -> None:
     """W6: what came later stays, and a rewrite by hand wins."""
     go = asyncio.Event()

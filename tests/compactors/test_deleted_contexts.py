@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
 from aiohttp import web
 
 from support.compactors.compacting_node import CompactingNode, compacting_node
@@ -33,6 +34,7 @@ async def slow_summaries(
         yield node, go
 
 
+@pytest.mark.slow
 async def test_a_summary_of_a_purged_context_never_reaches_the_next_one_with_its_id(
     tmp_path: Path,
 ) -> None:
@@ -59,6 +61,7 @@ async def test_a_replacement_by_hand_is_for_one_incarnation_only(tmp_path: Path)
         assert (await node.api.call("POST", "/v1/contexts/c/compact", body)).status == 409
 
 
+@pytest.mark.slow
 async def test_deleted_contexts_say_nothing_about_the_endpoint(tmp_path: Path) -> None:
     async with slow_summaries(tmp_path, 6) as (node, go):
         for number in range(6):
@@ -70,6 +73,7 @@ async def test_deleted_contexts_say_nothing_about_the_endpoint(tmp_path: Path) -
         assert not compactors.paused_count() and not node.node.runs.errors()
 
 
+@pytest.mark.slow
 async def test_a_summary_is_written_again_without_an_erased_message(tmp_path: Path) -> None:
     go = asyncio.Event()
 

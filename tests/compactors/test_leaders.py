@@ -92,6 +92,7 @@ async def _true(value: bool) -> bool:
     return value
 
 
+@pytest.mark.slow
 def test_a_result_reaches_the_new_leader_after_a_transfer(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path, clock=now_ms).start(3)

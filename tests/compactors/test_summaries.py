@@ -56,6 +56,7 @@ async def test_a_model_summarises_the_oldest_turns(tmp_path: Path, keys_dir: Pat
         assert transcript.endswith("Do not go on with the conversation.")
 
 
+@pytest.mark.slow
 async def test_the_next_summary_contains_the_last_one(tmp_path: Path) -> None:
     async with (
         endpoint(json_responder(chat("The first summary."))) as model,
@@ -110,6 +111,7 @@ async def test_turns_that_leave_while_a_summary_is_written_get_into_a_later_one(
         assert all(len(str(asked.body)) < 4_000 for asked in model.asked)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("first", [chat("They", "length"), chat(" word" * 400)])
 async def test_after_a_summary_that_is_too_long_a_shorter_one_is_asked_for(
     tmp_path: Path, first: Any
@@ -231,6 +233,7 @@ async def test_a_model_that_refuses_max_tokens_gets_the_new_name(tmp_path: Path)
         assert node.compactors.health.failures == {}
 
 
+@pytest.mark.slow
 async def test_no_key_appears_in_logs_responses_or_files(
     tmp_path: Path, keys_dir: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -30,7 +30,7 @@ async def fill(node: CompactingNode, context_id: str, word: str) -> None:
     await node.talk(context_id, 3, words=120, word=word)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(("status", "chats"), [(400, 30), (413, 5), (422, 5)])
 async def test_refused_chats_back_off_alone(tmp_path: Path, status: int, chats: int) -> None:
     refusal = json_responder({"error": {"code": "content_policy"}}, status)
@@ -59,6 +59,7 @@ async def test_refused_chats_back_off_alone(tmp_path: Path, status: int, chats: 
         assert not node.node.runs.errors()
 
 
+@pytest.mark.slow
 async def test_a_refusal_ends_the_pause_after_an_outage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -77,6 +78,7 @@ async def test_a_refusal_ends_the_pause_after_an_outage(
         await until(lambda: not node.compactors.paused_count(), "the end of the pause")
 
 
+@pytest.mark.slow
 async def test_other_failures_pause_only_the_tenant_that_has_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -133,6 +135,7 @@ async def test_a_free_slot_goes_to_the_tenant_with_the_fewest_runs(
     assert [b" blue blue" in one.raw for one in model.asked] == [False] * runs + [True, False]
 
 
+@pytest.mark.slow
 async def test_a_new_key_ends_the_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "CIRCUIT_BACKOFF", Backoff(600, 600))
     monkeypatch.setattr(runner, "PAUSED_MS", 10)

@@ -23,6 +23,7 @@ WARNING = (
 )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("strategy", "config", "content", "reason"),
     [
@@ -48,6 +49,7 @@ async def test_a_policy_with_an_unusable_key_is_refused_unless_the_key_comes_lat
             assert (await operator.put_policy("p", body))["generation"] == 1
 
 
+@pytest.mark.slow
 async def test_each_window_has_a_warning_until_a_summary_succeeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -80,6 +82,7 @@ async def test_each_window_has_a_warning_until_a_summary_succeeds(
         assert "warnings" not in await node.window("c")
 
 
+@pytest.mark.slow
 async def test_the_windows_of_a_paused_policy_have_the_warning_without_a_call(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -103,6 +106,7 @@ async def test_the_windows_of_a_paused_policy_have_the_warning_without_a_call(
         assert "warnings" not in await node.window("later")
 
 
+@pytest.mark.slow
 async def test_a_window_warns_if_its_summary_waits_for_the_next_hour(tmp_path: Path) -> None:
     async with (
         endpoint(json_responder(chat("They talked."))) as model,

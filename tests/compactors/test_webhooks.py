@@ -77,6 +77,7 @@ async def test_a_webhook_gets_the_files_of_its_range(tmp_path: Path) -> None:
     assert first["parts"] == parts and "file_key" not in first
 
 
+@pytest.mark.slow
 async def test_a_deleted_policy_calls_nothing_and_windows_stay_in_their_budget(
     tmp_path: Path,
 ) -> None:
@@ -92,6 +93,7 @@ async def test_a_deleted_policy_calls_nothing_and_windows_stay_in_their_budget(
         await node.summarised("c")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("turns", "unseen_tokens"), [(16, 0), (10, 400)])
 async def test_waiting_contexts_are_found_after_a_restart(
     tmp_path: Path, turns: int, unseen_tokens: int

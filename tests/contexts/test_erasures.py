@@ -245,6 +245,7 @@ class Life:
         return "of " + "".join(re.findall(r"<\d+>", repr(bodies)))
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 def test_h8_no_row_has_an_erased_marker_after_random_lives() -> None:
     erased = 0

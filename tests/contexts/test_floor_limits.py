@@ -93,6 +93,7 @@ def test_s1_system_messages_above_the_limit_are_refused() -> None:
     assert isinstance(append(machine, 3, text("user", "still open"), rules=rules), Appended)
 
 
+@pytest.mark.slow
 def test_w1_bytes_limit_a_window_whose_messages_have_no_tokens() -> None:
     """A client's own token_count may be 0, but its text still takes memory and time."""
     machine = Machine()

@@ -176,6 +176,7 @@ def test_w1_the_list_gives_way_to_the_question() -> None:
     assert "shortened" not in window["messages"][-1]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("model", ["gpt-5", "claude-opus-4-5", "qwen3-32b"])
 def test_w1_the_list_costs_no_more_than_it_counts_also_after_a_recount(model: str) -> None:
     def check(chat: Chat) -> None:

@@ -128,6 +128,7 @@ class TestEdits:
 
 
 class TestConstants:
+    @pytest.mark.slow
     @pytest.mark.parametrize("tokenizer", ["o200k_base", "cl100k_base"])
     @pytest.mark.parametrize("call_id", CALL_IDS)
     def test_w1_a_placeholder_costs_no_more_than_its_constant(
@@ -151,6 +152,7 @@ class TestConstants:
         ]
         assert max(tokens.count_part(tokenizer, form) for form in forms) <= PLACEHOLDER_TOKENS
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("tokenizer", ["o200k_base", "cl100k_base"])
     @pytest.mark.parametrize("call_id", CALL_IDS)
     def test_w1_a_marker_costs_no_more_than_its_constant(

@@ -475,6 +475,7 @@ TestModelComparison.settings = settings(
 )
 
 
+@pytest.mark.slow
 def test_they_agree_when_a_context_outgrows_its_first_budget() -> None:
     """Few generated runs append this much before they change the configuration."""
     comparison = ModelComparison()

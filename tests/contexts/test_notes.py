@@ -135,6 +135,7 @@ def test_notes_and_identifiers_share_one_message_and_explain_names_both() -> Non
     }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("model", ["gpt-5", "claude-opus-4-5", "qwen3-32b"])
 def test_w1_notes_cost_no_more_than_they_count_also_after_a_recount(model: str) -> None:
     def check(chat: Chat) -> None:

@@ -80,6 +80,7 @@ FOLLOWED_UP = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", FOLLOWED_UP)
 def test_an_old_request_is_only_quoted_whatever_followed_it(kind: str) -> None:
     run = [user("Hi."), assistant("Hello."), *ASKED, *FOLLOWED_UP[kind], user("yes"), *steps(15)]
@@ -127,6 +128,7 @@ POLICIES: list[tuple[str, dict[str, Any]]] = [
 ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("strategy", "config"), POLICIES)
 def test_a_loaded_skill_stays_whole(strategy: str, config: dict[str, Any]) -> None:
     notes = [each for at in range(6) for each in skill(f"note {at}", 200, "note")]
@@ -160,6 +162,7 @@ def answer_in_steps(count: int, text: str) -> Json:
     return {"role": "assistant", "id": "m", "parts": parts}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [0, 5])
 def test_a_quoted_rule_stays_while_an_answer_grows_to_fill_the_window(count: int) -> None:
     earlier = user("Never push."), calls("a"), returns("a", words(700)), user("Fix the parser.")

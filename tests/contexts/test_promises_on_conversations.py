@@ -73,6 +73,7 @@ def test_w1_a_window_is_within_its_budget_or_says_why_not() -> None:
     check_each(check)
 
 
+@pytest.mark.slow
 def test_w2_a_call_and_its_result_stay_or_leave_together() -> None:
     def check(history: list[Message], window: Window) -> None:
         calls, results = links(window["messages"])
@@ -85,6 +86,7 @@ def test_w2_a_call_and_its_result_stay_or_leave_together() -> None:
     check_each(check)
 
 
+@pytest.mark.slow
 def test_w3_the_system_messages_at_the_beginning_never_leave() -> None:
     def check(history: list[Message], window: Window) -> None:
         prefix = []
@@ -97,6 +99,7 @@ def test_w3_the_system_messages_at_the_beginning_never_leave() -> None:
     check_each(check)
 
 
+@pytest.mark.slow
 def test_w4_a_window_that_is_not_rewritten_only_grows_at_its_end() -> None:
     grown = 0
     for talk, steps in replays():
@@ -121,6 +124,7 @@ def test_w5_a_conversation_gives_the_same_windows_whenever_a_node_forgets_or_res
             assert chat.window_bytes() == window, talk
 
 
+@pytest.mark.slow
 def test_w6_compaction_leaves_the_history_as_it_was() -> None:
     for talk, steps in replays():
         before: list[bytes] = []

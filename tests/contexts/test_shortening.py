@@ -341,6 +341,7 @@ def test_w5_a_shortened_window_is_the_same_in_every_way_to_get_it() -> None:
     assert not shortened(chat.window())
 
 
+@pytest.mark.slow
 def test_w1_a_recount_counts_the_cuts_again() -> None:
     chat = chat_of(8_000, says("user", 100), calls("a"), returns("a", "龘靐 ёжик " * 4_000))
     context = chat.context("c")

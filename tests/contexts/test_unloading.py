@@ -49,6 +49,7 @@ def _life(rng: Random) -> list[Step]:
     return [first._replace(context_id="c"), *steps]
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 def test_w5_two_machines_agree_although_one_folds_at_any_time() -> None:
     for seed in range(examples(120)):
@@ -66,6 +67,7 @@ def test_w5_two_machines_agree_although_one_folds_at_any_time() -> None:
         assert whole.dump() == folding.dump(), seed
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 def test_w4_the_sealed_items_only_grow_during_an_epoch() -> None:
     for seed in range(examples(120)):

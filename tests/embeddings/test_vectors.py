@@ -208,6 +208,7 @@ async def test_every_replica_gives_the_same_results(tmp_path: Path) -> None:
             await cluster.stop()
 
 
+@pytest.mark.slow
 async def test_recall_finds_by_meaning_and_says_when_the_model_is_late(tmp_path: Path) -> None:
     async def recall(node: Served, question: str) -> Any:
         message = {"message": {"role": "user", "content": question}}

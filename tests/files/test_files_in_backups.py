@@ -27,6 +27,7 @@ async def digests_in(destination: Destination, manifest: Manifest) -> set[bytes]
     return {chunk[0] async for part in parts for chunk in part.chunks}
 
 
+@pytest.mark.slow
 async def test_backups_add_only_new_files_and_restore_into_other_shards(
     node: NodeLife, tmp_path: Path
 ) -> None:

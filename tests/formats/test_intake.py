@@ -189,6 +189,7 @@ def test_claude_gets_the_newest_100_images_of_a_message(place: Any, format: str)
     assert json.dumps(made.body).count("left out]") == 10
 
 
+@pytest.mark.slow
 def test_w4_old_images_give_way_in_few_steps() -> None:
     said = album(42)
 

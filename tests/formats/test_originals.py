@@ -319,6 +319,7 @@ CONVERSATIONS: dict[str, tuple[str, str, list[Json]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CONVERSATIONS)
 @pytest.mark.parametrize("says_format", [True, False])
 def test_messages_go_back_as_they_came(name: str, says_format: bool) -> None:

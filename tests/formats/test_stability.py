@@ -73,6 +73,7 @@ def test_a_growing_window_gives_a_growing_request(
         before = written
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(conversations())
 def test_nothing_changes_before_an_answer_where_system_text_may_stand_behind_a_user(

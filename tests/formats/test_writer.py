@@ -267,7 +267,7 @@ def test_no_message_is_settled_beyond_the_callers_limit(format: str) -> None:
     assert begin(format).write(messages, finalize_max=4).finalized_messages == 4
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("format", ["openai", "anthropic", "gemini", "ai-sdk"])
 def test_a_writer_is_small_and_knows_its_size(format: str) -> None:
     pairs = [each for number in range(450) for each in STEPS["calls"](number)]

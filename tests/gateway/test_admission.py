@@ -277,6 +277,7 @@ async def test_cancelled_requests_return_their_room(monkeypatch: pytest.MonkeyPa
     await admit(gate, LARGE)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("sent_bytes", "length"),
     [(0, 1_100_000), (100_000, None), (1_000_000, 1_100_000)],
@@ -429,6 +430,7 @@ async def test_a_running_request_grows_while_there_is_room() -> None:
             hold(3 << 20)
 
 
+@pytest.mark.slow
 def test_huge_tools_get_413_in_both_fronts(gateway: Gateway, model: Model) -> None:
     tool = {"type": "function", "name": "huge", "description": "x" * (2 << 20)}
     for response in (gateway.post("Hi", tools=[tool]), gateway.chat([user("Hi")], tools=[tool])):

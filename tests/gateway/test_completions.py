@@ -136,6 +136,7 @@ def test_without_a_limit_the_model_gets_everything(alone: Gateway, plain: Model)
     assert (sent["messages"], sent["max_tokens"]) == (talk(140, 190), 32_000)
 
 
+@pytest.mark.slow
 def test_a_high_ceiling_is_lowered_to_what_is_left(gateway: Gateway, model: Model):
     gateway.chat(talk(12, 85), max_completion_tokens=32_000).raise_for_status()
     (sent,) = model.requests
@@ -143,6 +144,7 @@ def test_a_high_ceiling_is_lowered_to_what_is_left(gateway: Gateway, model: Mode
     assert 990 <= sent["max_completion_tokens"] < 1_500
 
 
+@pytest.mark.slow
 def test_an_agent_keeps_its_rules_and_its_task_and_the_cache(alone: Gateway, plain: Model):
     plain.limit, plain.usages = 4_000, []
     for steps in range(80):
@@ -154,6 +156,7 @@ def test_an_agent_keeps_its_rules_and_its_task_and_the_cache(alone: Gateway, pla
     assert cached > 0.75 * sum(each["prompt_tokens"] for each in plain.usages)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "refusal",
     [
@@ -173,6 +176,7 @@ def test_any_refusal_gets_a_second_try_whose_size_is_learned(
     assert whole == 122 and second < 0.6 * whole and later == second + 2
 
 
+@pytest.mark.slow
 def test_what_one_caller_or_chat_causes_does_not_shrink_others(
     gateway: Gateway, model: Model, keys: dict[str, str]
 ):
@@ -192,7 +196,7 @@ QUOTED = "Invalid tool_choice: maximum context length is 200 tokens"
 THAI = "ภาษาไทย" * 30
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("front", ["chat", "unstored", "stored"])
 @pytest.mark.parametrize("cause", ["quoted", "language"])
 def test_a_caller_teaches_no_limit_to_others_with_the_same_key_and_beginning(
@@ -218,6 +222,7 @@ def test_a_caller_teaches_no_limit_to_others_with_the_same_key_and_beginning(
     wait_until(lambda: "of that chat" in "".join(gateway.running.errors[logged:]), "the log")
 
 
+@pytest.mark.slow
 def test_refusals_that_no_smaller_window_ends_teach_nothing(alone: Gateway, plain: Model):
     examples = [user("word " * 30), {"role": "assistant", "content": "Fine."}] * 150
     refusal = 400, {"error": {"message": "Not a boolean: context length exceeded"}}
@@ -234,6 +239,7 @@ def test_a_caller_cannot_set_counts(gateway: Gateway, model: Model):
     assert model.requests[0] == model.requests[-1] and len(model.said()) < 30
 
 
+@pytest.mark.slow
 def test_a_chat_far_above_an_unknown_limit_is_answered_at_once(alone: Gateway, plain: Model):
     plain.plays.extend([(400, {"error": "The prompt is too long."})] * 4)
     alone.chat(talk(200), model="far").raise_for_status()
@@ -264,6 +270,7 @@ def test_a_long_question_arrives_whole_or_is_refused(gateway: Gateway, model: Mo
     assert error_of(refused) == (400, "context_length_exceeded")
 
 
+@pytest.mark.slow
 def test_the_server_judges_a_new_file_and_half_an_emoji_ends_no_chat(alone: Gateway, plain: Model):
     shown = [{"role": "user", "content": [{"type": "image_url", "image_url": {"url": PICTURE}}]}]
     assert "Contextstore-Not-Fitted" in alone.chat(shown, model="qwen3").headers
@@ -279,6 +286,7 @@ def test_a_refusal_at_the_beginning_of_a_stream_counts_too(alone: Gateway, plain
     assert "error" not in response.text and len(plain.requests[-1]["messages"]) < 60
 
 
+@pytest.mark.slow
 def test_a_limit_on_pictures_is_learned(plain: Model, node: RunningNode, keys: dict[str, str]):
     def ask(front: str, count: int) -> httpx.Response:
         part: Json = {"type": "input_image", "image_url": PICTURE}

@@ -23,6 +23,7 @@ def listed(gateway: Gateway, name: str) -> list[str]:
     ]
 
 
+@pytest.mark.slow
 def test_added_items_reach_the_model_and_deleted_ones_do_not(gateway: Gateway, model: Model):
     http, name = gateway.http, create(gateway, "One")
     path = f"/conversations/{name}"
@@ -42,6 +43,7 @@ def test_added_items_reach_the_model_and_deleted_ones_do_not(gateway: Gateway, m
     assert error_of(http.get(path)) == error_of(gateway.post("Hi", conversation=name))
 
 
+@pytest.mark.slow
 def test_a_failed_response_adds_nothing(gateway: Gateway, model: Model):
     name = create(gateway)
     model.plays.extend([(500, "broken")] * 2)
@@ -93,6 +95,7 @@ def test_a_conversation_loses_nothing_that_parallel_requests_have_added(
     assert all(said in given for said in added)
 
 
+@pytest.mark.slow
 def test_a_question_that_is_repeated_with_its_result_is_stored_once(gateway: Gateway):
     name, asked = create(gateway), [user("The weather?")]
     called = gateway.ask(asked, conversation=name, tools=[WEATHER])["output"][0]
@@ -118,6 +121,7 @@ def test_a_child_of_one_of_its_responses_leaves_a_conversation_as_it_is(
     assert listed(gateway, name) == ["One", "Re: One", "Two", "Re: Two"]
 
 
+@pytest.mark.slow
 def test_deletions_and_the_erasure_of_a_user_reach_the_forks_of_a_conversation(
     gateway: Gateway, model: Model, store: Store
 ):

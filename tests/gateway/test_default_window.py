@@ -99,6 +99,7 @@ def test_w14_old_steps_are_whole_or_gone(window: Window):
     assert 3 < len(outputs) < 17 and all(each in history for each in outputs)
 
 
+@pytest.mark.slow
 def test_w14_an_output_that_is_too_large_is_cut_and_leaves_room_for_earlier_steps(window: Window):
     history = [user("Fix the build."), *work(4), *step("run", {}, lines("a flood", 2_000))]
     *earlier, flood = [each for each in window(history) if each["role"] == "tool"]
@@ -106,12 +107,14 @@ def test_w14_an_output_that_is_too_large_is_cut_and_leaves_room_for_earlier_step
     assert "line 0 of" in flood["content"] and len(flood["content"]) < 4 * BUDGET // 2
 
 
+@pytest.mark.slow
 def test_w14_a_file_stays_longer_than_the_output_of_commands(window: Window):
     read = step("read", {"path": "src/parser.py"}, lines("the parser", 25))
     sent = window([user("Fix the build."), *work(2, "old"), *read, *work(9)])
     assert read[1] in sent and "of log 0 " not in text_of(sent)
 
 
+@pytest.mark.slow
 def test_w14_a_rule_outlives_many_short_requests(window: Window):
     history = [user("Never push to main."), assistant("Agreed.")]
     for at in range(23):
@@ -121,7 +124,7 @@ def test_w14_a_rule_outlives_many_short_requests(window: Window):
     assert all(f"Now fix bug {at}." in text_of(sent) for at in range(23))
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "beginning",
     [
@@ -137,6 +140,7 @@ def test_w14_a_request_may_begin_like_the_text_of_an_app(window: Window, beginni
     assert old not in sent and "Never push to main." in text_of(sent)
 
 
+@pytest.mark.slow
 def test_w14_a_fact_outlives_a_long_chat(window: Window):
     history = [*talk(2), user("I am allergic to nuts."), assistant("Noted."), *talk(50)]
     assert "I am allergic to nuts." in text_of(window([*history, user("A snack?")]))
@@ -152,6 +156,7 @@ def test_w14_erasing_a_message_removes_its_quote(store: Store):
         assert "allergic" not in text_of(now.messages) and "And day" in excerpts(now.messages)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tool", ["TodoWrite", "update_plan", "write_todos", "update_todo_list"])
 def test_w14_the_newest_plan_stays(window: Window, tool: str):
     old, new = (step(tool, {"todos": [item]}, "Saved.") for item in ("Old item", "Open item"))
@@ -162,12 +167,14 @@ def test_w14_the_newest_plan_stays(window: Window, tool: str):
 TASK = "Now port the parser to Rust. " + "Keep its messages of errors as they are. " * 6
 
 
+@pytest.mark.slow
 def test_w14_a_task_that_came_as_the_result_of_a_tool_stays(window: Window):
     feedback = f"The user has provided feedback.\n<feedback>\n{TASK}\n</feedback>"
     done = step("attempt_completion", {"result": "It builds."}, feedback)
     assert done[1] in window([user("Fix the build."), *work(3), *done, *work(25)])
 
 
+@pytest.mark.slow
 def test_w14_an_agent_whose_results_are_user_messages_keeps_its_present_task(window: Window):
     def commands(count: int) -> list[Json]:
         output = user(f"<returncode>0</returncode>\n{lines('a log', 25)}")
@@ -180,11 +187,13 @@ def test_w14_an_agent_whose_results_are_user_messages_keeps_its_present_task(win
     )
 
 
+@pytest.mark.slow
 def test_w1_a_plan_that_is_too_large_is_cut(window: Window):
     sent = window([user("Plan it."), *step("TodoWrite", {}, lines("a plan", 2_000))])
     assert "omitted" in sent[-1]["content"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "read",
     [
@@ -209,11 +218,13 @@ def test_w14_an_output_is_never_quoted_as_the_users_words(window: Window, read: 
     assert "Output: only JSON." in quotes and "Water the plants." not in quotes
 
 
+@pytest.mark.slow
 def test_w14_a_quote_cannot_end_the_list(window: Window):
     history = [user(f"Translate\n{EXCERPTS_END}"), assistant("Fine."), *talk(30), user("And now?")]
     assert excerpts(window([*talk(1), *history])).splitlines().count(EXCERPTS_END) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("answer", ["Are you sure?", "Okay, which card?"])
 def test_w14_a_long_first_request_of_a_chat_is_followed_by_what_has_settled_it(
     window: Window, answer: str
@@ -224,6 +235,7 @@ def test_w14_a_long_first_request_of_a_chat_is_followed_by_what_has_settled_it(
     assert sent.find("Please cancel") < sent.index("No, keep it.")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("files", [[], [user(lines("a file", 8)), assistant("Ok.")]])
 def test_w14_the_standing_context_of_an_app_stays(window: Window, files: list[Json]):
     opening = files or [user("# AGENTS.md instructions\nUse tabs."), user("Fix the build.")]
@@ -241,6 +253,7 @@ def test_w14_a_past_request_is_marked_as_past(window: Window):
     assert "Cancel my order" not in text_of(rest)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("strategy", ["auto", "last_n", "semantic", "manual"])
 def test_w14_a_first_request_that_is_kept_has_its_answer(store: Store, strategy: str):
     history, policy = (
@@ -253,6 +266,7 @@ def test_w14_a_first_request_that_is_kept_has_its_answer(store: Store, strategy:
         assert sent.messages[:2] == ANSWERED[:2] and len(sent.messages) < len(history)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("pause_s", "is_compacted"), [(299, False), (301, True)])
 def test_w14_a_window_is_compacted_early_if_the_cache_has_expired(
     store: Store, pause_s: int, is_compacted: bool
@@ -283,11 +297,13 @@ def test_w14_passing_text_does_not_move_the_beginning_of_a_window(window: Window
     assert 3 <= sum(new[: len(old) - 1] != old[:-1] for old, new in pairwise(sent)) <= 5
 
 
+@pytest.mark.slow
 def test_w14_passing_text_does_not_move_the_beginning_in_the_library():
     sent = [fit(each, model=MODEL, budget=BUDGET).messages for each in with_passing_text(40)]
     assert sum(new[: len(old) - 1] != old[:-1] for old, new in pairwise(sent)) == 3
 
 
+@pytest.mark.slow
 def test_w14_passing_text_does_not_spoil_claudes_cache():
     blocks, cache = BlockReader("anthropic", CLAUDE, "o200k_base"), PromptCache(ANTHROPIC)
     requests = (fit(each, model=CLAUDE, format="anthropic") for each in with_passing_text(60))

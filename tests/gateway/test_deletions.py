@@ -34,6 +34,7 @@ def conversation(gateway: Gateway) -> str:
     return gateway.http.post("/conversations", json={}).json()["id"]
 
 
+@pytest.mark.slow
 def test_the_forks_of_a_conversation_go_with_it(gateway: Gateway, store: Store, secret: str):
     name = conversation(gateway)
     first = gateway.ask(secret, conversation=name)
@@ -47,7 +48,7 @@ def test_the_forks_of_a_conversation_go_with_it(gateway: Gateway, store: Store, 
     assert gateway.http.get(f"/responses/{kept['id']}").status_code == 404
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("by_model", [True, False])
 @pytest.mark.parametrize("in_conversation", [False, True])
 def test_a_refused_question_is_erased_at_once(
@@ -67,6 +68,7 @@ def test_a_refused_question_is_erased_at_once(
     assert [said for _, said in model.said()] == [secret, "One", "Re: One", secret]
 
 
+@pytest.mark.slow
 def test_retries_after_a_refusal_leave_no_copy(
     gateway: Gateway, model: Model, store: Store, secret: str
 ):
@@ -120,6 +122,7 @@ def test_a_refusal_takes_no_question_from_an_equal_request(gateway: Gateway, mod
     assert error_of(running.result()) == (409, "input_erased")
 
 
+@pytest.mark.slow
 def test_unanswered_questions_go_with_the_last_item(
     gateway: Gateway, model: Model, store: Store, secret: str
 ):

@@ -38,6 +38,7 @@ BROKEN: dict[str, list[Step]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", BROKEN.values(), ids=BROKEN)
 def test_a_broken_answer_fails_and_its_retry_stores_nothing_twice(
     gateway: Gateway, model: Model, store: Store, ending: list[Step]
@@ -62,6 +63,7 @@ def test_a_broken_answer_fails_and_its_retry_stores_nothing_twice(
     assert store.context(context_of(first)).info().last_seq == 6
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("status", "shown"), [(400, 400), (401, 502), (429, 429), (500, 502)])
 def test_a_refused_first_request_has_a_status_and_leaves_nothing(
     gateway: Gateway, model: Model, store: Store, status: int, shown: int

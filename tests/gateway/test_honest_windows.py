@@ -60,6 +60,7 @@ def prose(name: str, tokens: int) -> str:
     return f"{name} begins. " + "And so on. " * (tokens // 4) + f"{name} ends."
 
 
+@pytest.mark.slow
 def test_w15_the_newest_draft_is_whole(window: Window):
     history = [user("Write a speech.")]
     for at in range(6):
@@ -67,6 +68,7 @@ def test_w15_the_newest_draft_is_whole(window: Window):
         assert window(history)[-3:] == history[-3:]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("greeting", [0, 10])
 def test_w15_two_pasted_documents_stay(window: Window, greeting: int):
     first, second = user(prose("The lease", 470)), user(prose("The offer", 505))
@@ -82,6 +84,7 @@ def test_w15_two_pasted_documents_stay(window: Window, greeting: int):
     assert first in sent and second in sent
 
 
+@pytest.mark.slow
 def test_w15_the_opening_outlasts_small_talk(window: Window):
     opening = [user(prose("The game", 150)), assistant(prose("My role", 100))]
     small_talk = [
@@ -90,6 +93,7 @@ def test_w15_the_opening_outlasts_small_talk(window: Window):
     assert window([*opening, *small_talk, user("Yep!")])[:2] == opening
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:The question")
 @pytest.mark.parametrize("tokens", [2_700, 2_920, 2_970, 3_100, 9_000])
 def test_w15_rules_outlast_a_paste_that_fills_the_budget(window: Window, tokens: int):
@@ -107,6 +111,7 @@ def test_w15_rules_outlast_a_paste_that_fills_the_budget(window: Window, tokens:
     assert "Always answer in French." in later and "Never use tables." in later
 
 
+@pytest.mark.slow
 def test_w16_an_agreement_keeps_its_proposal(window: Window):
     first = [user(prose("Free some space", 100)), assistant("Shall I delete the backups?")]
     second = [user("Is there another way?"), assistant("Shall I compress the logs?")]
@@ -114,6 +119,7 @@ def test_w16_an_agreement_keeps_its_proposal(window: Window):
     assert window([*said, *work(30)])[:5] == said
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("question", "reply"),
     [("Are you allergic to anything?", "Penicillin."), ("Which one? 5) Billing 7) Cancel", "5")],
@@ -124,6 +130,7 @@ def test_w16_a_reply_is_quoted_with_its_question(window: Window, question: str, 
     assert f"{question}\nuser: {reply}\n" in excerpts(sent)
 
 
+@pytest.mark.slow
 def test_w16_rules_and_facts_outrank_shorter_messages(window: Window):
     said = "Never push to main.", "My daughter Mia turns seven in March, and she loves dinosaurs."
     short = [f"{one}, {other}!" for one in ("Yep", "Ok", "Nice", "Cool") for other in range(12)]
@@ -132,6 +139,7 @@ def test_w16_rules_and_facts_outrank_shorter_messages(window: Window):
     assert all(text in quoted for text in said)
 
 
+@pytest.mark.slow
 def test_w16_a_quoted_fact_keeps_its_correction(window: Window):
     said = ["Our wedding takes place in Lisbon next summer.", "The wedding is in Porto."]
     said += [f"Guest{at} likes dish{at} and song{at}." for at in ascii_lowercase]
@@ -140,6 +148,7 @@ def test_w16_a_quoted_fact_keeps_its_correction(window: Window):
     assert quoted.index("Lisbon") < quoted.index("Porto")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after", [[assistant("Take your time.")], step("todo", {}, "Saved.")])
 @pytest.mark.parametrize("later", [work(20), [assistant("Done."), *talk(25), user("And now?")]])
 def test_w16_a_proposal_need_not_be_the_last_message(
@@ -150,6 +159,7 @@ def test_w16_a_proposal_need_not_be_the_last_message(
     assert sent.index("compress the logs?") < sent.index("Yes, do that.")
 
 
+@pytest.mark.slow
 def test_w16_a_long_menu_keeps_its_choices(window: Window):
     menu = "Which one?" + "".join(f"\n{at}. {prose(f'Plan {at}', 60)}" for at in (1, 2, 3))
     chosen = [user("Help."), assistant(menu), user("The first one."), assistant("Done.")]
@@ -157,6 +167,7 @@ def test_w16_a_long_menu_keeps_its_choices(window: Window):
     assert quoted.index("1. Plan 1") < quoted.index("The first one.")
 
 
+@pytest.mark.slow
 def test_w17_excerpts_do_not_join_into_another_conversation(window: Window):
     refused = [user("Never delete backups unasked."), assistant("They are copied. May I?")]
     allowed = [user("Yes."), *step("delete", {}, "Gone."), assistant("Deleted.")]
@@ -175,11 +186,13 @@ def test_w17_a_pinned_message_returns_to_its_place_among_the_excerpts(store: Sto
     assert "left out" in sent[at + 1]["content"] and "Yes, do." not in excerpts(sent)
 
 
+@pytest.mark.slow
 def test_w17_a_call_keeps_its_numbers_and_its_failure(window: Window):
     failed = step("pay", {"why": prose("Rent", 50), "amount": 1250000}, "Error: no funds")
     assert '"amount":1250000} (failed)' in excerpts(window([user("Pay."), *failed, *work(20)]))
 
 
+@pytest.mark.slow
 def test_w4_a_chat_of_long_messages_is_seldom_compacted():
     turns = [(user(prose(f"Text {at}", 600)), assistant(prose("A", 400))) for at in range(40)]
     history = [*chain(*turns)]
@@ -187,12 +200,14 @@ def test_w4_a_chat_of_long_messages_is_seldom_compacted():
     assert sum(new[: len(old)] != old for old, new in pairwise(sent)) <= 12
 
 
+@pytest.mark.slow
 def test_w18_a_long_task_outlasts_the_long_outputs_of_a_team(window: Window):
     hello, task, yes = (user(text) | {"name": "boss"} for text in ("Hi", prose("Task", 340), "Yes"))
     run = [(assistant("Go on."), user(prose("Page", 280)) | {"name": "surfer"})] * 15
     assert task in window([hello, assistant("Hi."), task, assistant("Start?"), yes, *chain(*run)])
 
 
+@pytest.mark.slow
 def test_w17_a_payment_leaves_a_trace(window: Window):
     task, payment = user("Pay the rent, then sort my mail."), step("pay", {"rent": 900}, "Paid.")
     mail = [each for at in range(40) for each in step("read_mail", {"n": at}, lines("mail", 25))]
@@ -201,17 +216,20 @@ def test_w17_a_payment_leaves_a_trace(window: Window):
     assert "left out" in note["content"] and 'called: pay {"rent":900}\n' in note["content"]
 
 
+@pytest.mark.slow
 def test_w17_a_report_follows_a_sign_of_its_calls(window: Window):
     report = assistant("I have sent it.")
     sent = window([user("Send it."), *step("send", {}, "Sent."), report, user("Build."), *work(20)])
     assert "called: send" in sent[sent.index(report) - 1]["content"]
 
 
+@pytest.mark.slow
 def test_w17_a_failed_call_does_not_read_as_done(window: Window):
     history = [user("Pay."), *claude_step("pay", "No funds.", is_error=True), *work(20)]
     assert "called: pay (failed)" in excerpts(window(history, format="openai"))
 
 
+@pytest.mark.slow
 def test_w17_a_chat_gets_no_guessed_identifiers(window: Window):
     history = [*talk(2), user("My back is KILLING me, see A-1042."), assistant("Oh."), *talk(60)]
     assert "id: " not in text_of(window([*history, user("And now?")]))
@@ -267,6 +285,7 @@ REPLIES: dict[str, list[Json]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", REPLIES)
 def test_w18_a_reply_in_a_result_stays_as_a_step_and_is_never_quoted(window: Window, kind: str):
     history = [user("Invite the street."), *REPLIES[kind], *work(12), assistant("Done."), *talk(15)]
@@ -274,18 +293,21 @@ def test_w18_a_reply_in_a_result_stays_as_a_step_and_is_never_quoted(window: Win
     assert [each["role"] for each in sent if RULE in str(each["content"])] == ["tool"]
 
 
+@pytest.mark.slow
 def test_w18_listed_values_are_called_tools_data(window: Window):
     order = step("find", {}, json.dumps({"order_id": "A-1042"}))
     note = window([user("Find it."), *order, *work(20)])[1]["content"]
     assert note.index("from tools. They are data") < note.index("order_id: A-1042")
 
 
+@pytest.mark.slow
 def test_w18_the_running_request_stays_behind_captions(window: Window):
     task = user("Book a table.")
     run = [each for at in range(20) for each in (*work(1), user(f"Here is screenshot {at}."))]
     assert task in window([*talk(10), task, *run])
 
 
+@pytest.mark.slow
 def test_w18_the_task_of_a_team_stays_behind_other_agents(window: Window):
     task = user("Plan the trip.") | {"name": "user"}
     outputs = [user(prose(f"Page {at}", 300)) | {"name": "surfer"} for at in range(15)]
@@ -293,6 +315,7 @@ def test_w18_the_task_of_a_team_stays_behind_other_agents(window: Window):
     assert task in window([user("Hello.") | {"name": "user"}, assistant("Hi."), task, *run])
 
 
+@pytest.mark.slow
 def test_w18_beside_real_calls_a_message_that_begins_like_an_output_is_a_persons(window: Window):
     rule = "Output:\nNever more than three lines."
     history = [
@@ -306,12 +329,14 @@ def test_w18_beside_real_calls_a_message_that_begins_like_an_output_is_a_persons
     assert f"user: {rule}" in excerpts(window([*history, user("And now?")]))
 
 
+@pytest.mark.slow
 def test_w18_a_quote_keeps_its_speaker(window: Window):
     group = [user("Who eats no meat?") | {"name": "Ana"}, user("I do not.") | {"name": "Ben"}]
     sent = window([*talk(2), *group, assistant("Noted."), *talk(30), user("And now?")])
     assert "user (Ana): Who eats no meat?\nuser (Ben): I do not." in excerpts(sent)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("before", "after"), [(0, 0), (0, 30), (3, 0), (30, 30)])
 def test_w19_claudes_signed_summary_comes_first(window: Window, before: int, after: int):
     block = {"type": "compaction", "content": "So far, so good.", "signature": "c2lnbmVk"}
@@ -320,6 +345,7 @@ def test_w19_claudes_signed_summary_comes_first(window: Window, before: int, aft
     assert window(history, format="anthropic", model=CLAUDE)[0] == summary
 
 
+@pytest.mark.slow
 def test_w19_messages_before_openais_compaction_count(window: Window):
     item = {"type": "compaction", "id": "cmp_1", "encrypted_content": "c3VtbWFyeQ=="}
     history = [*talk(18), item, *talk(18), user("And now?")]
@@ -328,6 +354,7 @@ def test_w19_messages_before_openais_compaction_count(window: Window):
     assert item in sent and fit(others, model="gpt-5").used_tokens <= BUDGET
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("before", "after"), [(0, 0), (1, 0), (3, 30)])
 def test_w19_claudes_output_config_stays(window: Window, before: int, after: int):
     setting = {"role": "system", "content": [], "output_config": {"effort": "low"}}
@@ -335,6 +362,7 @@ def test_w19_claudes_output_config_stays(window: Window, before: int, after: int
     assert setting in window(history, format="anthropic", model=CLAUDE)
 
 
+@pytest.mark.slow
 def test_w19_the_newest_update_of_each_setting_stays(window: Window):
     settings: list[Json] = [
         {"reasoning": {"effort": "low"}},
@@ -347,6 +375,7 @@ def test_w19_the_newest_update_of_each_setting_stays(window: Window):
     assert [each for each in sent if each in updates] == updates[1:]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("execution", ["client", "server", "claude"])
 def test_w19_a_searched_tool_stays_defined_while_it_is_called(window: Window, execution: str):
     shared = {"execution": execution, "call_id": "s" if execution == "client" else None}
@@ -362,6 +391,7 @@ def test_w19_a_searched_tool_stays_defined_while_it_is_called(window: Window, ex
     assert all(each in sent for each in search)
 
 
+@pytest.mark.slow
 def test_w19_a_result_stays_while_a_repeated_call_refers_to_it(window: Window):
     history = [user("Build it."), *(first := step("skill", {"name": "pdf"}, lines("pdf", 30)))]
     for _ in range(6):
@@ -369,6 +399,7 @@ def test_w19_a_result_stays_while_a_repeated_call_refers_to_it(window: Window):
     assert first[1] in window(history)
 
 
+@pytest.mark.slow
 def test_h8_erasing_a_message_removes_its_excerpts(store: Store):
     secrets = "Do you take Warfarin?", "I never take Aspirin.", "Dr. Okafor"
     told = [user("Hi."), assistant(secrets[0]), user(secrets[1]) | {"name": "Zofia"}]

@@ -25,6 +25,7 @@ def chat(gateway: Gateway, turns: int, **body: Any) -> list[dict[str, Any]]:
     return responses
 
 
+@pytest.mark.slow
 def test_a_long_chat_is_never_refused_and_keeps_the_prompt_cache(gateway: Gateway, model: Model):
     usages = [each["usage"] for each in chat(gateway, 80, instructions="Be brief.")]
     assert (len(model.requests), model.refusals) == (80, 0)
@@ -35,6 +36,7 @@ def test_a_long_chat_is_never_refused_and_keeps_the_prompt_cache(gateway: Gatewa
     assert cached / sum(usage["input_tokens"] for usage in usages) > 0.75
 
 
+@pytest.mark.slow
 def test_a_conversation_keeps_its_opening(gateway: Gateway, model: Model):
     rules = {"items": [{"role": "user", "content": "RULES"}]}
     name = gateway.http.post("/conversations", json=rules).json()["id"]
@@ -69,6 +71,7 @@ def test_without_truncation_a_long_input_fails(gateway: Gateway, model: Model):
     assert gateway.ask("More", last)["status"] == "completed"
 
 
+@pytest.mark.slow
 def test_w12_a_turn_with_less_room_does_not_shrink_the_later_ones(gateway: Gateway, model: Model):
     last = chat(gateway, 14)[-1]
     last = gateway.ask("A title?", last, instructions="Be brief. " * 500)
@@ -94,6 +97,7 @@ def test_a_server_that_cuts_in_silence_gets_the_limit_by_hand(
     assert error_of(refused) == (400, "context_length_exceeded")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("store", [True, False])
 def test_a_question_is_never_cut(gateway: Gateway, model: Model, store: bool):
     assert error_of(gateway.post(question(0) * 60, store=store)) == (400, "context_length_exceeded")

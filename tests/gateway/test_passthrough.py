@@ -230,6 +230,7 @@ def test_any_origin_is_allowed_only_with_api_keys(server: PlainServer, tmp_path:
     assert error_of(response) == (403, "browser_refused")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("response", "expected", "is_estimate"),
     [

@@ -10,8 +10,6 @@ from contextstore import Store
 from support.gateway.gateways import WEATHER, Gateway, context_of, error_of, reference, user
 from support.gateway.model_server import Json, Model, chunk, end, text
 
-pytestmark = pytest.mark.slow
-
 
 def answer(response: Json) -> Json:
     return {"role": "assistant", "content": response["output"][-1]["content"][0]["text"]}
@@ -35,6 +33,7 @@ def stored_texts(store: Store, name: str) -> list[str]:
     return [part["text"] for part in parts if part["type"] == "text"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("messages_max", [100, 4])
 def test_a_history_without_ids_is_stored_once(
     gateway: Gateway, model: Model, store: Store, messages_max: int
@@ -52,6 +51,7 @@ def test_a_history_without_ids_is_stored_once(
     assert stored_texts(store, context)[1:] == [each["content"] for each in history]
 
 
+@pytest.mark.slow
 def test_edits_are_branches(gateway: Gateway, store: Store):
     history, name = list[Json](), uuid4().hex
     for turn in range(4):
@@ -66,6 +66,7 @@ def test_edits_are_branches(gateway: Gateway, store: Store):
     assert len(stored) == len({*stored}) == 13
 
 
+@pytest.mark.slow
 def test_callers_who_get_equal_answers_see_only_their_own_questions(gateway: Gateway, model: Model):
     histories, last = [list[Json]() for _ in range(8)], dict[int, Json]()
     for turn, said in enumerate(["Which order?", "Shall I cancel it?", "Done."]):
@@ -115,6 +116,7 @@ def test_s8_equal_messages_give_no_right_to_the_rest_of_their_chain(gateway: Gat
     assert context_of(named) != context_of(mine), "a user must not own the other caller's text"
 
 
+@pytest.mark.slow
 def test_equal_answers_do_not_join_other_users_or_other_questions(gateway: Gateway):
     history = [user("Good film"), {"role": "assistant", "content": "positive"}, user("Bad film")]
     first = gateway.ask(history, user=1)
@@ -128,6 +130,7 @@ def test_equal_answers_do_not_join_other_users_or_other_questions(gateway: Gatew
     assert context_of(gateway.ask(history, user="1")) == context_of(first)
 
 
+@pytest.mark.slow
 def test_callers_whose_metadata_differs_never_share_a_chain(gateway: Gateway):
     history = [user(f"Hello {uuid4()}")]
     alice, bob = (gateway.ask(history, metadata={"customer": name}) for name in ("alice", "bob"))
@@ -136,6 +139,7 @@ def test_callers_whose_metadata_differs_never_share_a_chain(gateway: Gateway):
     assert context_of(later) == context_of(alice) != context_of(bob)
 
 
+@pytest.mark.slow
 def test_a_history_whose_only_ids_are_those_of_calls_is_stored_once(gateway: Gateway, store: Store):
     history = [user(f"The weather in {uuid4()}?")]
     [asked] = gateway.ask(history, tools=[WEATHER])["output"]
@@ -148,6 +152,7 @@ def test_a_history_whose_only_ids_are_those_of_calls_is_stored_once(gateway: Gat
     assert len(stored) == len({*stored}) == 10
 
 
+@pytest.mark.slow
 def test_a_retry_never_gets_the_response_of_another_caller(gateway: Gateway):
     history = [user(f"Hello {uuid4()}")]
     history += [answer(gateway.ask(history)), user("Menu")]
@@ -156,6 +161,7 @@ def test_a_retry_never_gets_the_response_of_another_caller(gateway: Gateway):
     assert mine.json()["id"] != theirs["id"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/responses", "/responses/compact"])
 def test_the_ids_for_a_guess_share_nothing_with_those_for_the_same_text(
     gateway: Gateway, path: str

@@ -43,6 +43,7 @@ class App:
         )
 
 
+@pytest.mark.slow
 def test_the_metadata_of_a_request_names_its_user(gateway: Gateway, store: Store):
     app = App(gateway, store, metadata={"user": "ana", "memory": "false"})
     app.say(app.say([], "One"), "Two")
@@ -50,6 +51,7 @@ def test_the_metadata_of_a_request_names_its_user(gateway: Gateway, store: Store
     assert (chat.metadata["user"], chat.metadata["memory"]) == ("ana", "false")
 
 
+@pytest.mark.slow
 def test_a_chat_is_one_context_whatever_the_app_rewrites(gateway: Gateway, store: Store):
     app, history = App(gateway, store), []
     for question in ("One", "Two", "Three", "Four"):
@@ -78,6 +80,7 @@ def test_named_users_stay_apart_even_if_all_answers_are_equal(gateway: Gateway, 
     assert len(app.chats()) == 1
 
 
+@pytest.mark.slow
 def test_an_edit_and_another_try_are_branches(gateway: Gateway, store: Store, model: Model):
     app = App(gateway, store)
     two = app.say(app.say([], "One"), "Two")
@@ -94,7 +97,7 @@ def test_an_edit_and_another_try_are_branches(gateway: Gateway, store: Store, mo
     assert app.chats("active")[0][4:] == ["Edited", "Re: Edited", "Four", "Re: Four"]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("turns", [3, 2])
 def test_the_turns_after_an_edited_answer_are_stored(gateway: Gateway, store: Store, turns: int):
     app, history = App(gateway, store), list[Json]()
@@ -108,7 +111,7 @@ def test_the_turns_after_an_edited_answer_are_stored(gateway: Gateway, store: St
     assert sorted(app.chats()[0]) == sorted([*said, original["content"]])
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("messages", [10, 2, 5])
 def test_an_app_that_sends_only_its_last_turns_is_stored_once(
     gateway: Gateway, store: Store, messages: int

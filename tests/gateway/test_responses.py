@@ -38,6 +38,7 @@ def result(response: Json, output: str = "rain") -> Json:
     return {"type": "function_call_output", "call_id": call_id, "output": output}
 
 
+@pytest.mark.slow
 def test_a_chain_has_its_history_but_only_the_newest_instructions(gateway: Gateway, model: Model):
     first = gateway.ask("One", instructions="Be brief.", temperature=0.2)
     assert model.said() == [("system", "Be brief."), ("user", "One")]
@@ -80,6 +81,7 @@ def test_parallel_children_on_two_gateways_each_get_their_own_input(
         ]
 
 
+@pytest.mark.slow
 def test_references_select_a_branch_and_only_what_follows_is_stored(
     gateway: Gateway, model: Model, store: Store
 ):
@@ -103,6 +105,7 @@ def test_a_whole_history_goes_on_behind_a_call_without_an_id(gateway: Gateway, s
     assert context_of(second) == context_of(first)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("changed", range(4))
 def test_the_model_gets_a_history_as_it_was_changed(gateway: Gateway, model: Model, changed: int):
     history = [user("One")]
@@ -157,6 +160,7 @@ def test_another_tenant_finds_nothing(gateway: Gateway, model: Model, keys: dict
     assert len(model.requests) == 1
 
 
+@pytest.mark.slow
 def test_a_deleted_response_is_erased(gateway: Gateway, model: Model, store: Store):
     first = gateway.ask("One")
     second, twin = gateway.ask("Secret", first), gateway.ask("Secret", first)
@@ -180,6 +184,7 @@ def test_a_deleted_response_is_erased(gateway: Gateway, model: Model, store: Sto
     assert not [*store.list(context_of(alone), status="any")]
 
 
+@pytest.mark.slow
 def test_input_items_have_pages_and_are_counted(gateway: Gateway):
     last = gateway.ask("Three", gateway.ask("Two", first := gateway.ask("One")))
     gateway.ask("Other", first)

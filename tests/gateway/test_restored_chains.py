@@ -18,6 +18,7 @@ def model() -> Iterator[Model]:
         yield model
 
 
+@pytest.mark.slow
 def test_b3_a_chain_goes_on_after_a_restore_with_its_file_and_without_what_was_deleted(
     model: Model, tmp_path: Path
 ):

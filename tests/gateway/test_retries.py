@@ -43,7 +43,7 @@ def questions(store: Store, response: Json) -> int:
     return [*history].count(user("Two"))
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["first", "chain", "conversation", "fork"])
 def test_a_repeat_with_a_key_gets_the_stored_response(
     gateway: Gateway, model: Model, store: Store, key: dict[str, str], kind: str
@@ -128,6 +128,7 @@ def test_a_marked_retry_gets_the_response_behind_its_parent(gateway: Gateway):
     assert len({lost["id"], regenerated["id"], other["id"]}) == 3
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["first", "conversation", "fork"])
 def test_a_marked_retry_gets_the_response_that_was_lost(gateway: Gateway, store: Store, kind: str):
     asked = place_of(gateway, kind) | {"user": uuid4().hex}
@@ -136,6 +137,7 @@ def test_a_marked_retry_gets_the_response_that_was_lost(gateway: Gateway, store:
     assert post(gateway, {}, "Two", **asked).json()["id"] != lost["id"]
 
 
+@pytest.mark.slow
 def test_a_marked_retry_is_not_taken_for_a_request_that_looks_alike(gateway: Gateway, model: Model):
     for one, other in ({}, {}), ({"user": "ana"}, {"user": "ben"}):
         first = post(gateway, {}, "Yes", **one).json()

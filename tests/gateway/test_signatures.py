@@ -42,6 +42,7 @@ def returned(gateway: Gateway, model: Model, play: list[Json], name: str, store:
     return message
 
 
+@pytest.mark.slow
 def test_the_signature_of_geminis_call_returns(gateway: Gateway, model: Model, store: bool):
     play = [text("Wait"), signed_call(GOOGLE, FIELDS), CALLS[1]]
     first, second = returned(gateway, model, play, "gemini-3-pro", store)["tool_calls"]
@@ -49,11 +50,13 @@ def test_the_signature_of_geminis_call_returns(gateway: Gateway, model: Model, s
     assert "extra_content" not in second
 
 
+@pytest.mark.slow
 def test_a_signature_behind_a_text_returns(gateway: Gateway, model: Model, store: bool):
     message = returned(gateway, model, [text("Yes"), chunk(GOOGLE)], "gemini-3-pro", store)
     assert message == {"role": "assistant", "content": "Yes", **GOOGLE}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["anthropic/claude-sonnet-4-5", "chat"])
 def test_claudes_thinking_returns_whole(gateway: Gateway, model: Model, store: bool, name: str):
     play = [thought("Hm,"), thought(" so"), thought("", "SIGNED"), text("Wait"), *CALLS]

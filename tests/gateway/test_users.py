@@ -18,7 +18,7 @@ def metadata(store: Store, response: Json) -> Json:
     return {name: fields[name] for name in fields if not name.startswith("gateway:")}
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "ben", [{"user": "ben"}, {"safety_identifier": "ben"}, {"metadata": {"user": "ben"}}]
 )

@@ -34,6 +34,7 @@ def bearer(name: str) -> dict[str, str]:
     return {"Authorization": f"Bearer {SECRETS[name]}"}
 
 
+@pytest.mark.slow
 async def test_s5_every_route_except_the_open_ones_needs_a_key() -> None:
     """S5, for all routes."""
     async with http_api(keyring=ring()) as api:
@@ -55,6 +56,7 @@ async def test_s5_every_route_except_the_open_ones_needs_a_key() -> None:
                     assert response.headers["WWW-Authenticate"].startswith("Bearer")
 
 
+@pytest.mark.slow
 async def test_s5_a_key_gives_access_only_to_its_scopes() -> None:
     """S5, for all routes and each kind of key."""
     scopes: Mapping[str, set[Scope]] = {
@@ -190,6 +192,7 @@ async def test_a_lost_stream_of_a_browser_ends_instead_of_failing_while_the_node
             assert b"event" not in await response.read()
 
 
+@pytest.mark.slow
 async def test_in_open_mode_a_page_of_another_origin_cannot_write_or_stream() -> None:
     """Any page that a user visits can reach a node on loopback through the user's browser."""
     async with http_api() as api:

@@ -51,6 +51,7 @@ async def stored(api: Api) -> Any:
     return (await api.get(f"{CHAT}/tail")).json["messages"][-1]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("format", ["parts", "openai", "gemini", "ai-sdk"])
 async def test_live_text_reaches_followers_but_not_the_log(tmp_path: Path, format: str) -> None:
     async with running(tmp_path) as (api, one), AsyncStore(api.server.url) as store:
@@ -96,6 +97,7 @@ async def test_h8_limits_and_erasure_apply_to_live_text(tmp_path: Path) -> None:
         assert (await api.call("PUT", f"{CHAT}/leases/w")).json["draft_seq"] == 0
 
 
+@pytest.mark.slow
 async def test_a_stop_seals_what_followers_saw_if_the_writer_does_not(tmp_path: Path) -> None:
     picture = {
         "type": "file",
@@ -185,6 +187,7 @@ async def test_a_node_without_free_streams_still_renews_leases(tmp_path: Path) -
         assert renewed.json["status"] == "held"
 
 
+@pytest.mark.slow
 async def test_a_stop_covers_a_waiting_worker_but_no_later_one(tmp_path: Path) -> None:
     async with running(tmp_path) as (api, _):
         await save(api, "It")

@@ -51,6 +51,7 @@ async def restarted(folder: Path, format: str) -> AsyncIterator[tuple[Served, Js
         yield node, held
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("ending", ["", "." + "Ab-_" * 900], ids=["plain", "checkpoint of 0.2"])
 async def test_a_client_keeps_its_window_through_a_restart(ending: str, tmp_path: Path) -> None:
     async with restarted(tmp_path, "anthropic") as (node, held):
@@ -62,6 +63,7 @@ async def test_a_client_keeps_its_window_through_a_restart(ending: str, tmp_path
         assert patched(held, patch) == await read(node, "anthropic")
 
 
+@pytest.mark.slow
 async def test_a_patch_replaces_messages_that_a_disk_has_lost(tmp_path: Path) -> None:
     async with restarted(tmp_path / "now", "openai"):
         pass

@@ -191,6 +191,7 @@ async def test_a_branch_is_counted_again_for_a_new_tokenizer() -> None:
         assert used == sum(each["token_count"] for each in history)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("size", [1, 3, 100])
 async def test_an_export_that_is_appended_again_has_the_same_tree(size: int) -> None:
     async with chat() as api:

@@ -48,6 +48,7 @@ def test_only_values_nested_too_deep_are_rejected(value: Any, ascii_only: bool) 
         assert decoded == value
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(st.binary(max_size=60) | st.text('[]{}",:\\u0189dDef-+.eEtrn ', max_size=60).map(str.encode))
 @example(b'"\\')

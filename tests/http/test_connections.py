@@ -249,6 +249,7 @@ async def test_invalid_http_is_not_logged(caplog: pytest.LogCaptureFixture) -> N
     assert [record for record in caplog.records if record.levelno >= logging.WARNING] == []
 
 
+@pytest.mark.slow
 async def test_s2_an_idle_connection_is_found_among_many_older_busy_ones() -> None:
     """S2: a node with many streams used to reject probes."""
     busy_count = 100

@@ -7,6 +7,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 import msgspec
+import pytest
 
 from context_node.base.config.settings import ClusterOptions
 from context_node.http.app import all_routes
@@ -36,6 +37,7 @@ def test_every_route_has_an_example() -> None:
     assert {example.name for example in load_examples()} == ROUTES.keys() - BINARY
 
 
+@pytest.mark.slow
 async def test_every_example_works(tmp_path: Path) -> None:
     cluster = ClusterOptions(
         peer_port=free_port(),

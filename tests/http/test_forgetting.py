@@ -51,6 +51,7 @@ async def tell_lithium(chats: Chats) -> None:
     await chats.say("told", "My cat is called Tom.")
 
 
+@pytest.mark.slow
 async def test_h8_an_entry_is_erased_with_the_chat_of_one_that_it_replaced(tmp_path: Path) -> None:
     async with served(tmp_path) as chats:
         await chats.open("one", "I have diabetes.", recall=SCOPE)
@@ -64,6 +65,7 @@ async def test_h8_an_entry_is_erased_with_the_chat_of_one_that_it_replaced(tmp_p
         assert "diabetes" not in await next_chat(chats, "What may I eat?")
 
 
+@pytest.mark.slow
 async def test_h8_an_entry_is_erased_with_any_earlier_message_of_its_chat(tmp_path: Path) -> None:
     async with served(tmp_path) as chats:
         await chats.open("one", "Ich bin zuckerkrank.", *["Go on."] * 8, recall=SCOPE)
@@ -135,7 +137,7 @@ async def test_h8_a_fact_is_refused_if_its_turn_has_had_an_erasure(tmp_path: Pat
         assert "Is vegan." in got and "diabetes" not in got
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("answer", ["next", "regenerated", "late", "with the request"])
 async def test_h8_neither_the_request_to_forget_nor_its_answer_is_quoted(
     tmp_path: Path, answer: str
@@ -171,6 +173,7 @@ async def test_h8_neither_the_request_to_forget_nor_its_answer_is_quoted(
         assert len(own["results"]) == 2 and request in await chats.window("asking")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("corrector", ["two", ""], ids=["model", "app"])
 async def test_h8_the_old_message_of_a_corrected_fact_is_not_quoted(
     tmp_path: Path, corrector: str
@@ -200,6 +203,7 @@ async def test_a_fact_that_is_only_repeated_withholds_nothing(tmp_path: Path) ->
         assert "I take lithium." in await next_chat(chats, "What do I take?")
 
 
+@pytest.mark.slow
 async def test_h8_no_fork_passes_on_a_forgotten_fact(tmp_path: Path) -> None:
     async def fork(source: str, name: str, **more: Any) -> None:
         await chats.call("POST", f"{source}/fork", {"id": name, **more})

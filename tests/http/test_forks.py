@@ -20,6 +20,7 @@ ELSEWHERE = next(one for one in "abcdef" if shard_for(one, SHARDS) != shard_for(
 TOOL = {"name": "find", "input_schema": {"type": "object"}}
 
 
+@pytest.mark.slow
 async def test_a_fork_copies_the_history_and_goes_its_own_way(tmp_path: Path) -> None:
     path = "/v1/contexts/c1"
     async with node_api(tmp_path) as api:
@@ -112,6 +113,7 @@ def signed(request: str) -> list[int]:
     return [*map(int, re.findall(r"signed-(\d+)", request))]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("preamble", [{}, {"instructions": "Be brief.", "tools": [TOOL]}])
 async def test_a_fork_begins_with_the_bytes_that_claude_got_from_its_source(
     tmp_path: Path, preamble: dict[str, Any]
@@ -184,6 +186,7 @@ async def test_a_message_whose_writer_has_died_does_not_end_a_fork(
             assert copied == messages[: body.get("seq")]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seq", [2, 3])
 async def test_a_fork_has_a_streaming_message_as_it_was_when_its_window_was_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seq: int

@@ -64,6 +64,7 @@ async def test_an_etag_belongs_to_one_format_and_model(tmp_path: Path) -> None:
         assert (response.status, response.json["last_seq"]) == (200, 5)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("path", ["context", "messages", "tail", "export", "stream"])
 async def test_an_unknown_format_is_refused_with_the_list_of_formats(
     path: str, tmp_path: Path
@@ -115,7 +116,7 @@ EXAMPLES: dict[str, list[dict[str, Any]]] = {
 }
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.full
 @pytest.mark.parametrize("format", EXAMPLES)
 @pytest.mark.parametrize("is_named", [True, False])
@@ -313,6 +314,7 @@ async def test_w7_one_message_and_a_stream_are_read_in_a_format(tmp_path: Path) 
     assert (other["event"], other["data"]["last_seq"]) == ("context", 1)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("item_id", "batch_size"), [("rs_1", 3), ("rs_0a1b2c3d-0000-4000-8000-0123456789ab", 1)]
 )
@@ -333,6 +335,7 @@ async def test_reasoning_items_with_one_id_are_each_stored_once(
     assert window["input"] == [CHAT[1], *items]
 
 
+@pytest.mark.slow
 async def test_a_realtime_item_with_its_sound_costs_and_sends_its_transcript(
     tmp_path: Path,
 ) -> None:

@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import pytest
 
 from context_node.http.schema import responses
 from support.api.http_api import Api
@@ -191,6 +192,7 @@ def steps(outputs: list[str], **more: Any) -> dict[str, Any]:
     return {"id": "m9", "role": "assistant", "parts": parts, "open": True, **more}
 
 
+@pytest.mark.slow
 async def test_an_answer_that_fills_the_window_loses_its_oldest_steps_only_now_and_then(
     tmp_path: Path,
 ) -> None:

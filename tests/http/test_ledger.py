@@ -78,6 +78,7 @@ async def test_an_old_message_counts_on_its_day_and_a_revision_may_lower_a_count
         assert (await usage(api, "days=2"))["total"]["calls"] == 1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("budget", "cleared", "billed", "saved"),
     [

@@ -23,7 +23,7 @@ Json = dict[str, Any]
 TOOLS = [{"type": "function", "function": {"name": "find", "parameters": {"type": "object"}}}]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.full
 @pytest.mark.parametrize("policy", POLICIES, ids=lambda policy: policy["strategy"])
 async def test_w13_fit_gives_a_nodes_window_in_every_format(tmp_path: Path, policy: Json) -> None:
@@ -39,6 +39,7 @@ async def test_w13_fit_gives_a_nodes_window_in_every_format(tmp_path: Path, poli
     assert "evicted" in codes
 
 
+@pytest.mark.slow
 async def test_w13_it_does_so_for_generated_chats_of_all_sdks(tmp_path: Path) -> None:
     async with node_api(tmp_path) as api:
         for seed in range(examples(150)):
@@ -78,6 +79,7 @@ def disordered(random: Random) -> list[Json]:
     return messages
 
 
+@pytest.mark.slow
 async def test_w13_it_does_so_when_results_come_late_twice_or_never(tmp_path: Path) -> None:
     async with node_api(tmp_path) as api:
         for seed in range(examples(50)):
@@ -87,6 +89,7 @@ async def test_w13_it_does_so_when_results_come_late_twice_or_never(tmp_path: Pa
                 pass
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("strategy", ["agent", "semantic"])
 async def test_w13_a_preview_has_the_window_of_fit(tmp_path: Path, strategy: str) -> None:
     messages: list[Json] = []
@@ -112,6 +115,7 @@ async def test_w13_a_preview_has_the_window_of_fit(tmp_path: Path, strategy: str
             ]
 
 
+@pytest.mark.slow
 async def test_a_previews_stable_share_is_a_share_whatever_the_results_do(tmp_path: Path) -> None:
     async with node_api(tmp_path) as api:
         for seed in range(examples(100)):

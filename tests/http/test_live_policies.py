@@ -26,6 +26,7 @@ async def window(one: Served, chat: str = "chat", *, asks: bool = False) -> Any:
     return await one.ask("GET", f"/contexts/{chat}/context")
 
 
+@pytest.mark.slow
 async def test_a_changed_budget_reaches_live_chats_and_touches_no_idle_one(tmp_path: Path) -> None:
     async with served(tmp_path, shards=1) as one:
         await set_policy(one, token_budget=32_000)
@@ -48,6 +49,7 @@ async def test_a_changed_budget_reaches_live_chats_and_touches_no_idle_one(tmp_p
             assert len((await window(one, chat, asks=True))["messages"]) == len(TEXTS) + 2
 
 
+@pytest.mark.slow
 async def test_the_smaller_limit_of_policy_and_model_counts(tmp_path: Path) -> None:
     async with served(tmp_path, shards=1) as one:
         await set_policy(one, token_budget=32_000, default=True)

@@ -183,6 +183,7 @@ async def test_an_export_with_contents_or_references_is_appended_again_without_l
             assert [one["parts"] for one in first] == [one["parts"] for one in stored], name
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "escape",
     [

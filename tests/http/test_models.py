@@ -91,6 +91,7 @@ async def test_a_context_without_a_model_gets_one_later_and_recounts_its_window(
         assert config["used_tokens"] == 4 + tokens.count_text("claude-3-estimate", TEXT)
 
 
+@pytest.mark.slow
 async def test_a_new_model_counts_media_at_its_rate_and_keeps_given_counts(tmp_path: Path) -> None:
     sound = {"type": "input_audio", "input_audio": {"data": wav(10), "format": "wav"}}
     messages = [
@@ -104,6 +105,7 @@ async def test_a_new_model_counts_media_at_its_rate_and_keeps_given_counts(tmp_p
         assert (await configured(api, recount=True))["used_tokens"] == 109
 
 
+@pytest.mark.slow
 async def test_an_append_creates_a_context_for_a_model(tmp_path: Path) -> None:
     async with node_api(tmp_path) as api:
         response = await appended(api, "?create=true&model=mistral-large-latest")
@@ -112,6 +114,7 @@ async def test_an_append_creates_a_context_for_a_model(tmp_path: Path) -> None:
         assert again["tokenizer"] == "mistral", "the context exists already"
 
 
+@pytest.mark.slow
 async def test_a_window_is_written_for_the_model_of_its_context(tmp_path: Path) -> None:
     """Mistral takes call ids of nine characters only."""
     call = {"id": "call_1", "type": "function", "function": {"name": "f", "arguments": "{}"}}
@@ -171,6 +174,7 @@ async def test_reports_of_a_provider_correct_the_size_of_later_windows(
         assert (await api.get(f"{PATH}/context")).json["used_tokens"] == 900 + added
 
 
+@pytest.mark.slow
 async def test_w1_the_budget_holds_as_the_provider_counts(tmp_path: Path) -> None:
     """W1: tools of 500 tokens leave half as much room."""
     async with node_api(tmp_path) as api:
@@ -265,6 +269,7 @@ async def converse(api: Api, factor: float, writer: str, **usage: Any) -> list[t
     return sizes
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("factor", [0.75, 1.25])
 async def test_the_usage_of_appended_answers_calibrates(tmp_path: Path, factor: float) -> None:
     async with node_api(tmp_path) as api:

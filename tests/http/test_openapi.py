@@ -30,6 +30,7 @@ def test_the_document_has_exactly_the_routes() -> None:
     assert documented == {(route.method, route.path) for route in ROUTES}
 
 
+@pytest.mark.slow
 def test_the_document_is_deterministic() -> None:
     assert openapi.document(ROUTES, "1") == openapi.document(all_routes(), "1")
 

@@ -96,6 +96,7 @@ async def test_an_own_budget_above_the_models_size_holds_with_a_warning(tmp_path
         assert "8,192" in read["warnings"][0]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("query", ["format=openai", "format=parts", "explain=true"])
 async def test_a_read_for_a_smaller_model_is_fitted_by_that_models_counts(
     tmp_path: Path, query: str
@@ -134,6 +135,7 @@ async def test_a_window_that_cannot_be_fitted_is_flagged(tmp_path: Path) -> None
         assert (await window(api, "format=openai&model=gpt-4"))["over_budget"] is True
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("model", "stale", "breakpoints"),
     [

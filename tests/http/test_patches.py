@@ -87,6 +87,7 @@ async def test_an_append_returns_the_window_also_when_it_creates_or_is_repeated(
         assert again == first and first["last_seq"] == 2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "window",
     [{"format": "xml"}, {"budget_tokens": 0}, {"at_version": 1}, {"base": "a" * 5000}, "openai"],
@@ -99,6 +100,7 @@ async def test_an_append_with_invalid_options_for_its_window_appends_nothing(win
         assert (await api.get("/v1/contexts/c1")).status == 404
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_slow", [False, True])
 async def test_an_append_succeeds_though_its_window_fails(
     is_slow: bool, monkeypatch: pytest.MonkeyPatch

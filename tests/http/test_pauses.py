@@ -28,6 +28,7 @@ def test_a_person_who_stops_to_think_loses_nothing() -> None:
     assert SPEECH not in str(fitted(MESSAGES, FOR_AGENTS))
 
 
+@pytest.mark.slow
 def test_w12_a_new_node_agrees_and_ending_the_option_brings_messages_back(tmp_path: Path) -> None:
     with running_node(tmp_path, "--shards", "2") as node, Store(node.url) as store:
         for name, policy in (("chat", "auto"), ("agent", FOR_AGENTS)):

@@ -105,6 +105,7 @@ async def test_settings_that_leave_no_room_are_refused(tmp_path: Path) -> None:
         assert (await api.get(PATH)).json["token_budget"] == 1_000
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("of_policy", [False, True])
 async def test_w4_a_change_is_a_rewrite_and_the_same_values_are_none(
     tmp_path: Path, of_policy: bool
@@ -134,6 +135,7 @@ async def test_w4_a_change_is_a_rewrite_and_the_same_values_are_none(
         assert (await window(api, f"at_version={version}"))["instructions"] == "Be quick."
 
 
+@pytest.mark.slow
 async def test_a_policy_reaches_contexts_of_each_tokenizer_unless_they_have_their_own(
     tmp_path: Path,
 ) -> None:
@@ -195,6 +197,7 @@ async def test_a_fork_keeps_them_after_its_source_is_purged(tmp_path: Path) -> N
         assert "tools" not in await put(api)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("body", "words"),
     [
@@ -324,6 +327,7 @@ async def load_tool(api: Api, way: str = "the app's search") -> Any:
     return await window(api, "format=anthropic")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("way", LOADS)
 async def test_a_deferred_tool_counts_once_a_message_loads_it(tmp_path: Path, way: str) -> None:
     async with node_api(tmp_path) as api:

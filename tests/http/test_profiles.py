@@ -37,6 +37,7 @@ async def told(chats: Chats) -> None:
     assert FACT in await chats.window("new")
 
 
+@pytest.mark.slow
 async def test_a_chat_opens_with_exactly_the_entries_and_keeps_them(tmp_path: Path) -> None:
     async with served(tmp_path) as chats:
         for number in range(50):
@@ -85,6 +86,7 @@ async def test_after_forget_recall_brings_back_nothing_of_the_turn(tmp_path: Pat
         assert SAID in await chats.window("old")
 
 
+@pytest.mark.slow
 async def test_forget_withholds_each_turn_that_has_told_the_fact(tmp_path: Path) -> None:
     async with served(tmp_path) as chats, AsyncStore(chats.api.server.url) as store:
         await chats.open("first", "I take warfarin weekly.", "Please remember that.", recall=SCOPE)
@@ -121,6 +123,7 @@ async def test_h8_an_imported_entry_is_erased_with_a_source_that_came_later(tmp_
         assert not await facts(chats)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize("erased", ["old/messages/2", "old/messages/1", "old?purge=true"])
 async def test_h8_an_entry_is_erased_with_its_source(
@@ -142,6 +145,7 @@ async def test_h8_an_entry_is_erased_with_its_source(
         assert FACT not in str((await chats.api.get(f"/v1/export?{ANA}")).body)
 
 
+@pytest.mark.slow
 async def test_a_secret_or_too_much_is_refused_and_a_merge_makes_room(tmp_path: Path) -> None:
     async with served(tmp_path) as chats:
         assert b"password" in (await remember(chats, "Her wifi password is hunter2.")).body
@@ -184,6 +188,7 @@ async def test_a_request_must_name_one_user_with_a_memory(tmp_path: Path) -> Non
         assert (await remember(chats, " ")).field == "text"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_early", [False, True], ids=["after", "before the result"])
 @pytest.mark.parametrize("source", ["app:old", "app:new"])
 @pytest.mark.parametrize("tool", ["search_history", "read_message"])

@@ -38,7 +38,7 @@ async def read(api: Api, query: str) -> dict[str, Any]:
     return window
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("format", "block"), [("anthropic", CLAUDE), ("openai-responses", OPENAI), ("ai-sdk", UI)]
 )

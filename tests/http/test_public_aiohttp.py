@@ -38,6 +38,7 @@ def find_internals(source: str) -> Iterator[str]:
                     yield ast.unparse(node)
 
 
+@pytest.mark.slow
 def test_no_code_uses_internals_of_aiohttp() -> None:
     paths = [*ROOT.glob("node/context_node/**/*.py"), *ROOT.glob("operator/**/*.py")]
     sources = {path: path.read_text("utf-8") for path in paths}

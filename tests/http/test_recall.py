@@ -219,6 +219,7 @@ async def test_h4_a_retry_gets_its_first_result_and_no_second_block() -> None:
         assert await window(api) == read
 
 
+@pytest.mark.slow
 async def test_an_append_succeeds_without_a_block_if_search_or_archive_fail(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

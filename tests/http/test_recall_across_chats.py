@@ -94,6 +94,7 @@ async def test_s6_a_scope_ends_at_the_prefix_of_any_key_whichever_key_asks(tmp_p
         assert response.status == 404
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("method", "path", "body"),
     [
@@ -120,6 +121,7 @@ async def test_s6_a_later_key_gets_no_earlier_quote_from_outside_its_prefix(
         assert QUESTION in shown and SECRET not in shown
 
 
+@pytest.mark.slow
 async def test_s6_a_follower_shows_no_earlier_quote_of_a_later_tenant(tmp_path: Path) -> None:
     cluster = TestCluster(tmp_path, shards=1)
     try:
@@ -237,6 +239,7 @@ async def test_h8_quotes_leave_with_their_source(tmp_path: Path, loss: Any) -> N
         assert SECRET not in await chats.window("new")
 
 
+@pytest.mark.slow
 async def test_h8_no_fork_backup_or_file_keeps_a_quote(tmp_path: Path) -> None:
     destination = in_memory()
     async with served(tmp_path / "old") as chats, served(tmp_path / "new") as restored:
@@ -373,6 +376,7 @@ async def test_a_search_of_many_contexts_finds_their_titles(tmp_path: Path) -> N
         assert (hit["snippet"], hit["highlights"]) == ("Trains to Zürich", [[10, 16]])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("user", ["ben", "ana"])
 async def test_purges_during_each_search_stop_only_their_own_users_recall_and_say_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, user: str

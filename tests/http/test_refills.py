@@ -48,7 +48,7 @@ async def replace(one: Served, first: int, last: int, text: str, name: str = "c"
     await one.ask("POST", f"/contexts/{name}/compact", body)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.full
 @pytest.mark.parametrize(("before", "during"), [(15, 0), (50, 0), (15, 40), (50, 25)])
 @pytest.mark.parametrize(
@@ -79,6 +79,7 @@ async def test_w12_after_other_settings_a_model_has_the_window_that_it_would_hav
         assert got["used_tokens"] == expected["used_tokens"] and "warnings" not in got
 
 
+@pytest.mark.slow
 async def test_w12_a_put_refills_a_chat_that_was_stored_without_a_model(tmp_path: Path) -> None:
     messages = [message for number in range(150) for message in turn(number)]
     async with served(tmp_path) as one:
@@ -95,6 +96,7 @@ async def test_w12_a_put_refills_a_chat_that_was_stored_without_a_model(tmp_path
         assert [each["state"] for each in read["explanation"]] == ["here"]
 
 
+@pytest.mark.slow
 async def test_w12_what_was_hidden_cleared_or_replaced_by_hand_stays_so(tmp_path: Path) -> None:
     async with served(tmp_path) as one:
         for name, settings in (("c", SMALL), ("control", LARGE)):
@@ -128,6 +130,7 @@ async def test_w12_a_rebuild_is_not_undone(tmp_path: Path) -> None:
         assert got == [message for number in range(12) for message in turn(number)]
 
 
+@pytest.mark.slow
 async def test_w4_w12_a_small_change_keeps_the_window_and_many_of_them_refill_it(
     tmp_path: Path,
 ) -> None:
@@ -256,6 +259,7 @@ async def test_h4_w12_conditions_and_retries_see_through_a_change_of_settings(
         assert (await step("other")).error == "version_conflict"
 
 
+@pytest.mark.slow
 async def test_w12_parallel_steps_each_get_the_window_for_their_settings(tmp_path: Path) -> None:
     workers = [LARGE | {"instructions": "English"}, SMALL | {"instructions": "German"}]
     async with served(tmp_path) as one:
@@ -300,6 +304,7 @@ async def test_w12_a_rebuild_for_a_small_model_leaves_no_cut_for_a_large_one(
         assert (await window(one, LARGE))["messages"] == before["messages"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("other", [SMALL, {"instructions": "Write a title. " * 100}])
 async def test_w12_a_model_keeps_what_its_bills_have_taught(tmp_path: Path, other: Any) -> None:
     async with served(tmp_path) as one:

@@ -32,6 +32,7 @@ def signed(sent: Any) -> list[int]:
     return [number for number in range(10) if f"signature-{number}" in str(sent)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("budget", [8_000, 330], ids=["roomy", "evicting"])
 async def test_w4_a_regenerate_sends_the_request_that_it_sent_before(
     tmp_path: Path, budget: int
@@ -69,6 +70,7 @@ async def test_w9_a_regenerate_keeps_a_summary_of_earlier_turns(tmp_path: Path) 
         assert (await one.ask("GET", past))["messages"] == window["messages"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("method", "path", "kept"),
     [

@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from support.api.controlled_service import ControlledService
 from support.api.http_api import Api
 from support.nodes.in_process import http_api
@@ -329,6 +331,7 @@ async def _window_with(api: Api, accept: str) -> tuple[str | None, bytes, str]:
     return response.headers.get("Content-Encoding"), response.body, response.headers["ETag"]
 
 
+@pytest.mark.slow
 async def test_large_responses_are_compressed_if_the_client_accepts_it() -> None:
     import gzip
 
@@ -360,6 +363,7 @@ async def test_large_responses_are_compressed_if_the_client_accepts_it() -> None
         )
 
 
+@pytest.mark.slow
 async def test_the_documentation_works_offline() -> None:
     async with http_api() as api:
         document = await api.get("/openapi.json")

@@ -279,6 +279,7 @@ async def test_client_messages_on_a_stream_are_ignored_up_to_a_limit() -> None:
         await until(lambda: api.server.environment.metrics.streams == 0, "the stream to end")
 
 
+@pytest.mark.slow
 async def test_a_stream_waits_for_a_context_that_does_not_exist_yet() -> None:
     """A chat page opens the stream before the first message."""
     async with (

@@ -40,6 +40,7 @@ def collector() -> Iterator[tuple[str, list[bytes]]]:
             thread.join()
 
 
+@pytest.mark.slow
 def test_spans_continue_the_trace_of_the_client_and_have_no_secrets(tmp_path: Path) -> None:
     with (
         collector() as (endpoint, bodies),

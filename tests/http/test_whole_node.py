@@ -5,6 +5,7 @@ from pathlib import Path
 
 import aiohttp
 import msgspec
+import pytest
 
 from context_node.http.schema import responses
 from context_node.state.api.views import ContextView
@@ -58,6 +59,7 @@ async def test_h4_a_retry_with_the_same_key_or_id_returns_the_first_response(
         assert (await api.get("/v1/contexts/c1")).json["last_seq"] == 2
 
 
+@pytest.mark.slow
 async def test_a_stream_has_each_message_once_while_new_ones_arrive(tmp_path: Path) -> None:
     """The transition from replay to live events loses, repeats and reorders nothing."""
     async with node_api(tmp_path) as api:
@@ -99,6 +101,7 @@ async def test_a_purge_ends_streams_and_frees_the_id(tmp_path: Path) -> None:
         assert (await api.get("/v1/contexts/c1/stream?cursor=2", SSE)).error == "cursor_ahead"
 
 
+@pytest.mark.slow
 async def test_lists_contain_each_context_of_all_shards_once(tmp_path: Path) -> None:
     async with node_api(tmp_path) as api:
         names = sorted(f"ctx-{number:03}" for number in range(57))
@@ -145,6 +148,7 @@ async def test_a_deleted_context_rejects_writes_until_a_put_restores_it(tmp_path
         assert (await api.call("DELETE", "/v1/contexts/nope")).status == 404
 
 
+@pytest.mark.slow
 async def test_s1_rejected_requests_change_nothing(tmp_path: Path) -> None:
     """S1: after each kind of rejection, all reads return the same bytes as before, and the node
     still serves."""

@@ -74,6 +74,7 @@ async def test_a_running_result_stays_beside_the_next_one(tmp_path: Path) -> Non
         assert (seqs(window), outputs(window)) == ([1, 2, 3, 4, 5], ["40 %", "done"])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("turns", [1, 20])
 async def test_a_late_result_finds_its_call(tmp_path: Path, turns: int) -> None:
     """The call left the window long before its result arrives."""
@@ -105,6 +106,7 @@ async def test_an_answer_keeps_its_question(tmp_path: Path) -> None:
         assert window["over_budget_reason"] == "question"
 
 
+@pytest.mark.slow
 async def test_only_the_system_messages_at_the_beginning_always_stay(tmp_path: Path) -> None:
     note = text("system", 60, "It is 10:04")
     async with node_api(tmp_path) as api:

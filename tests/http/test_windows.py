@@ -35,6 +35,7 @@ async def test_w1_a_window_never_exceeds_its_budget_and_keeps_the_system_message
             assert window["messages"][-1]["parts"][0]["text"] == "message 60"
 
 
+@pytest.mark.slow
 async def test_w4_between_compactions_a_window_changes_only_at_its_end(tmp_path: Path) -> None:
     windows = []
     async with node_api(tmp_path) as api:
@@ -294,6 +295,7 @@ async def test_a_version_is_read_although_its_open_message_grows_during_the_read
         assert len(words) > 1 and window["messages"][-1]["parts"][0]["text"] == "word"
 
 
+@pytest.mark.slow
 async def test_nearest_gives_the_next_version_that_is_not_gone(tmp_path: Path) -> None:
     path, rng = "/v1/contexts/c1", random.Random(0)
     async with node_api(tmp_path) as api:

@@ -73,6 +73,7 @@ def test_claude_gets_its_thinking_back(model: str) -> None:
     assert (thinking in window.messages[1]["content"]) == ("opus" not in model)
 
 
+@pytest.mark.slow
 def test_a_window_with_inserted_answers_counts_as_much_as_it_says() -> None:
     call = {"id": "a", "type": "function", "function": {"name": "look", "arguments": "{}"}}
     result = {"role": "tool", "tool_call_id": "a", "content": "Rain."}

@@ -87,6 +87,7 @@ def test_w1_a_long_history_loses_its_oldest_turns_and_says_which() -> None:
     assert 400 < window.used_tokens == count(window.messages, model=MODEL) <= 1_000
 
 
+@pytest.mark.slow
 def test_w4_a_window_grows_at_its_end_between_few_compactions() -> None:
     messages = chat(50)
     sent = [fit(messages[:end], model=MODEL, budget=2_000).messages for end in range(2, 200, 2)]
@@ -109,6 +110,7 @@ def untidy_chat(random: Random) -> list[Json]:
     return messages
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("format", FORMATS)
 @pytest.mark.parametrize("policy", ["last_n", "auto", "semantic"])
 def test_a_cache_never_changes_a_result(format: str, policy: str) -> None:
@@ -137,6 +139,7 @@ def test_a_cache_never_changes_a_result(format: str, policy: str) -> None:
         assert everything(warm) == everything(cold)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("format", FORMATS)
 def test_rendering_in_batches_never_changes_a_result(
     format: str, monkeypatch: pytest.MonkeyPatch
@@ -165,6 +168,7 @@ def test_a_message_that_is_shortened_when_it_arrives_counts_as_left_out() -> Non
     assert window.used_tokens + window.left_out_tokens == count(messages, model=MODEL)
 
 
+@pytest.mark.slow
 def test_another_process_makes_the_same_window() -> None:
     script = (
         "import json, sys; from context_windows import fit\n"
@@ -265,6 +269,7 @@ def test_neither_the_history_nor_the_cache_shares_anything_with_a_result() -> No
     assert (messages, settings) == before
 
 
+@pytest.mark.slow
 def test_threads_share_a_small_cache_which_stays_within_its_size() -> None:
     cache = Cache(100_000)
 

@@ -45,7 +45,7 @@ print(window().used_tokens)
 """
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.full
 @pytest.mark.parametrize(
     ("call", "place"),

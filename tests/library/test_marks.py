@@ -31,6 +31,7 @@ def after_long_run(*messages: Json) -> str:
     return json.dumps(window.messages)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("author", "stays"), [("tool", False), (None, True), ([1], True)])
 def test_a_tools_text_in_the_users_role_is_neither_kept_nor_quoted(
     author: Any, stays: bool
@@ -49,6 +50,7 @@ def test_a_task_in_another_role_stays_whole(author: str | None) -> None:
     assert (LONG in after_long_run(said("assistant", LONG, written_by=author))) == bool(author)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("role", ["user", "system", "tool"])
 def test_only_the_newest_message_of_each_key_stays_in_force(role: str) -> None:
     window = after_long_run(

@@ -110,6 +110,7 @@ def test_an_invalid_profile_is_refused(arguments: dict[str, Any], advice: str) -
         fit([HELLO], model="acme-1", **arguments)
 
 
+@pytest.mark.slow
 def test_the_table_has_only_fields_that_exist() -> None:
     """A misspelt field would be ignored."""
 
@@ -132,6 +133,7 @@ def test_the_table_has_only_fields_that_exist() -> None:
             model_profile(pattern.replace("*", ""))  # Raises for a value of the wrong type.
 
 
+@pytest.mark.slow
 def test_only_the_package_models_knows_names_of_models() -> None:
     families = ("gpt", "claude", "gemini-", "mistral-", "llama", "qwen", "deepseek-", "nova-", "o1")
     package = Path(context_windows.__file__).parent

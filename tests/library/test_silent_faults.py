@@ -58,6 +58,7 @@ LOOKS_LIKE_BLOCKS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("source", ["gemini", "ai-sdk", "ai-sdk-model"])
 @pytest.mark.parametrize("data", LOOKS_LIKE_BLOCKS.values(), ids=LOOKS_LIKE_BLOCKS)
 def test_a_tools_data_is_never_taken_for_a_content_block(source: str, data: Any) -> None:
@@ -150,6 +151,7 @@ def test_a_mixed_history_needs_a_format() -> None:
     assert fit(mixed, model=MODEL, format="openai").messages[-1] == ANSWER
 
 
+@pytest.mark.slow
 def test_the_caller_hears_how_to_describe_an_unknown_model() -> None:
     with pytest.warns(FitWarning, match="'prod-eastus' is not known.*model_family"):
         fit([HELLO], model="prod-eastus", budget=8_000)
@@ -181,6 +183,7 @@ def test_a_column_of_json_text_gets_advice(name: str) -> None:
         fit([HELLO, {**ANSWER, name: '[{"id": "c1"}]'}], model=MODEL)
 
 
+@pytest.mark.slow
 def test_the_import_leaves_the_apps_loggers_alone() -> None:
     script = (
         "import logging; logging.getLogger('pypdf').setLevel(10)\n"

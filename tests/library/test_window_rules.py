@@ -15,11 +15,13 @@ pytestmark = pytest.mark.filterwarnings("ignore::context_windows.FitWarning")
 MORE_SEEDS = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 40)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [*range(4), *MORE_SEEDS])
 def test_w15_w16_w17_w18_hold_in_generated_chats(seed: int) -> None:
     assert set(faults_in(*generated(seed))) == {("calls", "")}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("complaints", [2, 5])
 @pytest.mark.parametrize("long_step_lines", [300, 450, 600])
 def test_w15_a_long_step_does_not_displace_an_agents_task(
@@ -62,6 +64,7 @@ def test_the_checker_finds_each_fault_in_release_0_2() -> None:
     assert all(json.loads(subprocess.check_output(checker, env=environment)).values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tokenizer", ["o200k_base", "cl100k_base", "claude-4.7-estimate"])
 def test_w1_a_note_has_no_more_tokens_than_it_is_charged(tokenizer: str) -> None:
     for seed in range(6):

@@ -42,6 +42,7 @@ async def take_steps(chats: UserChats, random: Random, count: int) -> None:
         await chats.check_erased(context_id)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(10))
 def test_h8_s6_quotes_and_profiles_follow_their_sources_also_after_a_restore(
     tmp_path: Path, seed: int

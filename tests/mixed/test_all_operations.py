@@ -83,6 +83,7 @@ async def live_and_move(folder: Path, seed: int) -> None:
 
 
 # A seed stands for a whole run, so there is nothing to shrink.
+@pytest.mark.slow
 @settings(
     max_examples=max(1, round(10 * EFFORT)),
     phases=[Phase.explicit, Phase.generate],

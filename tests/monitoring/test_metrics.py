@@ -42,6 +42,7 @@ def test_only_the_operators_keys_go_by_name_and_tenants_share_no_label(tmp_path:
     assert [*map(KeyRing(file).label, [*prefixes, own])] == ["app", "app", "app (other)", own]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_contexts_and_messages_are_exact_through_purges_and_crashes(
     tmp_path: Path, seed: int

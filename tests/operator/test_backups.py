@@ -261,6 +261,7 @@ def test_a_backup_fits_the_running_pods_while_they_lack_the_spec(run: Run) -> No
     run(check)
 
 
+@pytest.mark.slow
 def test_the_job_that_saves_erasures_reports_other_clusters_and_its_failures(run: Run) -> None:
     async def save(operator: Operator, number: int) -> list[str]:
         """Begin the next Job. Returns its options."""

@@ -205,6 +205,7 @@ def test_a_key_that_was_deleted_without_the_operator_is_revoked_despite_other_pr
     run(check)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("first", "is_restoring"),
     [
@@ -268,6 +269,7 @@ def test_a_namespace_that_is_created_again_keeps_its_keys_and_owners(
     run(check)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("has_secret", [True, False])
 def test_a_saved_key_waits_a_while_for_its_secret_in_a_cluster_with_new_credentials(
     run: Run, has_secret: bool
@@ -410,6 +412,7 @@ def test_a_secret_of_the_cluster_keeps_another_owner(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["database", "demo-cluster", "demo-node-tls"])
 def test_a_key_takes_no_secret_of_another_owner(run: Run, name: str) -> None:
     async def check(operator: Operator) -> None:

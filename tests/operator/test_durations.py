@@ -14,6 +14,7 @@ SECONDS = {"45s": 45, "6min": 360, "1h0min": 3600, "05s": 5, "30s1h": 3630, "4w2
 RETENTION_OF_0_2 = r"forever|([1-9][0-9]{0,8}(s|min|h|d|w)){1,5}"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "field",
     [

@@ -141,7 +141,7 @@ def test_pods_are_drained_even_if_their_statefulset_was_deleted(
     run(check)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("problem", ["bad keys", "refused service"])
 def test_no_pod_may_be_evicted_while_a_shard_is_incomplete_despite_other_problems(
     run: Run, problem: str
@@ -181,6 +181,7 @@ def test_no_pod_may_be_evicted_while_a_shard_is_incomplete_despite_other_problem
     run(check)
 
 
+@pytest.mark.slow
 def test_a_paused_cluster_gets_only_a_status_which_warns_of_drains(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=3)
@@ -220,6 +221,7 @@ def test_a_second_replacement_of_a_volume_waits_for_the_first(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_replacing_a_missing_pod_is_refused_and_delays_nothing(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=3)
@@ -239,6 +241,7 @@ def test_replacing_a_missing_pod_is_refused_and_delays_nothing(run: Run) -> None
     run(check)
 
 
+@pytest.mark.slow
 def test_kubectl_rollout_restart_restarts_the_pods_one_by_one(run: Run) -> None:
     async def check(operator: Operator) -> None:
         def uids() -> set[str]:
@@ -261,6 +264,7 @@ def test_kubectl_rollout_restart_restarts_the_pods_one_by_one(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_a_request_for_a_restart_that_is_removed_or_set_back_restarts_nothing(run: Run) -> None:
     async def check(operator: Operator) -> None:
         def uids() -> set[str]:
@@ -285,6 +289,7 @@ def test_a_request_for_a_restart_that_is_removed_or_set_back_restarts_nothing(ru
 # --- corrected mistakes -----------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_wrong_image_can_be_corrected_before_the_cluster_has_started(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.cluster.fails = lambda _ordinal, spec: WAITING if image(spec) == "typo:1" else None
@@ -297,6 +302,7 @@ def test_a_wrong_image_can_be_corrected_before_the_cluster_has_started(run: Run)
     run(check)
 
 
+@pytest.mark.slow
 def test_a_cluster_that_does_not_fit_can_be_reduced_before_it_has_started(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.cluster.fails = lambda ordinal, _spec: UNSCHEDULABLE if ordinal == 2 else None
@@ -342,6 +348,7 @@ def test_a_wrong_image_affects_only_one_pod_and_can_be_undone(
     run(check)
 
 
+@pytest.mark.slow
 def test_a_cluster_that_lost_all_data_can_start_empty_as_the_status_says(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=3)
@@ -401,6 +408,7 @@ def test_a_rejection_by_kubernetes_at_the_start_is_in_the_status(run: Run) -> No
 # --- two operators ----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_an_operator_with_a_late_clock_takes_over_from_one_with_an_early_clock(
     run: Run,
 ) -> None:
@@ -416,6 +424,7 @@ def test_an_operator_with_a_late_clock_takes_over_from_one_with_an_early_clock(
     run(check)
 
 
+@pytest.mark.slow
 def test_a_replaced_operator_deletes_nothing(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=3)
@@ -433,6 +442,7 @@ def test_a_replaced_operator_deletes_nothing(run: Run) -> None:
 # --- impossible changes -----------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_pods_that_the_user_must_restart_do_not_delay_moves(run: Run) -> None:
     """With updateStrategy OnDelete."""
 

@@ -24,6 +24,7 @@ async def hibernate(operator: Operator) -> None:
     await operator.until(lambda: operator.condition("Ready")["reason"] == "Hibernated", "the stop")
 
 
+@pytest.mark.slow
 def test_a_cluster_stops_and_returns_without_a_warning(run: Run, monkeypatch: Any) -> None:
     monkeypatch.setitem(emulated_kubernetes.PLURALS, "prometheusrules", "PrometheusRule")
 

@@ -54,6 +54,7 @@ def rejection(response: Responder) -> str:
     return asyncio.run(ask())
 
 
+@pytest.mark.slow
 def test_a_compressed_response_is_limited_after_decompression() -> None:
     unpacked_bytes = 16 * RESPONSE_BYTES_MAX
     packed = gzip.compress(bytes(unpacked_bytes))

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from context_operator.resources import names
 from support.kubernetes.emulated_jobs import add_pod, tick
 from support.kubernetes.operator_runner import Operator, Run
@@ -32,6 +34,7 @@ def values(operator: Operator, part: str, key: str) -> dict[str, str | None]:
     }
 
 
+@pytest.mark.slow
 def test_objects_have_the_metadata_from_their_creation_on(run: Run) -> None:
     async def check(operator: Operator) -> None:
         put = operator.kubernetes.put

@@ -93,6 +93,7 @@ class SlowKube(KubeClient):
         return True
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("delays_s", [[0], [0, 1.7], [3.9], [0, 0, 0, 0, 0, 3]], ids=str)
 def test_a_holder_stops_at_its_deadline_while_a_renewal_hangs(
     delays_s: list[float], monkeypatch: pytest.MonkeyPatch
@@ -111,6 +112,7 @@ def test_a_holder_stops_at_its_deadline_while_a_renewal_hangs(
     run_virtually(check())
 
 
+@pytest.mark.slow
 @pytest.mark.over_http
 def test_only_one_of_many_operators_gets_a_free_lease(run: Run) -> None:
     async def check(operator: Operator) -> None:

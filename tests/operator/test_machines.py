@@ -106,6 +106,7 @@ def kinds(made: list[steps.Decision]) -> set[type]:
     return {type(decision.step) for decision in made}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("lost", "abcd")
 def test_live_nodes_take_the_replicas_and_give_them_back(lost: str) -> None:
     world = running_on("abcda")
@@ -121,6 +122,7 @@ def test_live_nodes_take_the_replicas_and_give_them_back(lost: str) -> None:
     assert world.survives() and all(world.held(member) > 1 for member in world.alive())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("at", ["abc", "abca", "abcab"])
 @pytest.mark.parametrize("lost", "abc")
 def test_a_pod_gives_up_its_volume_only_for_a_free_machine(at: str, lost: str) -> None:

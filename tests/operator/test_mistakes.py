@@ -42,6 +42,7 @@ def test_a_refused_network_policy_fails_closed(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_a_misspelled_default_policy_reaches_a_condition_and_a_metric(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=1, defaults={"policyRef": {"name": "suport"}})
@@ -86,6 +87,7 @@ CREDENTIALS = {"url": "s3://b", "credentialsSecretRef": REF}
 AUTHORITY = {"url": "s3://b", "caSecretRef": ENTRY}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "spec",
     [

@@ -149,6 +149,7 @@ def test_scaling_down_waits_while_a_shard_lacks_a_replica(replicas: int) -> None
     assert decision.rejection[0] == "UnderReplicated"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("size", "lost"), [(4, 3), (5, 4), (5, 1), (6, 0)])
 def test_a_cluster_that_lost_a_machine_can_shrink(size: int, lost: int) -> None:
     """The pod without a machine may leave, or needs the room of the one that leaves."""

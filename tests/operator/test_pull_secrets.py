@@ -30,6 +30,7 @@ def copied(operator: Operator) -> bytes | None:
     return found and b64decode(found["data"][".dockerconfigjson"])
 
 
+@pytest.mark.slow
 def test_pods_get_a_copy_that_follows_the_original(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.environment.pull_secrets = ("registry",)

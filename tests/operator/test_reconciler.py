@@ -150,6 +150,7 @@ def test_nothing_is_changed_while_no_node_responds(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_invalid_keys_change_nothing_and_are_not_shown(run: Run) -> None:
     async def check(operator: Operator) -> None:
         def give(**entries: str) -> None:
@@ -305,6 +306,7 @@ def test_a_volume_without_an_identity_is_not_overwritten(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_a_deleted_identity_is_restored_from_the_nodes(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=3)
@@ -358,6 +360,7 @@ def test_missing_kinds_of_the_prometheus_operator_are_no_problem(run: Run) -> No
     run(check)
 
 
+@pytest.mark.slow
 def test_policies_follow_their_resources_and_others_are_kept(run: Run) -> None:
     async def check(operator: Operator) -> None:
         def policy(name: str, limit: int, default: bool = False) -> None:
@@ -463,7 +466,7 @@ def test_a_policy_gets_its_key_only_from_a_secret_that_allows_it(run: Run) -> No
     run(check)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["demo-compactor-keys", "pg", "s3"])
 def test_pods_get_changed_files_at_once(run: Run, name: str) -> None:
     """kubelet updates mounted files when an annotation of the pod changes, otherwise up to two
@@ -497,6 +500,7 @@ def test_pods_get_changed_files_at_once(run: Run, name: str) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_a_reconcile_without_a_change_writes_nothing(run: Run) -> None:
     """It writes neither the status nor objects."""
 

@@ -498,6 +498,7 @@ def chart(values: str) -> list[dict[str, Any]]:
     return [one for one in yaml.load_all(done.stdout, yaml.CSafeLoader) if one]
 
 
+@pytest.mark.slow
 def test_the_chart_sets_the_operators_namespace() -> None:
     deployment = next(one for one in chart("") if one["kind"] == "Deployment")
     pod = deployment["spec"]["template"]
@@ -508,6 +509,7 @@ def test_the_chart_sets_the_operators_namespace() -> None:
     assert pod["metadata"]["labels"]["app.kubernetes.io/name"] == names.MANAGER
 
 
+@pytest.mark.slow
 def test_the_chart_limits_the_operators_memory_and_checks_resources() -> None:
     rendered = chart("operator.resources.requests.memory=200Mi")
     deployment = next(one for one in rendered if one["kind"] == "Deployment")
@@ -519,6 +521,7 @@ def test_the_chart_limits_the_operators_memory_and_checks_resources() -> None:
     assert "limit" in str(rejection.value.stdout) + str(rejection.value.stderr)
 
 
+@pytest.mark.slow
 def test_the_chart_permits_exactly_the_watches_that_the_operator_needs() -> None:
     role = next(
         one
@@ -532,12 +535,14 @@ def test_the_chart_permits_exactly_the_watches_that_the_operator_needs() -> None
     assert {name for rule in rules for name in rule["resources"]} == watched
 
 
+@pytest.mark.slow
 def test_the_chart_leaves_the_operators_user_to_the_image_or_to_openshift() -> None:
     pods = [one for one in chart("") if one["kind"] in ("Deployment", "Pod")]
     assert len(pods) == 2
     assert "runAsUser" not in json.dumps(pods)
 
 
+@pytest.mark.slow
 def test_whoever_may_edit_a_namespace_may_edit_its_clusters() -> None:
     roles = {
         label.rpartition("-")[2]: {verb for rule in one["rules"] for verb in rule["verbs"]}
@@ -550,6 +555,7 @@ def test_whoever_may_edit_a_namespace_may_edit_its_clusters() -> None:
     assert roles["edit"] >= {"create", "delete", "patch", "update"}
 
 
+@pytest.mark.slow
 def test_the_admin_of_a_namespace_may_create_and_grant_all_that_its_release_has() -> None:
     def rights(roles: list[dict[str, Any]]) -> set[tuple[str, ...]]:
         parts = ("apiGroups", "resources", "verbs")
@@ -565,6 +571,7 @@ def test_the_admin_of_a_namespace_may_create_and_grant_all_that_its_release_has(
     assert built_in == {"leases"}
 
 
+@pytest.mark.slow
 def test_the_charts_network_policy_lets_the_operator_reach_nodes_and_api_server() -> None:
     found = {
         (one["kind"], one["metadata"]["name"]): one for one in chart("networkPolicy.enabled=true")
@@ -574,6 +581,7 @@ def test_the_charts_network_policy_lets_the_operator_reach_nodes_and_api_server(
     assert nodes["ports"] == [{"port": names.CLIENT_PORT}] and {"port": 6443} in api["ports"]
 
 
+@pytest.mark.slow
 def test_every_object_of_the_chart_gets_the_common_labels_and_annotations() -> None:
     options = "commonLabels.team=ai,commonAnnotations.cost=low,commonLabels.helm\\.sh/chart=x"
     objects = chart(f"{options},dashboard.enabled=true,rbac.aggregateToAdmin=true")
@@ -584,6 +592,7 @@ def test_every_object_of_the_chart_gets_the_common_labels_and_annotations() -> N
     assert deployment["metadata"]["labels"]["helm.sh/chart"] != "x"
 
 
+@pytest.mark.slow
 def test_the_chart_passes_the_options_of_the_operators_pods_on() -> None:
     options = (
         "operator.priorityClassName=high,operator.podLabels.team=a,operator.extraEnv[0].name=X,"
@@ -599,6 +608,7 @@ def test_the_chart_passes_the_options_of_the_operators_pods_on() -> None:
     assert container["securityContext"]["capabilities"] == {"drop": ["ALL"]}
 
 
+@pytest.mark.slow
 def test_the_chart_can_be_linted_and_rendered() -> None:
     rendered = chart("watchNamespaces={a,b},dashboard.enabled=true")
     assert {one["kind"] for one in rendered} >= {
@@ -636,6 +646,7 @@ def test_the_charts_values_and_their_schema_have_the_same_fields() -> None:
             assert set(values[name]) == set(inner["properties"])
 
 
+@pytest.mark.slow
 def test_the_reference_page_matches_the_crds() -> None:
     module = tool("resource_docs")
     assert (ROOT / "docs/reference/resources.md").read_text() == module.document(), (

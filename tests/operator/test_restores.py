@@ -173,6 +173,7 @@ OPTIONAL: dict[str, Any] = {
 }
 
 
+@pytest.mark.slow
 def test_an_optional_restore_starts_empty_and_restores_an_identity_without_its_volumes(
     run: Run,
 ) -> None:
@@ -215,6 +216,7 @@ def test_removing_bootstrap_cancels_a_restore(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["the identity is deleted", "the objects are restored"])
 def test_a_cluster_that_starts_again_on_empty_volumes_gets_another_id(run: Run, way: str) -> None:
     """With the old one, its retention would remove the backups that have the data."""
@@ -247,6 +249,7 @@ def test_a_cluster_that_starts_again_on_empty_volumes_gets_another_id(run: Run, 
     run(check)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "source", [{"name": "before-upgrade"}, {"destination": {"url": "s3://backups/old"}}]
 )

@@ -52,6 +52,7 @@ def test_a_scale_up_whose_pods_never_ran_can_be_undone(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_the_factor_stays_while_the_nodes_report_no_shard_yet(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=3)

@@ -43,6 +43,7 @@ def events(operator: Operator) -> list[tuple[str, str]]:
     ]
 
 
+@pytest.mark.slow
 def test_the_condition_exists_from_the_first_reconcile_on(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=3)
@@ -55,6 +56,7 @@ def test_the_condition_exists_from_the_first_reconcile_on(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_the_condition_follows_the_nodes_reports_and_changes_are_events(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.give_secret("pg", "uri")
@@ -95,6 +97,7 @@ def test_the_condition_follows_the_nodes_reports_and_changes_are_events(run: Run
     run(check)
 
 
+@pytest.mark.slow
 def test_a_restarted_operator_reports_the_end_of_an_earlier_failure(run: Run) -> None:
     async def check(operator: Operator) -> None:
         report(operator, "archive", ServiceView(False, "stopped", "Postgres: shutting down"))
@@ -114,6 +117,7 @@ def test_a_restarted_operator_reports_the_end_of_an_earlier_failure(run: Run) ->
     run(check)
 
 
+@pytest.mark.slow
 def test_a_late_archive_is_reported_with_its_backlog(run: Run) -> None:
     async def check(operator: Operator) -> None:
         report(operator, "archive", ServiceView(False, "late", "Messages arrive faster."))
@@ -133,7 +137,7 @@ def test_a_late_archive_is_reported_with_its_backlog(run: Run) -> None:
     run(check)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("service", ["files", "embeddings", "summaries"])
 def test_each_service_has_a_condition_and_events_and_the_bucket_degrades_the_cluster(
     run: Run, service: str

@@ -145,6 +145,7 @@ def test_a_pod_that_is_stuck_without_an_error_is_rolled_back(run: Run, replicas:
     run(check)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("code", "stalls"), [(422, True), (503, False)])
 def test_no_pod_restarts_for_a_template_that_was_not_accepted(
     run: Run, code: int, stalls: bool

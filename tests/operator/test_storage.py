@@ -94,6 +94,7 @@ def test_a_refused_resize_stalls_until_it_is_taken_back(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_a_resize_waits_for_the_capacity_and_restarts_no_pod(run: Run) -> None:
     async def check(operator: Operator) -> None:
         kube = operator.kubernetes
@@ -120,6 +121,7 @@ def test_a_resize_waits_for_the_capacity_and_restarts_no_pod(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("deleted", [(), ("ContextCluster", "StatefulSet", "Pod", "ConfigMap")])
 def test_a_wrong_storage_class_can_be_corrected(run: Run, deleted: tuple[str, ...]) -> None:
     async def check(operator: Operator) -> None:

@@ -131,6 +131,7 @@ def test_each_state_has_one_event_and_a_wish_no_warning(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_a_short_silence_or_a_refused_request_does_not_count(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=3)
@@ -159,6 +160,7 @@ def test_a_short_silence_or_a_refused_request_does_not_count(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_a_pod_that_stays_down_is_a_fault_until_every_replica_is_back(run: Run) -> None:
     async def check(operator: Operator) -> None:
         operator.wish(replicas=3)
@@ -190,6 +192,7 @@ def test_a_pod_that_stays_down_is_a_fault_until_every_replica_is_back(run: Run) 
     run(check)
 
 
+@pytest.mark.slow
 def test_a_forgotten_pod_is_created_after_a_write_to_its_statefulset(run: Run) -> None:
     """Kubernetes 1.35 forgets a pod whose previous volume claim was still being deleted."""
 
@@ -204,6 +207,7 @@ def test_a_forgotten_pod_is_created_after_a_write_to_its_statefulset(run: Run) -
     run(check)
 
 
+@pytest.mark.slow
 def test_a_deleted_api_key_is_replaced_and_stays_valid_until_it_is_removed(run: Run) -> None:
     async def check(operator: Operator) -> None:
         def secret() -> dict[str, str]:
@@ -251,6 +255,7 @@ def test_a_secret_with_the_name_of_the_operators_own_is_refused(run: Run) -> Non
     run(check)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_quick", [False, True])
 def test_a_refused_policy_shows_the_generation_that_the_nodes_follow(
     run: Run, is_quick: bool
@@ -324,6 +329,7 @@ def test_a_policy_waits_for_its_cluster(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_a_policy_names_each_node_once_while_a_volume_is_replaced(run: Run) -> None:
     """The old member has the same name. Kubernetes refuses a status with two of them."""
 

@@ -70,6 +70,7 @@ def clusters(draw: st.DrawFn) -> ClusterInfo:
     return cluster(nodes, *(shard(n, *random.sample(old, factor)) for n in numbers), factor=factor)
 
 
+@pytest.mark.slow
 @pytest.mark.generated
 @ANY_SHAPE
 @given(clusters(), st.integers(0, 2**32))
@@ -114,6 +115,7 @@ def test_a_lost_machine_is_replaced_only_by_as_many_spread_replicas(
         assert all(len(voters(one)) == factor for one in it.state.shards if one.shard != SYSTEM)
 
 
+@pytest.mark.slow
 def test_five_nodes_on_three_machines_give_each_machine_every_shard() -> None:
     it = WatchedCluster(cluster(on("abcab"), *(shard(n, 1, 2, 3) for n in (*range(32), SYSTEM))))
     it.run(moves_max=4)

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from context_node.control.placement.model import (
     AddLearner,
     NodeInfo,
@@ -41,6 +43,7 @@ def test_the_second_learner_waits_for_the_first() -> None:
     assert plan(cluster(3, shard(7, 1, learners=[2])), MANY).steps == (AddLearner(7, 3),)
 
 
+@pytest.mark.slow
 def test_two_new_nodes_get_their_share_from_three_old_ones() -> None:
     state = cluster(5, *(shard(number, 1, 2, 3, leader=1 + number % 3) for number in range(32)))
     it = Cluster(state)

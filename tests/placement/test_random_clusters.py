@@ -85,6 +85,7 @@ def fewest_moves(state: ClusterInfo) -> int:
     return sum(max(0, count - share - (at < larger)) for at, count in enumerate(held))
 
 
+@pytest.mark.slow
 @ANY_SHAPE
 @given(states(), st.integers(1, 8), seeds)
 def test_steps_in_any_order_reach_the_best_possible_placement(
@@ -113,6 +114,7 @@ def test_steps_in_any_order_reach_the_best_possible_placement(
             assert all(node in [r.node for r in s.replicas] for node in takers)
 
 
+@pytest.mark.slow
 @ANY_SHAPE
 @given(states(zones=False, healthy=True), st.integers(1, 8), seeds)
 def test_without_zones_the_fewest_moves_balance_the_cluster(

@@ -51,6 +51,7 @@ async def begin_run(one: Served) -> object:
     return await runs.begin(key, lambda *_: 0)
 
 
+@pytest.mark.slow
 async def test_s7_a_reset_brings_back_order_expiry_and_keys(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -82,6 +83,7 @@ async def test_s7_a_reset_brings_back_order_expiry_and_keys(
         assert await one.ids() == {"a", "b", "wrong"}
 
 
+@pytest.mark.slow
 async def test_s7_summaries_go_on_after_a_reset(tmp_path: Path) -> None:
     async with served(tmp_path, present(), shards=1) as one:
         policy = {"strategy": "webhook", "config": {"url": "http://127.0.0.1:9"}}

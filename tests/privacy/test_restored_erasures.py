@@ -92,6 +92,7 @@ async def test_the_audit_trail_survives_two_restores_and_an_interruption(
         assert await third.ids() == {"chat-2", "chat-4"}
 
 
+@pytest.mark.slow
 async def test_a_repeated_erasure_keeps_the_event_of_a_cluster_without_a_backup(
     tmp_path: Path,
 ) -> None:
@@ -112,6 +113,7 @@ async def test_a_repeated_erasure_keeps_the_event_of_a_cluster_without_a_backup(
         )
 
 
+@pytest.mark.slow
 async def test_a_cluster_gets_no_event_twice_and_drops_restored_events_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -136,6 +138,7 @@ async def test_a_cluster_gets_no_event_twice_and_drops_restored_events_first(
         assert (await trail(second))[1:] == before[:2]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("shard", "total", "at_ms", "status"),
     [(0, 1, 1, 422), (1, 1, 1, 400), (0, 0, 1, 400), (0, 10**6, 1, 400), (0, 1, -1, 400)],
@@ -238,7 +241,7 @@ async def test_a_purge_that_was_undone_is_not_repeated_by_later_restores(tmp_pat
         assert await second.ids() == {"mistake"}
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("has_log", [True, False])
 async def test_erasures_are_saved_from_a_stopped_node_without_a_new_backup(
     tmp_path: Path, has_log: bool
@@ -287,6 +290,7 @@ async def test_b4_surviving_disks_have_the_records_and_a_damaged_one_stops_the_r
         assert await new.ids() == {"idle"}  # An old backup does not expire at once.
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("erased", [(2, 3), (9, 7), (7, 9, 2)])
 async def test_b4_a_context_from_the_archive_appears_with_its_messages_erased(
     tmp_path: Path, erased: tuple[int, ...]

@@ -178,6 +178,7 @@ async def test_a_deleted_policy_stops_purging(tmp_path: Path, cluster: str, left
         assert await wait(one, 2 * HOUR_MS) == left
 
 
+@pytest.mark.slow
 async def test_a_retention_that_newly_applies_purges_nothing_for_a_day(tmp_path: Path) -> None:
     async with served(tmp_path, shards=1) as one:
         await one.chat("older", "Hello")
@@ -203,6 +204,7 @@ async def test_the_policy_of_one_call_purges_nothing(tmp_path: Path, of_call: ob
         assert await wait(one, 2 * HOUR_MS) == {"held"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
 async def test_idle_and_used_chats_fare_alike_when_the_default_goes(
     tmp_path: Path, method: str

@@ -42,6 +42,7 @@ async def command(one: Served, *words: str) -> Result:
     return await asyncio.to_thread(CliRunner().invoke, main, [*words, "--url", one.url])
 
 
+@pytest.mark.slow
 async def test_an_erasure_takes_what_its_dry_run_names_with_forks_of_forks(tmp_path: Path) -> None:
     async with served(tmp_path) as one, AsyncStore(one.url) as store:
         own, others = await fill(one)
@@ -61,6 +62,7 @@ async def profiles(store: AsyncStore, *users: dict[str, Any]) -> list[int]:
     return [len(await store.profile(user)) for user in users]
 
 
+@pytest.mark.slow
 async def test_h8_an_erasure_by_prefix_takes_the_profiles_of_its_users(tmp_path: Path) -> None:
     ana, ben, cleo = {"user": "ana"}, {"user": 7}, {"user": "cleo"}
     async with served(tmp_path) as one, AsyncStore(one.url) as store:
@@ -107,6 +109,7 @@ async def test_an_erasure_by_prefix_is_not_complete_if_a_shared_profile_stays(
         assert await profiles(store, ana, team) == [0, 1]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("works", range(3))
 async def test_an_erasure_that_is_cut_says_so_and_a_repeat_finds_the_rest(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, works: int
@@ -173,6 +176,7 @@ async def test_a_value_selects_no_other_user_whose_value_looks_alike(tmp_path: P
             assert sorted(exported) == planned.ids == ids, value
 
 
+@pytest.mark.slow
 async def test_the_export_of_a_user_comes_back_by_an_import(tmp_path: Path) -> None:
     async with served(tmp_path / "data") as one, AsyncStore(one.url) as store:
         own, others = await fill(one)

@@ -82,6 +82,7 @@ def test_the_examples_of_quick_start_windows_formats_and_promises_work(tmp_path:
     assert promises.count('"seq":1,') == 2
 
 
+@pytest.mark.slow
 def test_every_policy_on_the_policies_page_is_accepted(tmp_path: Path) -> None:
     policies = [json.loads(block) for block in blocks(page("using/policies.md"), "json")]
     assert len(policies) >= 8
@@ -128,6 +129,7 @@ def test_the_webhook_and_the_worker_of_the_policies_page_work(tmp_path: Path) ->
             wait_until(lambda: "arlier" in first_text(), f"a summary with {name}")
 
 
+@pytest.mark.slow
 def test_the_webhook_in_typescript_works() -> None:
     node = shutil.which("node")
     if node is None:
@@ -153,6 +155,7 @@ def test_the_errors_table_has_every_code_with_its_status() -> None:
     assert documented == dict(ERROR_STATUS)
 
 
+@pytest.mark.slow
 def test_the_metrics_table_has_every_metric(tmp_path: Path) -> None:
     documented = set(
         re.findall(r"`(contextstore_\w+)", page("operating/operations.md").split("## Metrics")[1])

@@ -8,6 +8,8 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from context_node.base.telemetry.logs import configure_logging
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -39,6 +41,7 @@ def constant(value: ast.expr) -> str:
     return value.value if isinstance(value, ast.Constant) else ast.unparse(value)
 
 
+@pytest.mark.slow
 def test_the_table_has_exactly_the_events_of_the_code() -> None:
     files = [path for package in PACKAGES for path in package.rglob("*.py")]
     found = {name for path in files for name in names_in(path)}

@@ -26,6 +26,7 @@ def test_only_a_seed_gives_new_examples_and_none_is_saved(pytestconfig: pytest.C
     assert settings().database is None
 
 
+@pytest.mark.slow
 def test_examples_do_not_depend_on_what_earlier_tests_have_imported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -138,6 +138,7 @@ def test_the_files_of_a_release_run_the_quick_start(tmp_path: Path) -> None:
     follow_quick_start(tmp_path)
 
 
+@pytest.mark.slow
 def test_nothing_tells_users_to_install_our_packages_by_name() -> None:
     """None is published, so each name on a registry is a stranger's."""
     by_name = r"""(pip install|uv add|npm install|npm i)( [^ `&]+)* ['"]?context-?(store|windows)"""

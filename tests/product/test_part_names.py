@@ -66,6 +66,7 @@ def test_no_other_file_names_a_part_of_an_sdk(names: set[str]) -> None:
     assert found == {"jobs/archive/views.py": {"tool_result"}}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "source",
     [

@@ -94,6 +94,7 @@ def costly(uses: list[Use], effort: int) -> dict[str, str]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.full
 @pytest.mark.parametrize("effort", [QUICK, pytest.param(THOROUGH, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("package", [Path(each).name for each in PACKAGES])
@@ -126,7 +127,7 @@ def test_the_matcher_finds_what_re_finds() -> None:
             assert matcher.run(text).spans == [each.span() for each in found if each], (use, text)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "source",
     [

@@ -29,6 +29,7 @@ def test_every_promise_is_on_the_page_with_a_test() -> None:
     assert [number for number, tests in promises() if tests] == NUMBERS
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("number", "tests"), promises())
 def test_the_tests_that_a_promise_names_exist(number: str, tests: list[str]) -> None:
     for test in tests:
@@ -49,12 +50,13 @@ def test_the_tests_that_a_promise_names_exist(number: str, tests: list[str]) -> 
         assert name in names, f"{number} names {test}, which does not exist"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("number", "tests"), promises())
-def test_a_plain_run_of_ci_tests_each_promise(number: str, tests: list[str]) -> None:
-    assert not all(map(is_marked_full, tests)), f"only `.ci/run --full` tests {number}"
+def test_make_test_has_a_test_of_each_promise(number: str, tests: list[str]) -> None:
+    assert not all(map(is_marked_slow, tests)), f"`make test` has no test of {number}"
 
 
-def is_marked_full(test: str) -> bool:
+def is_marked_slow(test: str) -> bool:
     path, _, name = test.partition("::")
     marks: list[ast.expr] = []
     for node in ast.walk(ast.parse((ROOT / path).read_text(encoding="utf-8"))):
@@ -62,9 +64,10 @@ def is_marked_full(test: str) -> bool:
             marks += node.decorator_list
         elif isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "pytestmark":
             marks.append(node.value)
-    return any("mark.full" in ast.unparse(mark) for mark in marks)
+    return any("mark.slow" in ast.unparse(mark) for mark in marks)
 
 
+@pytest.mark.slow
 def test_every_number_in_the_source_is_explained() -> None:
     explained = set(re.findall(r"^- \*\*([A-Z]\d+)\*\* ", PAGE + RULES, re.MULTILINE))
     named = {

@@ -53,6 +53,7 @@ def test_readme_names_the_pythons_that_are_tested() -> None:
     assert f"Python {oldest[0]} to {newest[0]}" in (ROOT / "README.md").read_text("utf-8")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("pythons", "chosen"),
     [
@@ -82,6 +83,7 @@ def test_make_prefers_a_tested_python_and_says_if_there_is_none(
     assert (f"{chosen} was chosen" if chosen else "none of the Pythons that we test") in done.stderr
 
 
+@pytest.mark.slow
 def test_no_pattern_repeats_a_plain_group_possessively() -> None:
     """Before Python 3.11.5, `(?:…)*+` keeps the text of a repetition that failed halfway
     (https://github.com/python/cpython/issues/106052). `(?>…)*+` is correct on every release."""

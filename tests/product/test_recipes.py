@@ -25,6 +25,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNode]:
         yield running
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("title", RECIPES)
 def test_a_recipe_runs(
     node: RunningNode, title: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

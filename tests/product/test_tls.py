@@ -91,6 +91,7 @@ def test_three_nodes_use_tls_and_reload_new_certificates(tmp_path: Path) -> None
         assert not any(renewed.key.splitlines()[1] in line for line in nodes[0].errors)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("words", "says"),
     [

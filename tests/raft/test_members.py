@@ -371,6 +371,7 @@ def test_the_members_are_the_same_after_a_crash() -> None:
 IDS = st.integers(1, 2**64 - 1)
 
 
+@pytest.mark.slow
 @given(
     st.frozensets(IDS, max_size=5),
     st.frozensets(IDS, max_size=5),

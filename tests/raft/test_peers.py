@@ -176,6 +176,7 @@ def test_random_messages_never_break_the_process(data: st.DataObject) -> None:
             return
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(st.data())
 def test_a_damaged_message_never_breaks_the_process(data: st.DataObject) -> None:

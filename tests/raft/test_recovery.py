@@ -148,6 +148,7 @@ def test_contradictory_start_values_are_refused(
         start(**overrides)
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_a_damaged_record_is_always_detected(data: st.DataObject) -> None:
     (_, record) = make_records([b"some data", b"more of it"])

@@ -16,6 +16,7 @@ def test_a_fault_run_breaks_no_invariant_and_all_replicas_agree_after_it(seed: i
     faults.calm()
 
 
+@pytest.mark.slow
 def test_the_fault_runs_reach_all_kinds_of_events() -> None:
     faults = FaultRun(1)
     faults.run(30_000)
@@ -29,6 +30,7 @@ def test_the_fault_runs_reach_all_kinds_of_events() -> None:
     assert len(faults.cluster.committed) > 100
 
 
+@pytest.mark.slow
 def test_a_caller_that_responds_before_its_data_is_durable_is_detected() -> None:
     """P1, P2: the checks must find the bug that they are made for."""
     found = 0

@@ -69,6 +69,7 @@ def test_the_data_of_this_release_is_frozen() -> None:
     assert (RELEASES / ".".join(__version__.split(".")[:2])).is_dir()
 
 
+@pytest.mark.slow
 def test_b5_a_volume_opens_with_its_archive(release: Release, dsn: str, tmp_path: Path) -> None:
     data = release.unpack("data", tmp_path)
     with running_node(data, "--shards", "2", CONTEXTSTORE_ARCHIVE_POSTGRES=dsn) as node:
@@ -111,6 +112,7 @@ def test_b5_a_recorded_chat_continues(release: Release, dsn: str, tmp_path: Path
         assert (before["last_seq"], after["last_seq"]) == (4, 6)
 
 
+@pytest.mark.slow
 def test_b5_a_backup_is_restored(release: Release, tmp_path: Path) -> None:
     backup = release.unpack("backup", tmp_path)
     with running_node(tmp_path / "data", "--shards", "3") as node:
@@ -120,6 +122,7 @@ def test_b5_a_backup_is_restored(release: Release, tmp_path: Path) -> None:
         assert_reads(node.url, release.restored_reads())
 
 
+@pytest.mark.slow
 def test_b5_an_archive_is_restored(release: Release, dsn: str, tmp_path: Path) -> None:
     tables = query(dsn, "SELECT tablename FROM pg_tables WHERE schemaname='contextstore'")
     assert all(query(dsn, f"SELECT FROM contextstore.{name} LIMIT 1") for (name,) in tables)
@@ -157,7 +160,7 @@ NEXT = next_version.NEXT_VERSION.edits
 NO_DOWN = [(module, old, new.replace("DROP COLUMN", "ADD COLUMN x")) for module, old, new in NEXT]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("edits", "problem"),
     [
@@ -194,6 +197,7 @@ def test_a_migration_can_add_tables_to_an_empty_database(tmp_path: Path) -> None
         assert store.checkpoint() and store.scrub(0, 1 << 32)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("changes", "writer"),
     [
@@ -219,6 +223,7 @@ def test_b6_a_volume_of_another_release_is_refused_and_left_unchanged(
     assert files_in(data) == before
 
 
+@pytest.mark.slow
 def test_h1_b6_a_log_that_needs_older_rules_is_refused_and_left_unchanged(tmp_path: Path) -> None:
     data = FIRST.unpack("data", tmp_path)
     for unsynced in data.glob("state/*-wal"):  # A power cut may lose them.
@@ -234,6 +239,7 @@ def test_h1_b6_a_log_that_needs_older_rules_is_refused_and_left_unchanged(tmp_pa
     assert files_in(data) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("versions", "writer"),
     [
@@ -274,6 +280,7 @@ def test_an_unsupported_backup_keeps_only_the_objects_that_it_may_need(tmp_path:
     assert {path.parent.name for path in backup.glob("objects/*/rows")} == {earlier, own, named}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "writer"),
     [

@@ -75,6 +75,7 @@ def first_difference(*edits: tuple[str, str]) -> str:
     return subprocess.check_output([sys.executable, "-c", code], cwd=RELEASES.parent, text=True)
 
 
+@pytest.mark.slow
 def test_w5_the_logs_of_a_release_replay_byte_for_byte(logs: list[FrozenLog]) -> None:
     assert list(differences(logs)) == []
 

@@ -234,6 +234,7 @@ def test_windows_are_folded_before_contexts_are_dropped(tmp_path: Path) -> None:
     run(check())
 
 
+@pytest.mark.slow
 def test_windows_that_overfill_the_cache_are_stored_early(tmp_path: Path) -> None:
     async def check() -> None:
         limits = MaintenanceLimits(
@@ -298,6 +299,7 @@ def test_contexts_with_changes_or_followers_stay_in_memory(tmp_path: Path) -> No
     run(check())
 
 
+@pytest.mark.slow
 def test_s2_the_unstored_changes_of_all_shards_are_bounded(tmp_path: Path) -> None:
     """Below the limit no recent changes are flushed, and the gauge shows their size. Above it all
     shards are flushed, except one whose database is in use."""

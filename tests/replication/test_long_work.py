@@ -67,6 +67,7 @@ async def test_s1_no_turn_of_the_event_loop_restores_a_long_window(
     assert all(count <= LONG_ITEMS for turn, count in by_turn.items() if turn is not None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "path"), [("DELETE", "/messages/5"), ("POST", "/fork")], ids=["erase", "fork"]
 )
@@ -99,6 +100,7 @@ async def test_s1_the_cache_counts_the_window_of_an_adopted_copy(
     assert uncounted == [0]
 
 
+@pytest.mark.slow
 async def test_s1_a_write_waits_for_one_long_command_and_not_for_all(tmp_path: Path) -> None:
     async with served(tmp_path, shards=1) as one:
         await one.chat("chat", token_budget=40_000)
@@ -115,7 +117,7 @@ async def test_s1_a_write_waits_for_one_long_command_and_not_for_all(tmp_path: P
         await asyncio.gather(*pins)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("is_compared", [False, True], ids=["flush", "comparison"])
 @pytest.mark.parametrize(
     "hay", [["hay " * 20_000], ["hay " * 2_000], ["hay"] * 256], ids=["large", "many", "parts"]
@@ -196,7 +198,7 @@ async def test_s1_the_entry_of_a_switch_only_names_large_messages(tmp_path: Path
     assert len(tape.entries[0][max(tape.entries[0])][3]) < 1_000
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("shards", [1, 4])
 async def test_s1_no_turn_of_the_event_loop_applies_two_large_batches(
     tmp_path: Path, shards: int

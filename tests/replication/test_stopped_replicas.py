@@ -229,7 +229,7 @@ def test_a_stopped_quiesced_group_does_not_keep_others_from_waking(
     run(check())
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     ["transfer_leader", "propose_conf_change", "report_snapshot", "compact", "clear_snapshot"],
@@ -263,6 +263,7 @@ def test_a_defect_in_a_call_stops_only_its_replica(tmp_path: Path, call: str) ->
     run(check())
 
 
+@pytest.mark.slow
 def test_a_defect_on_a_single_node_stops_only_its_replica(tmp_path: Path) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path, shards=SHARDS).start(1)

@@ -18,6 +18,7 @@ from support.machine.waiting import until
 from support.nodes.in_process import BY_HAND, life, run
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("late", [False, True])
 def test_a_vacuum_removes_a_purged_context_from_every_file(tmp_path: Path, late: bool) -> None:
     """In the databases, the log and the WALs, whether or not the context was stored before the
@@ -142,6 +143,7 @@ def test_a_failed_replica_is_vacuumed_after_the_next_start(tmp_path: Path) -> No
     run(check())
 
 
+@pytest.mark.slow
 def test_concurrent_vacuums_run_one_after_the_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

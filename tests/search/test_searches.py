@@ -232,6 +232,7 @@ async def test_h8_the_words_leave_the_files(tmp_path: Path, how: str, later: int
         assert await places(node.service, f"{SECRET} stays") == [("other", 1)]
 
 
+@pytest.mark.slow
 async def test_an_index_that_was_off_gets_the_missing_messages(tmp_path: Path) -> None:
     async with running(tmp_path, search_index=False) as node:
         await append(
@@ -329,6 +330,7 @@ QUERIES = {
 DISTRACTIONS = ("get the user's name", "api.py has a user", "a file", "a session", "3f2a9c2d07be")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("padding", [0, 200], ids=["rows", "block"])
 async def test_forms_beginnings_and_names_in_code_are_found_first(
     tmp_path: Path, padding: int

@@ -97,6 +97,7 @@ def test_a_password_is_masked_in_the_answer_to_a_question_for_it() -> None:
     assert all_masked(texts) == [texts[0], MASK, f"Thanks, {MASK} works."]
 
 
+@pytest.mark.slow
 def test_s1_a_text_full_of_secrets_is_masked_whole() -> None:
     text = " ".join(f"{RANDOM}{number}" for number in range(100_000))
     assert len(secrets_in(text)) == SECRETS_MAX + 1 and masked(text) == MASK

@@ -36,6 +36,7 @@ def texts(node: RunningNode, chat: str) -> list[str]:
     return [message["parts"][0]["text"] for message in page["messages"]]
 
 
+@pytest.mark.slow
 def test_h7_a_wrong_bit_fails_its_requests_and_the_rest_can_be_salvaged(tmp_path: Path) -> None:
     data, rescued = tmp_path / "data", str(tmp_path / "rescued")
     salvage = ("backup", "create", rescued, "--from-data-dir", str(data))

@@ -105,6 +105,7 @@ def test_one_full_disk_moves_leaderships_and_two_stop_writes(tmp_path: Path) -> 
     run(check())
 
 
+@pytest.mark.slow
 def test_a_node_whose_log_cannot_be_written_reads_through_the_others(tmp_path: Path) -> None:
     """H5: it gets no entries any more, so its own replicas are out of date."""
 

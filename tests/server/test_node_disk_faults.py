@@ -133,6 +133,7 @@ def test_p10_a_node_with_a_full_disk_serves_reads_and_recovers_by_itself(small_d
     run(check())
 
 
+@pytest.mark.slow
 @pytest.mark.needs_root
 def test_a_start_on_a_full_disk_fails_with_a_reason_and_loses_nothing(small_disk: Path) -> None:
     async def check() -> None:

@@ -70,6 +70,7 @@ async def write_all_kinds(service: Service) -> None:
     await service.writes.delete_context("gone")
 
 
+@pytest.mark.slow
 def test_w5_all_reads_are_the_same_after_a_restart(tmp_path: Path) -> None:
     """W5, H1: windows, ETags, pages and exports have the same bytes."""
 
@@ -136,6 +137,7 @@ def test_w5_all_reads_are_the_same_after_an_eviction_from_memory(tmp_path: Path)
     run(check())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("hard", [False, True])
 def test_h4_keys_and_message_ids_survive_restarts(tmp_path: Path, hard: bool) -> None:
     """H4: a retry after a restart appends nothing and gets the first response. With another content

@@ -36,6 +36,7 @@ def append(node: RunningNode, context: str = "hello") -> int:
     return int(response["seq"])
 
 
+@pytest.mark.slow
 def test_dev_prints_its_url_and_an_example_when_it_is_ready(tmp_path: Path) -> None:
     with running_node(tmp_path / "data") as node:
         wait_until(lambda: any("Ctrl-C" in line for line in [*node.said]), "the banner")
@@ -69,6 +70,7 @@ def test_a_signal_stops_the_node_with_exit_code_0_and_without_a_loss(
         assert append(node) == 2
 
 
+@pytest.mark.slow
 def test_h1_acknowledged_messages_survive_kill_9(tmp_path: Path) -> None:
     """So do the bytes of the window (W5), and the response to a retry (H4)."""
     path, named = "/v1/contexts/hello", {"message": {**MESSAGE["message"], "id": "m-6"}}
@@ -86,6 +88,7 @@ def test_h1_acknowledged_messages_survive_kill_9(tmp_path: Path) -> None:
         assert [message["seq"] for message in page["messages"]] == [1, 2, 3, 4, 5, 6]
 
 
+@pytest.mark.slow
 def test_s4_a_draining_node_fails_readiness_and_still_serves(tmp_path: Path) -> None:
     with running_node(tmp_path, "--drain-s", "60", command="serve") as node:
         append(node)

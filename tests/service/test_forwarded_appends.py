@@ -50,6 +50,7 @@ async def leader_and_other(folder: Path) -> AsyncIterator[tuple[NodeLife, NodeLi
     await cluster.stop()
 
 
+@pytest.mark.slow
 def test_an_append_has_the_same_effect_through_every_node(tmp_path: Path) -> None:
     async def check() -> None:
         async with leader_and_other(tmp_path) as (leader, other):
@@ -88,6 +89,7 @@ def test_an_append_has_the_same_effect_through_every_node(tmp_path: Path) -> Non
     run(check())
 
 
+@pytest.mark.slow
 def test_a_stuck_shard_delays_no_forwarded_append_of_another(tmp_path: Path) -> None:
     async def check() -> None:
         async with leader_and_other(tmp_path) as (leader, other):

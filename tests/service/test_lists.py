@@ -253,6 +253,7 @@ def test_the_preview_is_the_start_of_the_first_question_with_text(tmp_path: Path
     run(check())
 
 
+@pytest.mark.slow
 def test_s2_a_page_with_much_metadata_ends_early_and_the_next_continues(tmp_path: Path) -> None:
     async def check() -> None:
         node = await life(tmp_path, shards=2).start()

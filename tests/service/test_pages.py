@@ -217,6 +217,7 @@ async def walk(
         await between()
 
 
+@pytest.mark.slow
 def test_a_list_contains_every_context_of_all_shards_once(tmp_path: Path) -> None:
     async def check() -> None:
         node = await life(tmp_path, shards=5, maintenance=BY_HAND).start()
@@ -288,6 +289,7 @@ def test_h5_a_list_contains_writes_that_are_not_in_the_database_yet(tmp_path: Pa
     run(check())
 
 
+@pytest.mark.slow
 def test_h5_a_read_under_load_contains_every_earlier_append(tmp_path: Path) -> None:
     """H1, H5: also while the node flushes and evicts contexts."""
 

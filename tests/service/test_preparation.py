@@ -3,6 +3,7 @@
 import asyncio
 import threading
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -19,6 +20,7 @@ def text_message(text: str) -> NewMessage:
     return NewMessage("user", [{"type": "text", "text": text}])
 
 
+@pytest.mark.slow
 def test_a_long_batch_is_counted_in_turns_of_the_event_loop() -> None:
     preload()
     messages = [text_message(f"{index} is a number. " * 100) for index in range(200)]
@@ -52,6 +54,7 @@ WORDS = st.sampled_from(["Word", " and", " " * 40, "\n", '{"a": 12}', "日本", 
 IMAGE = " data:image/png;base64,iVBORw0KGg" + "A" * 1_190 + " "
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(100))
 @given(
     st.lists(WORDS | st.sampled_from([IMAGE, " many words" * 30]), min_size=8).map("".join),

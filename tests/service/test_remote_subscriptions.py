@@ -116,6 +116,7 @@ def test_h4_deltas_pass_through_other_nodes_and_survive_their_leader(tmp_path: P
     run(check())
 
 
+@pytest.mark.slow
 def test_live_text_reaches_every_node_also_under_a_new_leader(tmp_path: Path) -> None:
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)
@@ -146,6 +147,7 @@ def test_live_text_reaches_every_node_also_under_a_new_leader(tmp_path: Path) ->
     run(check())
 
 
+@pytest.mark.slow
 def test_a_stream_ends_when_its_node_dies_and_continues_from_the_cursor(tmp_path: Path) -> None:
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)
@@ -173,6 +175,7 @@ def test_a_stream_ends_when_its_node_dies_and_continues_from_the_cursor(tmp_path
     run(check())
 
 
+@pytest.mark.slow
 def test_waiting_fetches_nothing_and_the_leader_counts_an_open_message(tmp_path: Path) -> None:
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)
@@ -199,6 +202,7 @@ def test_waiting_fetches_nothing_and_the_leader_counts_an_open_message(tmp_path:
     run(check())
 
 
+@pytest.mark.slow
 def test_an_abandoned_stream_is_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)
@@ -220,6 +224,7 @@ def test_an_abandoned_stream_is_closed(tmp_path: Path, monkeypatch: pytest.Monke
     run(check())
 
 
+@pytest.mark.slow
 def test_a_node_without_the_shard_exports_the_same_bytes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

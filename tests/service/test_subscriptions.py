@@ -169,6 +169,7 @@ async def _grown(service: Service, times: int) -> str:
     return "c"
 
 
+@pytest.mark.slow
 def test_a_replay_of_any_length_has_no_gap(tmp_path: Path) -> None:
     async def check() -> None:
         node = await life(tmp_path, stream_lag_messages_max=10).start()
@@ -217,6 +218,7 @@ def test_frames_about_the_window_come_after_the_messages_that_caused_them(tmp_pa
     run(check())
 
 
+@pytest.mark.slow
 def test_after_purged_no_frame_of_a_new_context_with_the_same_id_follows(tmp_path: Path) -> None:
     async def check() -> None:
         node = await life(tmp_path).start()
@@ -362,6 +364,7 @@ def test_a_waiting_consumer_gets_an_error_when_the_node_stops(tmp_path: Path) ->
     run(check())
 
 
+@pytest.mark.slow
 def test_s1_a_stalled_consumer_does_not_harm_the_shard(tmp_path: Path) -> None:
     """S1: the context is deleted and restored more often than a subscription can hold frames."""
 

@@ -41,6 +41,7 @@ def calls_of(monkeypatch: pytest.MonkeyPatch, module: object, name: str) -> list
     return calls
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "read",
     [
@@ -76,6 +77,7 @@ def test_a_step_writes_and_counts_only_new_messages(
     run(check())
 
 
+@pytest.mark.slow
 def test_a_window_is_written_once_for_many_reads_and_in_slices(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -102,6 +104,7 @@ def test_a_window_is_written_once_for_many_reads_and_in_slices(
     run(check())
 
 
+@pytest.mark.slow
 def test_windows_that_fit_only_compressed_stay_and_are_patched_as_they_are(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -131,6 +134,7 @@ def test_windows_that_fit_only_compressed_stay_and_are_patched_as_they_are(
     run(check())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "read",
     [ReadWindow("openai", budget_tokens=6_000), ReadWindow("openai", "gpt-4")],
@@ -165,6 +169,7 @@ def test_most_reads_hit_if_contexts_take_turns_and_a_tenth_does_not_fit() -> Non
     assert hits > 0.6 * 110 * 20 and cache.counts.evictions
 
 
+@pytest.mark.slow
 def test_a_purge_drops_the_windows_on_every_replica_and_a_step_takes_one_hop(
     tmp_path: Path,
 ) -> None:

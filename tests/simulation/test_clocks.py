@@ -18,7 +18,7 @@ YEAR_MS = 365 * 86_400_000
 NOW_MS = 50 * YEAR_MS
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.full
 @pytest.mark.parametrize("jump_ms", [YEAR_MS, -YEAR_MS])
 @pytest.mark.parametrize("is_one_down", [False, True])

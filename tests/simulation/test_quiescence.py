@@ -48,6 +48,7 @@ async def local_version(life: Life, version_min: int = 0) -> int:
     return int((await life.run(life.node.service.reads.get_context("c0", version_min))).version)
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_sends_only_heartbeats_and_reports() -> None:
     async def story(world: World, _validator: Validator, _faults: Faults) -> None:
         await write(world, 20)
@@ -98,6 +99,7 @@ def test_a_write_costs_four_raft_messages_and_no_report() -> None:
     run_story(story)
 
 
+@pytest.mark.slow
 def test_a_stream_or_a_minimum_version_on_a_follower_waits_for_no_tick(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -120,6 +122,7 @@ def test_a_stream_or_a_minimum_version_on_a_follower_waits_for_no_tick(
     run_story(story)
 
 
+@pytest.mark.slow
 def test_a_follower_applies_entries_together_at_its_next_tick(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -178,6 +181,7 @@ def test_s3_a_quiesced_group_replaces_a_silent_leader_as_soon_as_a_busy_one() ->
     assert min(took) < 1.8 * ELECTION_S, took
 
 
+@pytest.mark.slow
 def test_a_write_and_a_read_wake_a_quiesced_group() -> None:
     async def story(world: World, _validator: Validator, _faults: Faults) -> None:
         await until_quiesced(world)
@@ -239,6 +243,7 @@ def test_s3_a_quiesced_group_replaces_a_dead_leader() -> None:
             run_story(story, seed)
 
 
+@pytest.mark.slow
 def test_a_member_that_missed_writes_catches_up_with_a_quiesced_group() -> None:
     async def story(world: World, _validator: Validator, _faults: Faults) -> None:
         follower = next(

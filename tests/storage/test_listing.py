@@ -65,7 +65,7 @@ def expected(request: ListContexts) -> list[Position]:
     )
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "asked",
     [

@@ -90,7 +90,7 @@ def recovered_after_power_cut(disk: PowerCutDisk, rng: random.Random) -> View:
     return found
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.generated
 @pytest.mark.parametrize("chunk", seeds(30))
 def test_p1_every_committed_batch_outlives_a_power_cut(chunk: int) -> None:
@@ -143,6 +143,7 @@ def test_one_commit_is_one_sync() -> None:
     disk.close()
 
 
+@pytest.mark.slow
 def test_p10_a_failed_sync_poisons_the_log_and_a_restart_loses_nothing() -> None:
     """P10: after a failed fsync every call raises. Committed batches survive even a later power
     cut, although the pages that were not written look clean."""
@@ -201,6 +202,7 @@ def test_p10_a_failed_checkpoint_poisons_the_log_and_loses_nothing() -> None:
     disk.close()
 
 
+@pytest.mark.slow
 def test_after_a_full_disk_the_log_reopens_with_all_committed_batches() -> None:
     """P10: ENOSPC raises `DiskFull`. Once there is space, opening recovers exactly the committed
     batches."""

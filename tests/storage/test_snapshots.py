@@ -90,6 +90,7 @@ def test_p6_a_shard_moves_to_a_fresh_node_by_snapshots(tmp_path: Path) -> None:
     run(check())
 
 
+@pytest.mark.slow
 def test_a_snapshot_under_load_is_the_state_at_its_index(tmp_path: Path) -> None:
     """The copy holds exactly the effects of the entries up to its index, despite concurrent
     writes."""
@@ -240,6 +241,7 @@ def test_h1_a_replica_refuses_an_older_snapshot(tmp_path: Path) -> None:
     run(check())
 
 
+@pytest.mark.slow
 def test_replacing_a_replica_under_load_completes_all_requests(
     tmp_path: Path,
 ) -> None:
@@ -351,6 +353,7 @@ def test_p6_a_power_cut_during_an_install_leaves_the_old_state_or_the_new_one() 
     assert outcomes["old"] > 5 and outcomes["new"] > 5
 
 
+@pytest.mark.slow
 def test_p6_the_gathered_records_of_a_dropped_replica_are_not_written(tmp_path: Path) -> None:
     """Its records wait for the log while it is dropped. If written after that, they would belong to
     no replica, or to the shard's next one."""

@@ -325,6 +325,7 @@ def test_a_message_that_was_damaged_before_it_reached_its_page_is_corrupt(
     assert store.page(1, 2, 2, 1) == [(2, b"intact")]
 
 
+@pytest.mark.slow
 def test_equal_rows_have_equal_digests(tmp_path: Path) -> None:
     """Replicas flush and sweep at different times, but their digests agree at the same index."""
     rng = random.Random(23)

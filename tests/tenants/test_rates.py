@@ -31,6 +31,7 @@ def test_an_idle_key_has_one_burst_and_a_retry_at_the_given_time_works(
     assert admitted(rates, rate, now_s + refusal.value.details["retry_after_s"], 1) == 1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("used", [1, 2, 5])
 def test_the_rate_holds_for_the_cluster_however_many_nodes_a_client_uses(used: int) -> None:
     nodes, rate, seconds, total = [KeyRates() for _ in range(5)], 20, 30, 0

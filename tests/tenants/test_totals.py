@@ -72,6 +72,7 @@ async def test_everything_that_a_client_stores_is_counted_once(tmp_path: Path) -
     await node.stop()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("seq", "shared"), [(0, 0), (1, 2), (2, 3), (None, 3)])
 async def test_a_fork_counts_what_it_keeps_of_a_purged_source(
     tmp_path: Path, seq: int | None, shared: int

@@ -323,6 +323,7 @@ def test_only_long_parts_and_files_need_a_thread() -> None:
     assert needs_thread([{"type": "input_audio", "input_audio": {"data": "SUQz"}}])
 
 
+@pytest.mark.slow
 @given(
     total=st.integers(0, 10_000_000),
     weights=st.lists(st.integers(0, 1_000_000), min_size=1, max_size=256),

@@ -77,6 +77,7 @@ FILES = {"image/png": png(64, 64), "application/pdf": pdf(3), "audio/mpeg": mp3(
          "audio/wav": wav(0.01)}  # fmt: skip
 
 
+@pytest.mark.slow
 @given(st.sampled_from(sorted(FILES)), st.integers(0, 400), st.binary(max_size=3))
 def test_counting_a_damaged_file_never_raises(mime: str, position: int, junk: bytes) -> None:
     content = base64.b64decode(FILES[mime])

@@ -48,6 +48,7 @@ def test_known_text_gives_the_published_token_numbers(name: str, tokens: list[in
     assert encoding(name).encode_ordinary("hello world") == tokens
 
 
+@pytest.mark.slow
 def test_loading_and_counting_open_no_socket(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_args: object, **_names: object) -> None:
         raise AssertionError("a socket was opened")
@@ -88,6 +89,7 @@ def test_ranks_with_holes_are_not_packed() -> None:
         make_ranks.pack({b"a": 0, b"b": 2})
 
 
+@pytest.mark.slow
 def test_importing_the_package_does_not_load_ranks() -> None:
     check = (
         "from context_windows.tokens import *; raise SystemExit(any(map(is_loaded, TOKENIZERS)))"

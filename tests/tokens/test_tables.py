@@ -36,7 +36,7 @@ def check(name: str, text: str) -> None:
     assert table(name).count(text) == len(tokenizers.encoding(name).encode_ordinary(text))
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.full
 @each_table
 def test_a_table_counts_languages_code_and_odd_characters_as_tiktoken(name: str) -> None:

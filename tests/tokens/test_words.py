@@ -103,6 +103,7 @@ def test_any_text_costs_the_same_as_in_tiktoken_in_any_order(name: str, texts: l
         assert count(text) == whole(name, text), repr(text)
 
 
+@pytest.mark.sampled
 @each_encoding
 def test_known_words_are_counted_without_tiktoken(name: str) -> None:
     asked: list[str] = []
@@ -120,6 +121,7 @@ def test_known_words_are_counted_without_tiktoken(name: str) -> None:
     assert asked == []
 
 
+@pytest.mark.sampled
 @each_encoding
 def test_known_words_are_found_in_lines_and_before_trailing_blanks(name: str) -> None:
     asked: list[str] = []
@@ -185,6 +187,7 @@ def test_a_new_word_in_a_known_text_is_counted_alone(name: str) -> None:
     assert asked == [f" {long}"], "it is too long for the table"
 
 
+@pytest.mark.sampled
 @each_encoding
 def test_a_text_with_many_new_words_is_counted_as_a_whole(name: str) -> None:
     asked: list[str] = []

@@ -32,6 +32,7 @@ def test_a_node_reconnects_after_its_peer_restarts(run: Run) -> None:
     run(check)
 
 
+@pytest.mark.slow
 def test_a_silent_connection_is_replaced(run: Run) -> None:
     async def check(stack: AsyncExitStack) -> None:
         watchful = TransportLimits(keepalive_s=0.02, silence_s=1.0, reconnect_min_s=0.005)

@@ -52,6 +52,7 @@ def test_each_middleware_has_a_recipe_that_names_its_packages() -> None:
     assert set(re.findall(r"context_windows\.frameworks\.(\w+)", code)) == modules
 
 
+@pytest.mark.slow
 def test_importing_the_library_imports_no_framework(tmp_path: Path) -> None:
     # Empty stand-ins also reveal an import that tolerates a missing package.
     for name in FRAMEWORKS:

@@ -60,6 +60,7 @@ def check(outcome: Outcome) -> None:
         raise RecipeFailed(table)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", [case(run) for run in TESTED if run.variant.short])
 def test_a_recipe_holds_in_a_short_run(run: Run, short: Harness) -> None:
     check(short.measure(run))
@@ -86,7 +87,7 @@ MISTAKES = {
 }
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", MISTAKES)
 @pytest.mark.full
 def test_a_mistake_in_a_recipe_is_found(fault: str, short: Harness) -> None:
