@@ -67,6 +67,7 @@ def main() -> None:
     for commit in commits:
         print(f"Timing {commit}", flush=True)
         times.append([time_run(commit), *time_tests(commit)])
+        print(", ".join(f"{took_s:.0f} s" for took_s in times[-1]), flush=True)
     print(f"{'':34}{commits[0]:>10}{commits[1]:>10}{'share':>8}")
     for step, other_s, this_s in zip(STEPS, *times, strict=True):
         print(f"{step:34}{other_s:8.0f} s{this_s:8.0f} s{this_s / other_s:8.2f}")

@@ -35,8 +35,10 @@ def status(node: RunningNode, *options: str) -> tuple[int, str]:
 
 def test_s3_a_cluster_of_three_nodes_survives_the_loss_of_one(tmp_path: Path) -> None:
     with three_nodes(tmp_path) as nodes:
-        wait_until(lambda: status(nodes[2])[0] == 0, "all replicas to be up to date")
-        text = status(nodes[2])[1]
+        # A replica that was up to date can be behind again a moment later, so one read must do.
+        reads: list[tuple[int, str]] = []
+        wait_until(lambda: reads.append(status(nodes[2])) or not reads[-1][0], "healthy replicas")
+        text = reads[-1][1]
         assert text.startswith("Serving. All nodes are ready; all shards have 3 replicas.\n")
         assert "4 of 4 healthy" in text
         assert "\narchive: off\n" in text
