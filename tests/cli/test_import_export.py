@@ -67,7 +67,6 @@ def node(tmp_path: Path) -> Iterator[RunningNode]:
         yield running
 
 
-@pytest.mark.slow
 def test_import_keeps_all_messages_in_order(node: RunningNode, tmp_path: Path) -> None:
     """H2."""
     given = [conversation(number) for number in range(20)]

@@ -64,7 +64,6 @@ def test_contexts_are_found_by_id_and_metadata(node: RunningNode) -> None:
     assert output(node, "list", "--where", "user=43") == ""
 
 
-@pytest.mark.slow
 def test_messages_are_found_in_one_conversation_and_in_many(node: RunningNode) -> None:
     say(node, "An \x1b[2J order of kiwis", "fruit")
 
@@ -81,14 +80,12 @@ def test_a_fork_without_a_title_is_listed_with_its_first_question(node: RunningN
     assert line.endswith("Question 1 about an order that has not come yet")
 
 
-@pytest.mark.slow
 def test_a_conversation_is_shown_from_its_end_or_whole(node: RunningNode) -> None:
     end = output(node, "show", "chat", "--last", "2")
     assert "Question 6" not in end and "Question 7" in end and "Question 8" in end
     assert output(node, "show", "chat", "--all").count("Question") == 8
 
 
-@pytest.mark.slow
 def test_a_window_says_what_left_it_and_why(node: RunningNode) -> None:
     plain, explained = output(node, "window", "chat"), output(node, "window", "chat", "--explain")
     assert "Question 1" not in plain and "Question 8" in plain and "──" not in plain
