@@ -264,7 +264,7 @@ async def test_forgetting_says_when_an_upgrade_must_be_finalized(tmp_path: Path)
     async with served(tmp_path) as chats:
         await tell_lithium(chats)
         for replica in chats.node.replicas:
-            replica.level = lambda: 1
+            replica.known_level = lambda: 1
 
         refused = await chats.api.call("DELETE", f"/v1/profile/1?{ANA}")
 

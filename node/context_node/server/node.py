@@ -36,6 +36,7 @@ from context_node.server.cluster_parts import ClusterParts
 from context_node.server.health import HealthWatch
 from context_node.server.options import NodeOptions
 from context_node.server.recovery import Recovery
+from context_node.service.feature_level import FeatureLevel
 from context_node.service.files.bucket import BucketWatch
 from context_node.service.files.scrub import FileScrub
 from context_node.service.files.upkeep import FileMover, IdleUploads
@@ -211,6 +212,7 @@ class Node:
             on_compared=self._on_compared,
             on_purge=self._on_unreported_purge,
             level=self._level,
+            known_level=self._known_level,
         )
 
     def _make_health(self) -> HealthWatch:
@@ -299,7 +301,7 @@ class Node:
             bucket=options.bucket,
             worker=self._maintenance_worker,
             cluster_id=lambda: self.store.cluster_id,
-            level=self._level,
+            feature_level=FeatureLevel(self._level, self._known_level, self._fetch_level),
             now_ms=self.clock.now_ms,
             random_bytes=self._random_bytes,
         )
@@ -561,6 +563,12 @@ class Node:
 
     def _level(self) -> int:
         return NEWEST if self.cluster is None else self.cluster.members.level()
+
+    def _known_level(self) -> int:
+        return NEWEST if self.cluster is None else self.cluster.members.known_level()
+
+    async def _fetch_level(self) -> int:
+        return NEWEST if self.cluster is None else await self.cluster.membership.fetch_level()
 
     # --- failed tasks -------------------------------------------------------------------------
 

@@ -160,7 +160,9 @@ class Recovery:
             # A member stays a member after all its replicas have moved away.
             raise StorageFailed(str(self.options.data_dir), "start", NEEDS_CLUSTER_SECRET)
         store.check(log, recovered)
-        if cluster is None and log.notes.level < self.options.revision:
+        # A member that was started without its secret fails later, and must keep its level.
+        is_alone = cluster is None and len(recorded_nodes(log.notes.nodes)) <= 1
+        if is_alone and log.notes.level < self.options.revision:
             # Without other nodes, no agreement on the feature level is needed.
             log.notes.note_level(self.options.revision)
             log.commit()

@@ -18,6 +18,7 @@ from context_node.service.contexts.clock_resets import ClockResets
 from context_node.service.contexts.compactions import Compactions
 from context_node.service.contexts.settings import ContextSettings
 from context_node.service.contexts.writes import Writes
+from context_node.service.feature_level import FeatureLevel
 from context_node.service.files.files import Files
 from context_node.service.history import HistoryReader
 from context_node.service.live_answers import LiveAnswers
@@ -105,7 +106,7 @@ class Service:
         has_archive: bool,
         worker: Worker,
         cluster_id: Callable[[], str],
-        level: Callable[[], int],
+        feature_level: FeatureLevel,
         now_ms: Callable[[], int],
         random_bytes: Callable[[int], bytes],
         bucket: Destination | None,
@@ -116,6 +117,7 @@ class Service:
         common = _Common(
             shards=shards, router=router, proposer=Proposer(), rules=rules, now_ms=now_ms
         )
+        self.feature_level = feature_level
         self.tenants = Tenants()
         # Withdrawals and erasures call each other, so the lambda looks up `self.erasures` late.
         self.withdrawals: Withdrawals = Withdrawals(
@@ -208,9 +210,9 @@ class Service:
             answers=self.answers,
             endings=Endings(self.appends, self.writes, histories),
             writes=self.writes,
-            level=level,
+            feature_level=feature_level,
         )
-        self.live_text = LiveText(**common, answers=self.answers, level=level)
+        self.live_text = LiveText(**common, answers=self.answers, level=feature_level.reached)
         self.withholdings = Withholdings(
             **common,
             withdrawals=self.withdrawals,
@@ -244,7 +246,7 @@ class Service:
             files=self.files,
             worker=worker,
             cluster_id=cluster_id,
-            level=level,
+            feature_level=feature_level,
         )
         self.forks = Forks(
             **common, loads=self.loads, files=self.files, loader=loader, random_bytes=random_bytes

@@ -16,6 +16,7 @@ import msgspec
 from context_node.cluster.replication.replica_store import ReplicaStore
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.cluster.transport.handshake import PeerIdentity
+from context_node.state.api.errors import Unavailable
 from context_node.state.shard.cluster_state import ClusterState, NodeRecord
 
 logger = logging.getLogger("contextstore.cluster")
@@ -60,18 +61,20 @@ class Members:
         self._store = store
         self._reported: tuple[NodeRecord, ...] = ()
         """The cluster's member list as last received from another node."""
-        self._reported_level = 1
-        """The highest version of the Raft command format that other nodes have reported as being in
-        use in the cluster."""
+        self._level = 1
+        """The highest feature level that the cluster is known to have reached."""
+        self._is_level_confirmed = False
+        """Whether `_level` was confirmed by the system group's leader since this node started."""
         self._moved: dict[int, tuple[str, str]] = {}
         """Address changes that other nodes have announced but that the replicated member list does
         not show yet. Maps a node's number to (new address, old address in the member list)."""
 
-    def begin(self, number: int, cluster_id: str, nodes: bytes) -> None:
-        """Initialize this node's number, cluster id and encoded member list (`nodes`) from what it
-        saved on disk in its last run."""
+    def begin(self, number: int, cluster_id: str, nodes: bytes, level: int) -> None:
+        """Initialize this node's number, cluster id, encoded member list (`nodes`) and feature
+        level from what it saved on disk in its last run."""
         self.become(number, cluster_id)
         self._reported = recorded_nodes(nodes)
+        self._level, self._is_level_confirmed = level, False
 
     def become(self, number: int, cluster_id: str) -> None:
         """Set this node's number and the id of the cluster that it belongs to. The number 0 means
@@ -85,10 +88,11 @@ class Members:
         """Record the member list that another node reported."""
         self._reported = nodes
 
-    def hear_level(self, level: int) -> None:
-        """Record which version of Raft log commands (`level`) the cluster has enabled, according to
-        another node. The version never goes down, so a lower one is ignored."""
-        self._reported_level = max(self._reported_level, level)
+    def hear_level(self, level: int, *, is_current: bool = False) -> None:
+        """Record a feature level that the cluster has reached. The level never goes down, so a
+        lower one is ignored. `is_current` means that the system group's leader vouches for it."""
+        self._level = max(self._level, level)
+        self._is_level_confirmed |= is_current
 
     def hear_address(self, store: str, peer: str) -> bool:
         """Record that another node now listens at the address `peer`, and return whether that is a
@@ -199,14 +203,27 @@ class Members:
     # --- feature level, and a copy on disk ----------------------------------------------------
 
     def level(self) -> int:
-        """Return the cluster's protocol version, which determines the Raft commands that nodes may
-        use.
+        """Return a feature level that the cluster has certainly reached. It never goes down.
 
-        Just after an upgrade, this may still return the old version. That only delays the use of
-        new commands.
+        After a start, the true level may be higher; see `known_level`. After a finalization, it is
+        higher until the leader's next report arrives.
         """
-        system = self.system_state()
-        return max(self._reported_level, system.level if system is not None else 1)
+        system = self._store.shards.held(SYSTEM_SHARD)
+        if system is not None and (state := system.machine.cluster).nodes:
+            # After a restart, a replica's state lacks committed entries until a leader is elected.
+            is_current = system.leads and system.applied_term == system.group.term
+            self.hear_level(state.level, is_current=is_current)
+        return self._level
+
+    def known_level(self) -> int:
+        """As `level`, but raises `Unavailable` if the cluster may have been finalized before this
+        node started, without its knowledge."""
+        if (level := self.level()) < self.revision and not self._is_level_confirmed:
+            raise Unavailable(
+                "This node has not learned the cluster's feature level yet; try again shortly.",
+                retry_after_s=1,
+            )
+        return level
 
     def check_level(self) -> None:
         """Raise RuntimeError if this node's release is too old for the protocol version that the

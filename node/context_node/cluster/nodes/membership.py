@@ -68,6 +68,7 @@ class Membership:
         self._client_url = ""
         self.endpoint.serve(rpc.join, self._register)
         self.endpoint.serve(rpc.nodes, self._nodes)
+        self.endpoint.serve(rpc.feature_level, self._read_level)
         self.endpoint.serve(rpc.change_cluster, self._change_cluster)
 
     # --- being a member -----------------------------------------------------------------------
@@ -239,6 +240,17 @@ class Membership:
         except (PeerUnavailable, PeerLost, PeerRefused, ApiError, OSError):
             return
 
+    async def fetch_level(self) -> int:
+        """Return the cluster's feature level by a linearizable read. Raises `Unavailable` if the
+        system group has no leader."""
+        if self.members.holds_system():
+            # This also works under a leader of 0.3, which does not know the call.
+            level = await self._read_level()
+        else:
+            level = await self.endpoint.call_leader(SYSTEM_SHARD, rpc.feature_level)
+        self.members.hear_level(level, is_current=True)
+        return level
+
     # --- calls of other nodes -----------------------------------------------------------------
 
     async def _register(self, member: RegisterNode, belongs_to: str) -> Welcome:
@@ -260,6 +272,9 @@ class Membership:
             if not leader or leader == self.members.number:
                 raise NotShardLeader("The cluster has no leader now; try again shortly.")
             return await self.endpoint.call(leader, rpc.join, member, belongs_to)
+        if not system.machine.cluster.nodes and member.revision != self.members.revision:
+            # The first member sets the feature level, and this node already uses its own.
+            raise Unavailable("The cluster is being created; try again shortly.", retry_after_s=1)
         result = accepted(await system.propose(replace(member, at_ms=self.now_ms())))
         assert isinstance(result, NodeNumber)
         self.connections.connect_all()
@@ -285,6 +300,12 @@ class Membership:
             # Two nodes without a replica would send each other the same old list for ever.
             raise Unavailable("This node has no replica of the system group; ask another node.")
         return tuple(self.members.all())
+
+    async def _read_level(self) -> int:
+        system = await self.store.shards.current(SYSTEM_SHARD)
+        if not system.machine.cluster.nodes:
+            raise Unavailable("The cluster is being created; try again shortly.", retry_after_s=1)
+        return self.members.level()
 
     async def _change_cluster(self, command: rpc.AdminCommand) -> None:
         system = self.endpoint.require_leader(SYSTEM_SHARD)
@@ -355,7 +376,8 @@ class ClusterBootstrap:
                 "a version without clusters made it; export its contexts and import them into a new"
                 " node",
             )
-        self.members.begin(numbers.pop() if numbers else 0, notes.identity.cluster_id, notes.nodes)
+        number = numbers.pop() if numbers else 0
+        self.members.begin(number, notes.identity.cluster_id, notes.nodes, notes.level)
         await self._check_is_no_copy(notes)
         await self.connections.start(notes.identity.store_uuid)
         if recovered:
@@ -371,6 +393,7 @@ class ClusterBootstrap:
         welcome = await self._welcome(log)
         if welcome is None:
             recovered = self.store.bootstrap(log)
+            self.members.hear_level(notes.level)
             self.connections.become(FIRST_NODE, notes.identity.cluster_id)
             return recovered
         self._accept_welcome(log, welcome)

@@ -23,7 +23,7 @@ from context_node.cluster.nodes.members import MappedNode, Members, ShardMap, pu
 from context_node.cluster.nodes.rpc import KEYS, REPORT, Report, ReportedShard
 from context_node.cluster.replication.quiescence import led_by
 from context_node.cluster.replication.replica_store import ReplicaStore
-from context_node.cluster.replication.shards import host_node
+from context_node.cluster.replication.shards import SYSTEM_SHARD, host_node
 from context_node.cluster.transport.handshake import PeerIdentity
 from context_node.control.health.conditions import NodeCondition
 
@@ -180,7 +180,9 @@ class Reports:
 
     def _receive(self, peer: PeerIdentity, body: bytes) -> None:
         report = _reports.decode(body)
-        self._members.hear_level(report.level)
+        # A leader lists a shard only after it has applied all entries of earlier terms.
+        leads_system = any(each.shard == SYSTEM_SHARD for each in report.led)
+        self._members.hear_level(report.level, is_current=leads_system)
         self._connections.hear_address(peer.store, report.peer)
         before = self.received.get(peer.node)
         if (

@@ -154,7 +154,8 @@ class Replica:
         on_event: Called when a context has changed.
         on_storage_error: Called when a database write for a request fails.
         on_compared: Called to hash the replica's data for comparison with other replicas.
-        level: Returns the protocol version that the cluster has enabled.
+        level: Returns a feature level that the cluster has certainly reached.
+        known_level: The same, but raises `Unavailable` while that may be outdated after a start.
         pace: Spaces out slow Raft commands, so that they do not starve requests.
         space: Tracks free disk space, so that writes that do not fit are refused.
     """
@@ -174,6 +175,7 @@ class Replica:
         on_compared: Callable[["Replica", str], None] = lambda _replica, _mark: None,
         options: ReplicaOptions = ReplicaOptions(),
         level: Callable[[], int] = lambda: NEWEST,
+        known_level: Callable[[], int] = lambda: NEWEST,
         pace: ApplyPace | None = None,
         space: DiskSpace | None = None,
     ) -> None:
@@ -203,6 +205,7 @@ class Replica:
         written. It then learns of no new commits or leaders."""
         self.revision = options.revision
         self.level = level
+        self.known_level = known_level
         self.election_ticks = options.election_ticks
         self.followed: dict[str, list[Any]] = {}
         """The clients that are streaming live updates from this replica, as a list of subscriptions
@@ -263,8 +266,8 @@ class Replica:
         Raises:
             Overloaded: Too many writes are pending.
             StorageLimitExceeded: The write exceeds the caller's storage limit.
-            Unavailable: This replica is not the leader, or the write does not fit on the
-                disk.
+            Unavailable: This replica is not the leader, the write does not fit on the disk, or
+                the node does not know the feature level yet.
         """
         if isinstance(command, ContextWrite) and command.rules.compaction_revision > self.level():
             command = msgspec.structs.replace(command, rules=self.rules_in_force(command.rules))
@@ -339,18 +342,16 @@ class Replica:
         """Return the compaction `rules`, downgraded if the cluster has not enabled their version
         yet. Old and new nodes then build the same windows during a rolling upgrade.
 
-        Do not use this for commands that are already in the Raft log.
+        Raises `Unavailable` if the node does not know the cluster's feature level yet. Do not use
+        this for commands that are already in the Raft log.
         """
-        # A cluster of 0.2 that was never finalized has level 1, but already follows revision 2.
-        revision = max(OLDEST_REVISION, self.level())
-        if rules.compaction_revision <= revision:
-            return rules
-        return msgspec.structs.replace(rules, compaction_revision=revision)
+        return _rules_at(self.known_level(), rules)
 
     def plan(self, context: Context, rules: Rules) -> Plan:
         """Return the effective settings for fitting a context's window, such as its token budget
-        and policy. These are the settings that a write to the context would use right now."""
-        return self.machine.live_plan(context, self.rules_in_force(rules))
+        and policy. These are the settings that a write to the context would use right now. Unlike
+        a write, this does not fail while the feature level is unknown."""
+        return self.machine.live_plan(context, _rules_at(self.level(), rules))
 
     def _not_leader(self) -> Unavailable:
         """Build the error with which a replica rejects a write because it is not the leader. The
@@ -832,3 +833,11 @@ class Replica:
         rows = self.store.messages(ordinal, ranges)
         self._loaded_bytes += sum([len(body) for _, body, _ in rows])
         return rows
+
+
+def _rules_at(level: int, rules: Rules) -> Rules:
+    # A cluster of 0.2 that was never finalized has level 1, but already follows revision 2.
+    revision = max(OLDEST_REVISION, level)
+    if rules.compaction_revision <= revision:
+        return rules
+    return msgspec.structs.replace(rules, compaction_revision=revision)

@@ -59,6 +59,7 @@ class ReplicaStore:
         on_compared: Callable[[Replica, str], None],
         on_purge: Callable[[int], None],
         level: Callable[[], int],
+        known_level: Callable[[], int],
     ) -> None:
         """Prepare to manage the replicas in `directory`, without opening any file yet.
 
@@ -68,6 +69,7 @@ class ReplicaStore:
         - `on_purge` is called with a shard's number when its replica is removed, replaced or
           restarted. It should schedule the wiping of deleted data from the Raft log.
         - `level` returns the newest version of log commands that the cluster has enabled.
+        - `known_level` does the same, but raises `Unavailable` while that may be outdated.
         """
         self.directory = directory
         self.shards = ShardDirectory(shards)
@@ -87,6 +89,7 @@ class ReplicaStore:
         self._on_compared = on_compared
         self._on_purge = on_purge
         self._level = level
+        self._known_level = known_level
 
     # --- life ---------------------------------------------------------------------------------
 
@@ -127,6 +130,7 @@ class ReplicaStore:
                 replica_id, generation, hard_state, FIRST_INDEX, FIRST_INDEX, []
             )
         log.notes.note_shards(self.shards.count)
+        log.notes.note_level(self._options.revision)
         log.commit()
         return made
 
@@ -312,6 +316,7 @@ class ReplicaStore:
             on_storage_error=self.fail,
             on_compared=self._on_compared,
             level=self._level,
+            known_level=self._known_level,
             options=self._options,
             pace=self.pace,
             space=self.space,

@@ -56,7 +56,7 @@ async def acquire_lease(call: Call, context_id: str, lease: str, body: AcquireBo
     request, you can instead send the id in the `Context-Lease` header when you append the user
     message.
     """
-    call.service.leases.check_level()
+    await call.service.leases.check_level()
     return await call.service.leases.acquire_lease(context_id, lease, body.seq)
 
 
@@ -69,7 +69,7 @@ async def renew_lease(call: Call, context_id: str, lease: str, body: Renewal) ->
     marked as `abandoned`.
     """
     leases = call.service.leases
-    leases.check_level()
+    await leases.check_level()
     if body.wait_s:
         # The long poll must return well before the request times out.
         wait_s = min(body.wait_s, call.limits.request_timeout_s / 2)
@@ -86,7 +86,7 @@ async def release_lease(call: Call, context_id: str, lease: str, query: ReleaseQ
     The question can then be asked again at once. An unfinished answer is marked as ended. The query
     parameter `ending` records why, and defaults to `abandoned`.
     """
-    call.service.leases.check_level()
+    await call.service.leases.check_level()
     await call.service.leases.release_lease(context_id, lease, query.seq, query.ending)
 
 
@@ -107,7 +107,7 @@ async def send_live_text(call: Call, context_id: str) -> None:
     Keep the request open, and write one line of JSON for each update.
     """
     check_content_type(call.request, (JSON_LINES, JSON))
-    call.service.leases.check_level()
+    await call.service.leases.check_level()
     await _as_stream(call, lambda: _show_pieces(call, context_id))
 
 
@@ -119,7 +119,7 @@ async def stop_answers(call: Call, context_id: str, body: StopBody) -> StopRespo
     that is generating an answer is told the next time it renews its lease (its lock on that
     answer).
     """
-    call.service.leases.check_level()
+    await call.service.leases.check_level()
     return StopResponse(await call.service.leases.stop_answers(context_id, body.seq))
 
 

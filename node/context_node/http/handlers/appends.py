@@ -167,7 +167,7 @@ async def _with_lease(
     leases = call.service.leases
     # An error here must not hide that the append has succeeded.
     with suppress(ApiError):
-        leases.check_level()
+        await leases.check_level()
         if ENDING in last.metadata and last.role == "assistant":
             await leases.release_lease(context_id, lease, response.seq, None)
             return msgspec.structs.replace(response, lease="lost")
@@ -185,7 +185,7 @@ async def _with_page(
     second request. The response is returned unchanged if the messages have files or cannot be read.
     """
     with suppress(ApiError):
-        call.service.leases.check_level()
+        await call.service.leases.check_level()
         page = await call.service.reads.page_at_leader(
             context_id, appended.first_seq, PAGE_MAX, appended.version
         )

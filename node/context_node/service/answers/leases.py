@@ -9,13 +9,13 @@ election, two workers may both get the lock. Idempotency keys ensure that only o
 
 import asyncio
 import logging
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.endings import Endings
 from context_node.service.contexts.writes import Writes
+from context_node.service.feature_level import FeatureLevel
 from context_node.service.live_answers import Lease, LiveAnswers, LiveContext, Spawn
 from context_node.service.lookups import find_context, require_context
 from context_node.service.routing import On, Operations, read, write
@@ -27,7 +27,6 @@ from context_node.state.api.errors import (
     Overloaded,
     RateLimited,
     Unavailable,
-    Unprocessable,
     VersionConflict,
 )
 from context_node.state.api.requests import PatchMetadata
@@ -62,7 +61,7 @@ class Leases(Operations):
     answers: LiveAnswers
     endings: Endings
     writes: Writes
-    level: Callable[[], int]
+    feature_level: FeatureLevel
     _tenures: dict[int, tuple[int, int]] = field(default_factory=dict)
     """How long this node has led each shard, as `{shard: (Raft term, seconds)}`.
 
@@ -70,17 +69,13 @@ class Leases(Operations):
     abandoned.
     """
 
-    def check_level(self) -> None:
+    async def check_level(self) -> None:
         """Raise `Unprocessable` if the cluster has not finished upgrading to a release that
         supports leases.
 
         A lease is the lock that an app holds while it generates an answer.
         """
-        if self.level() < LEASE_LEVEL:
-            raise Unprocessable(
-                "Leases, live text and stops begin when the cluster's upgrade is finalized. Run"
-                " `contextstore cluster finalize` once all nodes have the new version."
-            )
+        await self.feature_level.require(LEASE_LEVEL, "Leases, live text and stops")
 
     @write(On.SHARD_LEADER)
     async def acquire_lease(self, context_id: str, lease_id: str, seq: int) -> LeaseView:
@@ -181,7 +176,7 @@ class Leases(Operations):
                 spawn(self._expire(live, lease_id), "expired lease")
 
     def _tick(self) -> list[tuple[LiveContext, str]]:
-        has_leases = self.level() >= LEASE_LEVEL
+        has_leases = self.feature_level.reached() >= LEASE_LEVEL
         led = [each for each in self.shards.all() if each.leads and has_leases]
         self._tenures = {each.shard: (each.group.term, self._tenure(each) + 1) for each in led}
         expired = []

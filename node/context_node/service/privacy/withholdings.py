@@ -117,7 +117,7 @@ class Withholdings(Operations):
         messages 1 to 12, and the answer to message 12.
         """
         replica = await stored_replica(self.shards, shard)  # Only a flush shows restored contexts.
-        if replica.level() < SINCE[WithholdMessages]:
+        if replica.known_level() < SINCE[WithholdMessages]:
             raise Unprocessable(
                 "A fact cannot be forgotten or replaced until the upgrade of the cluster is"
                 " finalized. Run `contextstore cluster finalize`, and try again."

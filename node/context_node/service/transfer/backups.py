@@ -25,6 +25,7 @@ from context_node.jobs.backup.pages import Origin
 from context_node.jobs.backup.resharding import cluster_id_in
 from context_node.jobs.backup.row_checks import check_policy
 from context_node.service.contexts.writes import Writes, purge_all
+from context_node.service.feature_level import FeatureLevel
 from context_node.service.files.files import Files
 from context_node.service.history import ROWS_PER_READ, HistoryReader
 from context_node.service.lookups import stored_replica
@@ -96,9 +97,7 @@ class Backups(Operations):
     """The thread that checkpoints and vacuums the SQLite databases. Backups read on the same
     thread, so that their reads never get in the way of that work."""
     cluster_id: Callable[[], str]
-    level: Callable[[], int]
-    """Returns the cluster's feature level, a version number that says which features all nodes
-    support. It rises at the end of an upgrade."""
+    feature_level: FeatureLevel
     _page_turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     _restoring_policies: asyncio.Lock = field(default_factory=asyncio.Lock)
     _next_page_at_s: float = 0.0
@@ -109,7 +108,7 @@ class Backups(Operations):
         self.shards.replicas()  # A node that does not serve may not know its cluster yet.
         restored = await self.shard_origin(0)
         # Until an upgrade is finalized, the previous release can restore the backup too.
-        versions = versions_at(max(OLDEST_REVISION, self.level()))
+        versions = versions_at(max(OLDEST_REVISION, self.feature_level.known()))
         return Origin(self.cluster_id(), self.shards.count, self.now_ms(), versions, restored)
 
     @read(On.SHARD_REPLICA)
