@@ -167,14 +167,9 @@ test("an answer grows in a second tab", async () => {
   await missing.waitFor();
   await node.call("POST", path, text("user", "Where is my order?"));
   await page.locator("article").getByText("Where is my order?").waitFor();
-  const first = await node.call("POST", path, text("assistant", "It is", { id: "a", open: true }));
+  await node.call("POST", path, text("assistant", "It is", { id: "a", open: true }));
   await page.getByText("It is", { exact: true }).waitFor();
-  const changes = [{ path: ["content"], text: " on" }];
-  await node.call("POST", "/contexts/live/deltas", {
-    id: "a",
-    base_version: first.version,
-    changes,
-  });
+  await node.call("POST", path, text("assistant", "It is on", { id: "a", open: true }));
   await page.getByText("It is on", { exact: true }).waitFor();
   await node.call("POST", path, text("assistant", "It is on its way.", { id: "a" }));
   await page.getByText("It is on its way.").waitFor();
@@ -205,15 +200,11 @@ test("the slider and the chart of a streamed chat have only windows that are sto
     const question = text("user", `What is there to see on day ${turn}?`);
     stored.push((await node.call("POST", `${path}/messages`, question)).version);
     const id = `answer-${turn}`;
-    let saved = await node.call(
-      "POST",
-      `${path}/messages`,
-      text("assistant", "See", { id, open: true }),
-    );
-    for (let left = 15; left--;) {
-      const changes = [{ path: ["content"], text: " the river," }];
-      const delta = { id, base_version: saved.version, changes, open: left > 0 };
-      saved = await node.call("POST", `${path}/deltas`, delta);
+    let saved;
+    for (let pieces = 0; pieces <= 15; pieces++) {
+      const said = `See${" the river,".repeat(pieces)}`;
+      const form = text("assistant", said, { id, open: pieces < 15 });
+      saved = await node.call("POST", `${path}/messages`, form);
     }
     stored.push(saved.version);
   }

@@ -125,10 +125,8 @@ def test_tail_prints_what_grows_once(node: RunningNode) -> None:
         wait_until(lambda: "Hello" in "".join(shown), "the first message")
         say(node, "It is", context="live", id="a", open=True)
         wait_until(lambda: "It is" in "".join(shown), "the beginning of the answer")
-        url = f"{node.url}/v1/contexts/live/deltas"
-        delta = {"id": "a", "base_version": 2, "changes": [{"path": ["content"], "text": " on"}]}
-        assert call(url, "POST", delta)[0] == 201
-        wait_until(lambda: "It is on" in "".join(shown), "the delta")
+        say(node, "It is on", context="live", id="a", open=True)
+        wait_until(lambda: "It is on" in "".join(shown), "the next revision")
         say(node, "It is on its way.", context="live", id="a")
         wait_until(lambda: "on its way." in "".join(shown), "the whole answer")
         process.send_signal(signal.SIGINT)

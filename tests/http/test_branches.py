@@ -124,10 +124,7 @@ async def test_a_regenerated_answer_grows_also_after_a_switch() -> None:
             return await post(api, {"message": form, "replaces": "a2"})
 
         await save("It")
-        version = (await save("It is")).json["version"]
-        changes = [{"path": ["content"], "text": " late"}]
-        delta = {"id": "new", "base_version": version, "changes": changes}
-        assert (await api.call("POST", f"{CHAT}/deltas", delta)).status == 201
+        assert (await save("It is late")).status == 201
         assert await texts(api, "/context") == ["q1", "a1", "q2", "It is late"]
         assert (await api.get(f"{CHAT}/tail")).json["messages"][-1]["parent"] == 3
 

@@ -325,7 +325,7 @@ async def test_a_follower_gets_the_file_of_a_growing_message_once(
 
     async with node_api(tmp_path, shards=1) as api:
         await append(api, ASK)
-        saved = await append(api, {**form("A"), "open": True}, query="&format=ai-sdk")
+        await append(api, {**form("A"), "open": True}, query="&format=ai-sdk")
         url = f"{api.server.url}{CHAT}/stream?cursor=1&format=ai-sdk&media={kind}"
         async with api.session.ws_connect(url) as socket:
 
@@ -335,9 +335,7 @@ async def test_a_follower_gets_the_file_of_a_growing_message_once(
                 return frame["data"]
 
             first = await next_frame()
-            changes = [{"path": ["parts", 1, "text"], "text": " cat."}]
-            delta = {"id": "m", "base_version": saved.json["version"], "changes": changes}
-            await api.call("POST", f"{CHAT}/deltas", delta)
+            await append(api, {**form("A cat."), "open": True}, query="&format=ai-sdk")
             second = await next_frame()
 
         assert first["messages"] == [form("A", shown)]

@@ -23,10 +23,9 @@ async def save(one: Served, saved: dict[str, Any], **options: Any) -> Any:
     return await one.ask("POST", f"{CHAT}/messages?create=true", {"message": saved, **options})
 
 
-async def grow(one: Served, name: str, saved: Any, text: str, **options: Any) -> Any:
-    changes = [{"path": ["content"], "text": text}]
-    body = {"id": name, "base_version": saved["version"], "changes": changes, **options}
-    return await one.ask("POST", f"{CHAT}/deltas", body)
+async def grow(one: Served, name: str, text: str, open: bool = True, **options: Any) -> Any:
+    (part,) = (await one.ask("GET", f"{CHAT}/messages/by-id/{name}"))["parts"]
+    return await save(one, message(name, part["text"] + text, open=open), **options)
 
 
 async def texts(one: Served, path: str = "/context") -> list[str]:
@@ -42,13 +41,13 @@ async def forget(one: Served) -> None:
 async def test_h1_an_answer_goes_on_behind_the_next_question(tmp_path: Path) -> None:
     async with served(tmp_path) as one:
         await save(one, message("q1"))
-        saved = await save(one, message("a1", "It is", open=True))
+        await save(one, message("a1", "It is", open=True))
         await save(one, message("q2"))
         await forget(one)
 
-        saved = await grow(one, "a1", saved, " on its way")
+        await grow(one, "a1", " on its way")
         await save(one, message("a2", "Also", open=True))
-        saved = await grow(one, "a1", saved, ".", open=False)
+        saved = await grow(one, "a1", ".", open=False)
 
         assert saved["seq"] == 2
         for _ in range(2):
@@ -65,12 +64,12 @@ async def test_h1_an_answer_goes_on_behind_the_next_question(tmp_path: Path) -> 
 async def test_w9_two_models_stream_side_by_side_and_the_branch_stays(tmp_path: Path) -> None:
     async with served(tmp_path) as one:
         await save(one, message("q1"))
-        first = await save(one, message("a1", "One", open=True), window_version=1)
-        second = await save(one, message("a2", "Two", open=True), parent="q1", window_version=1)
+        await save(one, message("a1", "One", open=True), window_version=1)
+        await save(one, message("a2", "Two", open=True), parent="q1", window_version=1)
 
         for text, is_open in ((" is", True), (" done", False)):
-            first = await grow(one, "a1", first, text, open=is_open, window_version=1)
-            second = await grow(one, "a2", second, text, open=is_open, window_version=1)
+            await grow(one, "a1", text, open=is_open, window_version=1)
+            await grow(one, "a2", text, open=is_open, window_version=1)
             await forget(one)
 
         assert await texts(one) == ["q1", "Two is done"]
@@ -134,7 +133,7 @@ async def test_a_late_answer_stands_behind_its_own_question(tmp_path: Path) -> N
         saved = await save(one, message("aA", "a", open=True), window_version=asked["version"])
         assert await texts(one) == ["qA", "a", "qB"]
         await save(one, message("aB"), window_version=saved["version"])
-        await grow(one, "aA", saved, "A", open=False)
+        await grow(one, "aA", "A", open=False)
 
         assert await texts(one) == ["qA", "aA", "qB", "aB"]
         assert await texts(one, "/messages") == ["qA", "qB", "aA", "aB"]

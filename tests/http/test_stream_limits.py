@@ -203,15 +203,13 @@ async def test_s1_streams_that_send_files_share_the_slices_of_one_client() -> No
 async def test_an_open_message_counts_and_comes_whole_if_it_does_not_fit(tmp_path: Path) -> None:
     async with node_api(tmp_path, shards=1) as api:
         text = "word " * 180_000
-        saved = await append(api, {"role": "assistant", "content": text, "id": "m", "open": True})
+        await append(api, {"role": "assistant", "content": text, "id": "m", "open": True})
         sockets = [await api.session.ws_connect(f"{api.server.url}{CHAT}/stream") for _ in range(6)]
         for socket in sockets * 2:
             await socket.receive_json()
         await until(lambda: 6 * MIB < held_bytes(api) <= 8 * MIB, "an eighth of the budget")
 
-        changes = [{"path": ["parts", 0, "text"], "text": "end"}]
-        delta = {"id": "m", "base_version": saved["version"], "changes": changes}
-        assert (await api.call("POST", f"{CHAT}/deltas", delta)).status < 300
+        await append(api, {"role": "assistant", "content": text + "end", "id": "m", "open": True})
 
         events = [(await socket.receive_json())["event"] for socket in sockets]
         assert sorted(events) == ["delta"] * 4 + ["message"] * 2

@@ -155,8 +155,7 @@ async def test_a_growing_message_counts_once_with_its_last_usage(tmp_path: Path)
             await api.call("POST", f"{PATH}/messages?create=true", body)
         assert await output_tokens(api) == (2, 2)
     async with node_api(tmp_path) as api:
-        delta = {"id": "m", "base_version": 3, "changes": [{"path": ["content"], "text": " c"}]}
-        assert (await api.call("POST", f"{PATH}/deltas", delta | {"open": True})).status == 201
+        assert (await api.call("POST", f"{PATH}/messages", form("A b c", None))).status == 201
         assert await output_tokens(api) == (2, 2)
         for body in (form("A b c d", 4, False), form("A b c d", None, False)):
             assert (await api.call("POST", f"{PATH}/messages", body)).status == 201

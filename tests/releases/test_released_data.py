@@ -74,9 +74,8 @@ def test_b5_a_volume_opens_with_its_archive(release: Release, dsn: str, tmp_path
     data = release.unpack("data", tmp_path)
     with running_node(data, "--shards", "2", CONTEXTSTORE_ARCHIVE_POSTGRES=dsn) as node:
         assert_reads(node.url, release.json("reads"))
-        delta = {"id": "growing", "changes": [{"path": ["content"], "text": " here."}]}
-        version = send(f"{node.url}/v1/contexts/edited")["version"]
-        send(f"{node.url}/v1/contexts/edited/deltas", "POST", {**delta, "base_version": version})
+        grown = {"id": "growing", "role": "assistant", "content": "It ends here."}
+        send(f"{node.url}/v1/contexts/edited/messages", "POST", {"message": grown})
         with running_model() as model, running_gateway(node.url, model.url) as gateway:
             assert_reads(gateway.url, shown := release.json("gateway"))
             last = next(iter(shown.values()))["id"]

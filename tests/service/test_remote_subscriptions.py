@@ -21,7 +21,7 @@ from context_node.state.api.errors import (
     PolicyNotFound,
     Unavailable,
 )
-from context_node.state.api.requests import Append, ChooseBranch, Delta, NewText, PutPolicy
+from context_node.state.api.requests import Append, ChooseBranch, PutPolicy
 from context_node.state.api.views import Frame
 from support.api.service_calls import append, message
 from support.nodes.clusters import TestCluster, until
@@ -94,22 +94,24 @@ def test_a_node_without_the_shard_serves_the_same_stream(tmp_path: Path) -> None
     run(check())
 
 
-def test_h4_deltas_pass_through_other_nodes_and_survive_their_leader(tmp_path: Path) -> None:
+def test_h4_saves_pass_through_other_nodes_and_survive_their_leader(tmp_path: Path) -> None:
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)
-        first = Append([message("It is", "assistant", id="a", open=True)], create=True)
-        version = (await empty.service.appends.append("c", first)).version
+
+        async def save(text: str, *, is_open: bool = True) -> object:
+            form = message(text, "assistant", id="a", open=is_open)
+            return await empty.service.appends.append("c", Append([form], create=True))
+
+        await save("It is")
         remote = await empty.service.streams.subscribe("c", 0, "openai")
         await take_frames(remote, 2)
-        delta = Delta("a", version, [NewText(["content"], " on")])
-        result = await empty.service.deltas.append_delta("c", delta)
+        result = await save("It is on")
         (frame,) = await take_frames(remote, 1)
         assert b'"It is on"' in frame.data
         remote.close()
         await (await cluster.leader(shard_for("c", SHARDS))).kill()
-        assert await until(lambda: empty.service.deltas.append_delta("c", delta)) == result
-        last = Delta("a", result.version, [NewText(["content"], " time")], open=False)
-        await until(lambda: empty.service.deltas.append_delta("c", last))
+        assert await until(lambda: save("It is on")) == result
+        await until(lambda: save("It is on time", is_open=False))
         assert b'"It is on time"' in (await empty.service.reads.tail("c", 0, 1)).messages[0]
         await cluster.stop()
 

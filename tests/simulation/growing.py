@@ -1,8 +1,8 @@
 """Clients whose messages grow, several at once, and the checks of what they see.
 
-Each message has one client, which saves its next form, whole or as a delta, when the last one is
-acknowledged. So a read never returns an earlier form than one that was acknowledged before, and a
-message never changes after its last form (H1).
+Each message has one client, which saves its next form when the last one is acknowledged. So a read
+never returns an earlier form than one that was acknowledged before, and a message never changes
+after its last form (H1).
 """
 
 import asyncio
@@ -13,15 +13,13 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from context_node.service.service import Service
 from context_node.state.api.errors import (
     ApiError,
     ContextNotFound,
     IdempotencyConflict,
     VersionConflict,
 )
-from context_node.state.api.requests import Append, Delta, NewText
-from context_node.state.api.results import Appended
+from context_node.state.api.requests import Append
 from support.api.service_calls import message
 
 if TYPE_CHECKING:
@@ -43,7 +41,7 @@ class GrowingMessages:
         self._names = 0
         self.forms: dict[tuple[str, int], tuple[str, int]] = {}
         self._sent: dict[str, int] = {}
-        """The last form that was sent, by id. A delta that acts twice would exceed it."""
+        """The last form that was sent, by id."""
         self._counts: dict[str, int] = {}
         """The number of forms, by id."""
         self._sealed: dict[tuple[str, int], bytes] = {}
@@ -53,41 +51,30 @@ class GrowingMessages:
         context = chosen.choice(GROWING)
         self._names += 1
         name, count = f"g{self._names}", chosen.randint(1, FORMS_MAX)
-        saved: list[Append | Delta] = []
-        version: int | None = None
+        saved: list[Append] = []
         for form in range(1, count + 1):
             grown = message(f"{name} {'x' * form}", "assistant", id=name, open=form < count)
             following = [message(f"{name}-after 1", id=f"{name}-after")] if form == count else []
-            request: Append | Delta = Append(
-                [grown, *following], batch=bool(following), create=True
-            )
-            if version is not None and chosen.random() < 0.6:
-                request = Delta(name, version, [NewText(["content"], "x")], open=form < count)
+            request = Append([grown, *following], batch=bool(following), create=True)
             self._sent[name], self._counts[name] = form, count
-            version = await self._save(chosen, context, request, (name, form))
-            if version is None:
+            if not await self._save(chosen, context, request, (name, form)):
                 return
             saved.append(request)
             if chosen.random() < 0.1:
                 await self._repeat(chosen, context, chosen.choice(saved))
 
     async def _save(
-        self, chosen: Random, context: str, request: Append | Delta, saved: tuple[str, int]
-    ) -> int | None:
-        """Returns the version if the form was acknowledged."""
+        self, chosen: Random, context: str, request: Append, saved: tuple[str, int]
+    ) -> bool:
+        """Returns whether the form was acknowledged."""
         clients, validator = self._clients, self._validator
         for _ in range(ATTEMPTS):
             life = chosen.choice(clients.world.lives)
             try:
-                result = await clients.ask(life, lambda service: _send(service, context, request))
-            except (IdempotencyConflict, VersionConflict) as error:
-                validator.check(
-                    isinstance(request, Append) or "sealed" in error.message,
-                    "H4",
-                    f"a delta on the acknowledged form was refused: {error.message}",
-                )
+                result = await clients.ask(life, lambda service: service.appends.append(context, request))
+            except (IdempotencyConflict, VersionConflict):
                 validator.mark("a sealed message refused to grow")
-                return None
+                return False
             except ApiError:
                 await asyncio.sleep(0.05)
             except clients.failures:
@@ -106,14 +93,14 @@ class GrowingMessages:
                     name == context and seq > result.first_seq for name, seq in self.forms
                 )
                 validator.mark("a message has grown behind a newer one", saved[1] > 1 and is_inside)
-                return int(result.version)
-        return None
+                return True
+        return False
 
-    async def _repeat(self, chosen: Random, context: str, request: Append | Delta) -> None:
+    async def _repeat(self, chosen: Random, context: str, request: Append) -> None:
         """H4: a request that the network repeats changes nothing."""
         life = chosen.choice(self._clients.world.lives)
         with suppress(ApiError, *self._clients.failures):
-            await self._clients.ask(life, lambda service: _send(service, context, request))
+            await self._clients.ask(life, lambda service: service.appends.append(context, request))
             self._validator.mark("a form of a message was repeated")
 
     async def read(self, chosen: Random) -> None:
@@ -175,9 +162,3 @@ class GrowingMessages:
                     f"{where} returns another message {seq} of {context} than before, although"
                     " it was sealed",
                 )
-
-
-async def _send(service: Service, context: str, request: Append | Delta) -> Appended:
-    if isinstance(request, Delta):
-        return await service.deltas.append_delta(context, request)
-    return await service.appends.append(context, request)

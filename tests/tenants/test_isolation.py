@@ -53,12 +53,6 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
         (CHAT + "/messages?create=true", {"message": QUESTION, "window": {}}),
         (CHAT + "/messages", {"messages": [QUESTION, QUESTION]}),
     ],
-    "appendDelta": [
-        (
-            CHAT + "/deltas",
-            {"id": "open", "base_version": 1, "changes": [{"path": ["content"], "text": "!"}]},
-        )
-    ],
     "acquireLease": [(CHAT + "/leases/turn:worker", {})],
     "renewLease": [(CHAT + "/leases/worker", {})],
     "releaseLease": [(CHAT + "/leases/worker", None)],

@@ -78,16 +78,15 @@ def test_a_full_tenant_adds_nothing_but_reads_retries_and_purges(cluster: Tenant
     tenant, chat = cluster.tenant("full:", storage_bytes=LIMIT), "/v1/contexts/full:chat"
     first = tenant.say("full:chat", TEXT, Idempotency_Key="first").json()
     answer = {"message": {"id": "a", "role": "assistant", "content": "It", "open": True}}
-    version = tenant.call("POST", f"{chat}/messages", answer)["version"]
+    tenant.call("POST", f"{chat}/messages", answer)
     fill(tenant)
     size = used(tenant)
     assert LIMIT - 1024 < size < LIMIT + 1024
 
     message = {"role": "user", "content": TEXT}
-    changes = [{"path": ["content"], "text": TEXT}]
     for method, path, body in (
         ("POST", f"{chat}/messages", {"messages": [message], "window": {}}),
-        ("POST", f"{chat}/deltas", {"id": "a", "base_version": version, "changes": changes}),
+        ("POST", f"{chat}/messages", {"message": {**answer["message"], "content": TEXT}}),
         ("POST", f"{chat}/compact", {"replacement": [message]}),
         ("POST", f"{chat}/fork", {}),
         ("PATCH", f"{chat}/metadata", {"metadata": {"note": TEXT}}),

@@ -13,7 +13,6 @@ from context_node.service.answers.endings import Endings
 from context_node.service.answers.leases import Leases
 from context_node.service.answers.live_text import LiveText
 from context_node.service.appends.appends import Appends
-from context_node.service.appends.deltas import Deltas
 from context_node.service.contexts.clock_resets import ClockResets
 from context_node.service.contexts.compactions import Compactions
 from context_node.service.contexts.settings import ContextSettings
@@ -204,7 +203,6 @@ class Service:
             answers=self.answers,
             check_derived=self.erasures.check_derived,
         )
-        self.deltas = Deltas(**common, appends=self.appends)
         self.leases = Leases(
             **common,
             answers=self.answers,

@@ -4,7 +4,6 @@ from support.contexts.planted import Mutant
 
 BATCHES = "context_node.jobs.archive.batches"
 CHANGES = "context_node.state.shard.changes"
-DELTAS = "context_node.service.appends.deltas"
 IDEMPOTENCY = "context_node.state.shard.message_ids"
 
 MUTANTS = (
@@ -23,11 +22,6 @@ MUTANTS = (
         "memory keeps the earlier form of a message that has grown",
         "H1",
         ((CHANGES, "context.tail[position], row\n", "(context.tail[position],) * 2\n"),),
-    ),
-    Mutant(
-        "a delta that comes again is not recognised",
-        "H4",
-        ((DELTAS, "return cast(Appended, known.result)", "pass"),),
     ),
     Mutant(
         "the archive copies the open message",

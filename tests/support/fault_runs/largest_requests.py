@@ -148,7 +148,6 @@ class LargestRequests:
         add("appendMessages", "many", "", new, lambda _: self._full_batch, id="batch-#")
         add("appendMessages", "parts", "", new, lambda _: self._parts_batch, id="parts-#")
         add("appendMessages", "file", "", new, lambda _: self._file_batch, id="upload-#")
-        add("appendDelta", "", "open", body=lambda _: self._delta, id="open-#")
         for route in "acquireLease", "renewLease", "releaseLease":
             add(route, "", "open", id="open-#", lease="turn:" + "w" * 251)
         piece = {"seq": 1, "offset": 0, "text": "😀" * PIECE_CHARS_MAX}
@@ -410,11 +409,6 @@ class LargestRequests:
         url = {"url": f"data:image/png;base64,{b64(self._picture)}"}
         picture = {"role": "user", "content": [{"type": "image_url", "image_url": url}]}
         return encode({"messages": [*self._largest_messages, picture]})
-
-    @cached_property
-    def _delta(self) -> bytes:
-        change = {"path": ["content"], "text": self._text(self._message_bytes // 2)}
-        return encode({"id": "answer", "base_version": 1, "changes": [change]})
 
     @cached_property
     def _restore(self) -> bytes:

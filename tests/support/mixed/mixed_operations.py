@@ -80,7 +80,7 @@ class Chats:
         self.cleared = {"chat": 0}
         self.billed = 0
         """The input tokens that answers have reported."""
-        self._open: dict[tuple[str, str], int] = {}
+        self._open: set[tuple[str, str]] = set()
         """By context and id, the version of the last save of a message that was left open."""
         self._requests: dict[str, Any] = {}
         """By signature, what Claude had read when it thought."""
@@ -139,8 +139,8 @@ class Chats:
         message = {"id": self._marker()[2:], "role": "assistant", "content": self._text()}
         head = (await self._ask("GET", ""))["head_seq"]
         beside = {"replaces": head} if head > 1 and self._random.random() < 0.2 else {}
-        saved = await self._append({**message, "open": True}, **beside)
-        self._open[self._id, message["id"]] = saved["version"]
+        assert await self._append({**message, "open": True}, **beside)
+        self._open.add((self._id, message["id"]))
         if self._random.random() < 0.3:
             await self.change_model()
         if self._random.random() < 0.5:
@@ -151,18 +151,17 @@ class Chats:
         if not (names := sorted(name for owner, name in self._open if owner == self._id)):
             return
         name, text = self._random.choice(names), self._random.choice(TOPICS) * 3
-        delta = {"id": name, "base_version": self._open.pop((self._id, name))}
-        delta |= {
-            "changes": [{"path": ["content"], "text": text}],
-            "open": self._random.random() < 0.5,
-        }
+        self._open.remove((self._id, name))
+        is_open = self._random.random() < 0.5
         before = (await self._ask("GET", f"/messages/by-id/{name}"))["parts"]
-        saved = await self._ask("POST", "/deltas", delta)
+        whole = "".join(each["text"] for each in before) + text
+        form = {"id": name, "role": "assistant", "content": whole, "open": is_open}
+        saved = await self._append(form)
         assert saved or not before, "H1: only an erasure has sealed it"
         after = (await self._ask("GET", f"/messages/by-id/{name}"))["parts"]
         assert [each["text"] for each in after] == [each["text"] + text for each in before], "H1"
-        if saved and delta["open"]:
-            self._open[self._id, name] = saved["version"]
+        if saved and is_open:
+            self._open.add((self._id, name))
 
     async def stream_live(self) -> None:
         """Begin a draft with live text. It ends after another operation, which may erase it."""

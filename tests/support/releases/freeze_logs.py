@@ -32,9 +32,8 @@ def main() -> None:
     if path.exists():
         raise SystemExit(f"{path} exists. The data of a release never changes.")
     with tempfile.TemporaryDirectory() as folder:
-        for tests in ("--ignore tests/releases", "-m slow tests/http/test_deltas.py"):
-            command = ["make", "test", f"ARGS=-p support.releases.log_recorder {tests}"]
-            subprocess.run(command, env={**os.environ, "RECORDED_LOGS": folder}, check=True)
+        command = ["make", "test", "ARGS=-p support.releases.log_recorder --ignore tests/releases"]
+        subprocess.run(command, env={**os.environ, "RECORDED_LOGS": folder}, check=True)
         freeze(Path(folder), path)
 
 

@@ -1,4 +1,4 @@
-"""HTTP handlers that append messages to a context, or add text to a streaming answer.
+"""HTTP handlers that append messages to a context.
 
 Files attached as base64 are stored separately from their messages. `read_upload` cuts them out of
 the request before its JSON is parsed, and leaves short placeholders ("stubs") in their place.
@@ -24,7 +24,7 @@ from context_node.http.handlers.media import window_with_files
 from context_node.http.handlers.messages import encode_page
 from context_node.http.routing import CONTEXT, JSON, PATH, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
-from context_node.http.schema.bodies import AppendBody, DeltaBody, WindowBody
+from context_node.http.schema.bodies import AppendBody, WindowBody
 from context_node.http.schema.parsing import new_messages, read_message
 from context_node.http.schema.queries import AppendQuery
 from context_node.http.schema.responses import AppendResponse, Problem
@@ -38,7 +38,7 @@ from context_node.state.api.errors import (
     TooLarge,
     Unprocessable,
 )
-from context_node.state.api.requests import Append, Delta, ReadWindow
+from context_node.state.api.requests import Append, ReadWindow
 from context_node.state.api.results import Appended, ErrorResult
 from context_node.state.messages.file_references import find_references, put_stub
 from context_node.state.messages.inline_files import (
@@ -210,31 +210,6 @@ async def _with_window(
     assert error is not None
     problem = Problem(error.code, error.message, dict(error.details))
     return msgspec.structs.replace(response, window_error=problem)
-
-
-@routes.add("POST", CONTEXT + "/deltas", WRITE, PATH)
-async def append_delta(call: Call, context_id: str, body: DeltaBody) -> AppendResponse:
-    """Add text to a message that is still streaming (deprecated).
-
-    The request carries only the new text. A retry is safe. If the response is 409, append the whole
-    message instead.
-
-    Each call costs the node as much as saving the whole message. New apps should save the message
-    only every few seconds, and send the text in between to `POST /v1/contexts/{id}/live`.
-    """
-    # Half a surrogate pair is refused, not repaired: the next delta may have the other half.
-    delta = Delta(
-        message_id=body.id,
-        base_version=body.base_version,
-        changes=body.changes,
-        open=body.open is not False,
-        window_version=body.window_version,
-        message_bytes_max=call.limits.message_bytes_max,
-        metadata_bytes_max=call.limits.metadata_bytes_max,
-    )
-    result = await call.service.deltas.append_delta(context_id, delta)
-    forced = result.forced or UNSET
-    return AppendResponse(result.last_seq, result.version, result.token_estimate, forced=forced)
 
 
 async def _new_messages(

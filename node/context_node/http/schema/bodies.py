@@ -25,7 +25,6 @@ from context_node.state.api.fields import (
     Tools,
     Version,
 )
-from context_node.state.api.requests import NewText
 from context_node.state.api.searches import ENTRY_CHARS_MAX, Recall
 from context_windows.formats.reading.usage import COUNT_MAX
 from context_windows.preparation.fields import JsonObject, MessageId, MetadataObject, Tokens
@@ -211,24 +210,6 @@ class StopBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     of the context's unfinished answers stop."""
 
     seq: Seq | None = None
-
-
-class DeltaBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """A request to add text to a message that is still being generated.
-
-    - `id`: the id of the message.
-    - `base_version`: the `version` that the server returned when you last saved it.
-    - `changes`: the text to add.
-    - `open`: set it to `false` to mark the message as complete.
-    - `window_version`: records which window the model was given. Pass that window's
-      `version`.
-    """
-
-    id: MessageId
-    base_version: Version
-    changes: Annotated[list[NewText], Meta(max_length=64)]
-    open: bool | None = None
-    window_version: Count | None = None
 
 
 class ForkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -120,30 +120,6 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     has_cache_marks: bool = True
 
 
-class NewText(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """Text to append to a string in a message. `path` leads to that string in the message as you
-    appended it, such as `["content", 0, "text"]`."""
-
-    path: Annotated[list[str | Count], msgspec.Meta(min_length=1, max_length=64)]
-    text: str
-
-
-class Delta(msgspec.Struct, frozen=True, gc=False):
-    """An update of a streaming message that contains only the text added since its last save."""
-
-    message_id: str
-    base_version: int
-    """The `version` that the server returned when this message was last saved. The new text
-    continues the text saved then."""
-    changes: Sequence[NewText]
-    open: bool = True
-    window_version: int | None = None
-    """The `version` of the window that the app sent to the model to generate this message. It
-    records what the model saw."""
-    message_bytes_max: int = 1 << 20
-    metadata_bytes_max: int = 16 << 10
-
-
 class PolicyChoice(msgspec.Struct, frozen=True):
     """The policy that compacts a window: either `strategy` with its `config`, or `ref`, the name of
     a policy."""
