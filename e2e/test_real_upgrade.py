@@ -11,13 +11,13 @@ from unittest.mock import patch
 
 import pytest
 
+from context_windows.compaction.revisions import OLDEST_REVISION, REVISION
 from drivers.environments import IMAGE, ROOT, Kind, Localkube, local
 from drivers.images import NEXT_VERSION, next_dockerfile
 from drivers.kubernetes_cli import Unavailable, kubectl, run, until
 from drivers.postgres_pod import PostgresPod
 from drivers.store_cluster import Cluster
 from support.machine.missing import skip_outside_ci
-from support.releases import paused_chat
 from support.releases.builds import PREVIOUS, built_release
 from test_archive import acknowledged, archived
 
@@ -65,14 +65,14 @@ def test_s4_the_previous_release_rolls_to_this_one(kubernetes: Kind | Localkube)
             cluster.apply(version=version)
             cluster.wait_ready(3)
         assert {node["version"] for node in cluster.ask("GET", "/cluster")[1]["nodes"]} == {version}
-        assert not has_new_windows(cluster)
+        assert feature_level(cluster) == OLDEST_REVISION
     lose_a_node(cluster)
     advice = cluster.wait_condition("UpgradeFinalized", "False")["message"]
     assert "new windows and features wait" in advice
     run(*re.findall("`(.+?)`", advice)[0].split())
     cluster.wait_condition("UpgradeFinalized", "True")
 
-    assert has_new_windows(cluster)
+    assert feature_level(cluster) == REVISION
     cluster.stop_app("upgrade")
     kubectl("exec", cluster.pod(0), "-c", "node", "--", "contextstore", "cluster", "compare")
     written = acknowledged(cluster, "upgrade").items()
@@ -101,8 +101,5 @@ def lose_a_node(cluster: Cluster) -> None:
     cluster.wait_ready(3)
 
 
-def has_new_windows(cluster: Cluster) -> bool:
-    chat = cluster.ask("POST", "/contexts", {"token_budget": paused_chat.BUDGET})[1]["id"]
-    for message in paused_chat.MESSAGES:
-        assert cluster.ask("POST", f"/contexts/{chat}/messages", {"message": message})[0] == 201
-    return paused_chat.SPEECH in str(cluster.ask("GET", f"/contexts/{chat}/context")[1]["messages"])
+def feature_level(cluster: Cluster) -> int:
+    return int(cluster.ask("GET", "/cluster")[1]["feature_level"])

@@ -1,5 +1,5 @@
 """The app of `make bench NAME=answers`. It reads a plan from standard input, holds one turn in each
-chat, and prints what it has measured. It also runs with the client of 0.2."""
+chat, and prints what it has measured. It also runs with the previous release's client."""
 
 import asyncio
 import json

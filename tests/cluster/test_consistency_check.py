@@ -171,25 +171,25 @@ def test_s4_a_downgraded_node_exits_if_the_feature_level_was_raised(tmp_path: Pa
     """The node was down when the others finished the upgrade, so its disk has the old level."""
 
     async def check() -> None:
-        cluster = await TestCluster(tmp_path, revision=2).start(1)
+        cluster = await TestCluster(tmp_path, revision=NEWEST + 1).start(1)
         for _ in range(2):
             await cluster.add()
         await cluster.fill()
-        assert {(await cluster.get_cluster()).feature_level} == {2}
+        assert {(await cluster.get_cluster()).feature_level} == {NEWEST + 1}
         old = cluster.nodes[2]
-        await old.restart(revision=2)
+        await old.restart(revision=NEWEST + 1)
         await old.kill()
 
-        # As if the level had been raised only now: remove it from the disk.
+        # As if the level had been raised only now: put the old one on the disk.
         log = str(old.options.data_dir / "log.db")
         connection = connect(log, REAL_DISK)
-        connection.execute("DELETE FROM meta WHERE key='level'")
+        connection.execute("UPDATE meta SET value=? WHERE key='level'", (NEWEST,))
         connection.close()
         with suppress(RuntimeError):
-            await old.restart(hard=True, revision=1)
+            await old.restart(hard=True, revision=NEWEST)
 
         async def has_ended() -> bool:
-            return any("feature level 2" in str(error) for error in old.fatal)
+            return any(f"feature level {NEWEST + 1}" in str(error) for error in old.fatal)
 
         await until(has_ended)
         await old.kill()

@@ -1,6 +1,8 @@
 """A node never acts on a lower feature level than its cluster has reached, also after a kill."""
 
 import asyncio
+import re
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -9,7 +11,11 @@ import pytest
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.state.api.errors import Unavailable, Unprocessable
 from context_node.state.shard.commands import NEWEST, NEWEST_RULES, Rules
-from context_node.storage.errors import StorageFailed
+from context_node.storage.disk import REAL_DISK
+from context_node.storage.errors import OtherVersion, StorageFailed
+from context_node.storage.sqlite import connect
+from context_windows.compaction.revisions import OLDEST_REVISION
+from support.api.service_calls import append
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.in_process import BY_HAND, NodeLife, http_api, life, run
 
@@ -145,5 +151,39 @@ def test_a_start_without_the_secret_does_not_raise_a_members_level(tmp_path: Pat
 
         assert cluster_parts(node).members.level() == NEWEST
         await cluster.stop()
+
+    run(check())
+
+
+@pytest.mark.slow
+def test_b6_a_cluster_that_was_not_finalized_under_the_previous_release_is_refused(
+    tmp_path: Path,
+) -> None:
+    async def check() -> None:
+        node = await TestCluster(tmp_path, revision=OLDEST_REVISION - 1).add()
+        advice = f"feature level {OLDEST_REVISION - 1}, .* `contextstore cluster finalize`"
+
+        async def has_ended() -> bool:
+            return any(re.search(advice, str(error)) for error in node.fatal)
+
+        await until(has_ended)
+        await node.node.stop()
+        node.fatal.clear()
+        node.options = replace(node.options, revision=NEWEST)
+        log = node.options.data_dir / "log.db"
+        before = log.read_bytes()
+        with pytest.raises(OtherVersion, match=advice):
+            await node.start()
+        await node.kill()
+        assert log.read_bytes() == before
+
+        # If the disk does not have the level, the node exits once it has learned it.
+        with closing(connect(str(log), REAL_DISK)) as database:
+            database.execute("DELETE FROM meta WHERE key='level'")
+        await node.start()
+        await until(has_ended)
+        with pytest.raises(Unavailable):
+            await append(node.service, "c", "text")
+        await node.kill()
 
     run(check())

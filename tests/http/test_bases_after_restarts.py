@@ -52,12 +52,11 @@ async def restarted(folder: Path, format: str) -> AsyncIterator[tuple[Served, Js
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("ending", ["", "." + "Ab-_" * 900], ids=["plain", "checkpoint of 0.2"])
-async def test_a_client_keeps_its_window_through_a_restart(ending: str, tmp_path: Path) -> None:
+async def test_a_client_keeps_its_window_through_a_restart(tmp_path: Path) -> None:
     async with restarted(tmp_path, "anthropic") as (node, held):
         await append(node, steps(1))
 
-        patch = await read(node, "anthropic", held["base"] + ending)
+        patch = await read(node, "anthropic", held["base"])
 
         assert patch["keep"]["messages"] > 150 and patch["keep"]["tools"]
         assert patched(held, patch) == await read(node, "anthropic")

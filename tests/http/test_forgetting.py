@@ -258,14 +258,3 @@ async def test_h8_a_copy_of_the_store_brings_back_no_forgotten_fact(
 
         got = await next_chat(new, "Do I take lithium, and what is my cat called?")
         assert "lithium" not in got and "Tom" in got
-
-
-async def test_forgetting_says_when_an_upgrade_must_be_finalized(tmp_path: Path) -> None:
-    async with served(tmp_path) as chats:
-        await tell_lithium(chats)
-        for replica in chats.node.replicas:
-            replica.known_level = lambda: 1
-
-        refused = await chats.api.call("DELETE", f"/v1/profile/1?{ANA}")
-
-        assert refused.status == 422 and b"cluster finalize" in refused.body

@@ -321,7 +321,8 @@ async def test_a_follower_gets_the_file_of_a_growing_message_once(
             {"type": "file", "mediaType": "image/png", "url": url},
             {"type": "text", "text": text},
         ]
-        return {"id": "m", "role": "assistant", "parts": parts}
+        marks = {"unfinished": True, "lease": "w"}
+        return {"id": "m", "role": "assistant", "parts": parts, "metadata": marks}
 
     async with node_api(tmp_path, shards=1) as api:
         await append(api, ASK)
@@ -335,11 +336,14 @@ async def test_a_follower_gets_the_file_of_a_growing_message_once(
                 return frame["data"]
 
             first = await next_frame()
-            await append(api, {**form("A cat."), "open": True}, query="&format=ai-sdk")
+            await api.call(
+                "POST", f"{CHAT}/live", {"seq": 2, "part": 1, "offset": 1, "text": " cat."}
+            )
             second = await next_frame()
 
         assert first["messages"] == [form("A", shown)]
         assert [one["text"] for one in second["changes"] if "text" in one] == [" cat."]
+        await append(api, form("A cat."), query="&format=ai-sdk")
         by_id = await read(api, f"{CHAT}/messages/by-id/m?format=ai-sdk&media={kind}")
         assert by_id["messages"] == [form("A cat.", shown)]
 

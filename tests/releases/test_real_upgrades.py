@@ -39,7 +39,7 @@ def test_s4_the_previous_release_rolls_to_this_one_under_load(tmp_path: Path) ->
     )
 
 
-@pytest.mark.parametrize("release", ["0.1", PREVIOUS])
+@pytest.mark.parametrize("release", ["0.2", PREVIOUS])
 def test_h1_a_power_cut_before_an_upgrade_loses_nothing(release: str, tmp_path: Path) -> None:
     data = tmp_path / "data"
     words = ["-m", "context_node", "dev", "--port", "0", "--shards", "2", "--data-dir", str(data)]
@@ -58,8 +58,8 @@ def test_h1_a_power_cut_before_an_upgrade_loses_nothing(release: str, tmp_path: 
     if release != PREVIOUS:
         with running_process(new, ready=False) as refusing:
             assert refusing.wait_end() == 2
-            assert f"Start {release} on this directory first" in "".join(refusing.errors)
-        with running_process(old) as node:
+            assert f"Start {PREVIOUS} on this directory first" in "".join(refusing.errors)
+        with running_process([python_of(PREVIOUS), *words]) as node:
             assert node.stop() == 0
 
     with running_process(new) as node:

@@ -71,7 +71,9 @@ class GrowingMessages:
         for _ in range(ATTEMPTS):
             life = chosen.choice(clients.world.lives)
             try:
-                result = await clients.ask(life, lambda service: service.appends.append(context, request))
+                result = await clients.ask(
+                    life, lambda service: service.appends.append(context, request)
+                )
             except (IdempotencyConflict, VersionConflict):
                 validator.mark("a sealed message refused to grow")
                 return False

@@ -78,7 +78,7 @@ def test_a_full_tenant_adds_nothing_but_reads_retries_and_purges(cluster: Tenant
     tenant, chat = cluster.tenant("full:", storage_bytes=LIMIT), "/v1/contexts/full:chat"
     first = tenant.say("full:chat", TEXT, Idempotency_Key="first").json()
     answer = {"message": {"id": "a", "role": "assistant", "content": "It", "open": True}}
-    tenant.call("POST", f"{chat}/messages", answer)
+    version = tenant.call("POST", f"{chat}/messages", answer)["version"]
     fill(tenant)
     size = used(tenant)
     assert LIMIT - 1024 < size < LIMIT + 1024

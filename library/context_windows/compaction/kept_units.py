@@ -82,10 +82,10 @@ class KeptUnits:
             if turn.steps and turn.request in self.analysis.first:
                 self._keep(turn.steps[-1][:1], TASK_SHARE)
 
-    def keep_plans(self, plans_share: float = PLANS_SHARE) -> None:
+    def keep_plans(self) -> None:
         """Exempt the agent's current plan from eviction: the newest call of each planning or to-do
         tool, and then, as far as they fit, the newest calls that add single to-do items."""
-        share_max = min(TASK_SHARE, self._task_share + plans_share)
+        share_max = min(TASK_SHARE, self._task_share + PLANS_SHARE)
         seen: set[str] = set()
         plans, single_items = [], []
         for unit, calls in self._calls():
@@ -97,7 +97,7 @@ class KeptUnits:
                     single_items.append((unit, call_id))
         for unit, call_id in (*plans, *single_items):
             # The newest step is never evicted anyway, and must stay truncatable if it is too large.
-            fits = not unit.floor or self._least_share(unit, [call_id]) <= plans_share
+            fits = not unit.floor or self._least_share(unit, [call_id]) <= PLANS_SHARE
             if fits and self._keep([unit], share_max, [call_id]):
                 self.analysis.whole_calls.add(call_id)
 

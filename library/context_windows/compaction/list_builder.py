@@ -120,10 +120,8 @@ class ListRoom(NamedTuple):
     """Maximum tokens for the identifiers, such as ids and paths, saved from evicted messages,
     including their heading."""
     notes: int
-    """Maximum tokens for everything that is saved from evicted messages: identifiers, plus
-    sentences or whole user messages."""
-    quotes: int = 0
-    """Maximum tokens for repeating evicted user messages in full; only for `previous_rules`."""
+    """Maximum tokens for everything that is saved from evicted messages: identifiers and
+    sentences."""
 
 
 def without_lists(items: Sequence[Item]) -> list[Item]:
@@ -137,15 +135,13 @@ def with_list(
     after: Sequence[Item],
     room: ListRoom,
     analysis: Analysis,
-    renew: Callable[..., tuple[ListEntry, ...]],
     count: CountText | None,
 ) -> list[Item]:
     """Return the compacted items `after`, plus a generated message that lists identifiers and text
     saved from the removed messages. No message is added if there is nothing to show.
 
     `before` contains the items before the compaction, including any previous list, whose entries
-    may be carried over. `analysis` must describe `after`. `renew` chooses the entries, as
-    `renewed_entries` does. For `count`, see `Plan.count_text`.
+    may be carried over. `analysis` must describe `after`. For `count`, see `Plan.count_text`.
     """
     lists = [item for item in before if type(item) is ListItem]
     staying = set(after)
@@ -155,13 +151,13 @@ def with_list(
     if not lost and len(lists) == 1 and lists[0].tokens <= max(room):
         return _with_list_item(after, analysis, lists[0])
     old = [entry for item in lists for entry in item.entries]
-    entries = renew(old, lost, after, room, count and cache(count))
+    entries = _renewed_entries(old, lost, after, room, count and cache(count))
     if not any(entry.is_shown for entry in entries):
         return list(after)
     return _with_list_item(after, analysis, list_item(entries))
 
 
-def renewed_entries(
+def _renewed_entries(
     old: Sequence[ListEntry],
     lost: Sequence[MessageItem],
     after: Sequence[Item],

@@ -15,7 +15,6 @@ from functools import cache
 from math import ceil
 from typing import NamedTuple, Protocol
 
-from context_windows.compaction import previous_rules
 from context_windows.compaction.compactors import Compactor
 from context_windows.compaction.eviction import Goal, evict
 from context_windows.compaction.gap_notes import (
@@ -33,7 +32,6 @@ from context_windows.compaction.list_builder import (
     VALUES_TOKENS_MAX,
     CountText,
     ListRoom,
-    renewed_entries,
     with_list,
     without_lists,
 )
@@ -65,7 +63,6 @@ from context_windows.window.units import (
     analyse,
     discounted,
     find_claude_summary,
-    find_provider_summary,
 )
 from context_windows.window.window import Window
 
@@ -225,7 +222,7 @@ class Plan:
     @property
     def marks_gaps(self) -> bool:
         """Whether the window gets a note wherever messages have left, as it does under `auto`."""
-        return self.strategy.is_auto and not previous_rules.apply_to(self.revision)
+        return self.strategy.is_auto
 
     def room(self, window: Window) -> int:
         """Return the tokens available for ordinary messages: the budget minus the system and pinned
@@ -247,15 +244,13 @@ class Plan:
         items, strategy = without_blocks(window.items), self.strategy
         analysis = analyse(items, strategy.keep_first)
         room = self.room(window) + self.notes_tokens
-        rules: type[KeptConversation | previous_rules.KeptByLength] = previous_rules.KeptByLength
-        if self.marks_gaps:
-            rules, notes = KeptConversation, self.notes or list_entries(items)
+        limits = max(1, room), max(1, self.items_max), max(1, self.bytes_max)
+        if strategy.is_auto:
+            notes = self.notes or list_entries(items)
             analysis.gaps = sorted([entry.seq for entry in with_key(notes, GAP)])
             analysis.has_calls = has_calls(items, notes)
             analysis.reads_authors = True
-        limits = max(1, room), max(1, self.items_max), max(1, self.bytes_max)
-        if strategy.is_auto:
-            auto = rules(items, analysis, *limits)
+            auto = KeptConversation(items, analysis, *limits)
             auto.keep_results(strategy.kept_tools)
             auto.keep_for_auto()
         else:
@@ -345,7 +340,7 @@ def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outco
     window.settle()
     if window.is_discount_due:
         window.is_discount_due = False
-        if (items := after_provider_summary(window.items, plan.revision)) is not None:
+        if (items := after_provider_summary(window.items)) is not None:
             window.replace_items(items)
             outcome = compact(window, plan, arrival)
             return outcome if outcome.changed else Outcome(changed=True, forced=False)
@@ -364,11 +359,10 @@ def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outco
     return _compact_around_list(window, plan, reason)
 
 
-def after_provider_summary(items: Sequence[Item], revision: int) -> list[Item] | None:
+def after_provider_summary(items: Sequence[Item]) -> list[Item] | None:
     """Return the items with no cost for what the provider ignores because of its own summary, or
     None if no count changes."""
-    find = find_provider_summary if previous_rules.apply_to(revision) else find_claude_summary
-    return discounted(items, find(items))
+    return discounted(items, find_claude_summary(items))
 
 
 def _compact_around_notes(window: Window, plan: Plan, reason: str) -> Outcome:
@@ -445,8 +439,6 @@ def _is_due_after_pause(window: Window, plan: Plan, arrival: Arrival) -> bool:
     """Whether the provider's prompt cache has expired, and the window is large enough to be worth
     compacting now."""
     lifetime_ms = plan.strategy.cache_lifetime_ms
-    if lifetime_ms is None and previous_rules.apply_to(plan.revision):
-        lifetime_ms = previous_rules.CACHE_LIFETIME_MS
     if not lifetime_ms or arrival.pause_ms <= lifetime_ms:
         return False
     return window.tokens - window.prefix_tokens > PAUSE_TRIGGER * plan.target(window)
@@ -485,15 +477,7 @@ def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
     values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX, max(free // 2, kept))
     notes = min(share(room, NOTES_SHARE), NOTES_TOKENS_MAX, max(2 * free // 3, kept))
     sizes = ListRoom(values if strategy.identifiers else 0, notes if strategy.notes else 0)
-    renew = renewed_entries
-    if strategy.is_auto:
-        renew = previous_rules.entries_with_quotes
-        quotes = min(
-            share(room, previous_rules.QUOTES_SHARE), NOTES_TOKENS_MAX, max(free // 2, kept)
-        )
-        list_max = min(sizes.values + quotes, max(2 * free // 3, kept))
-        sizes = ListRoom(sizes.values, list_max, quotes)
-    items = with_list(before, window.items, sizes, plan.analyse(window), renew, plan.count_text)
+    items = with_list(before, window.items, sizes, plan.analyse(window), plan.count_text)
     if len(items) > window.count and window_bytes(items) <= plan.bytes_max:
         window.replace_items(items)
 

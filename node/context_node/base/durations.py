@@ -22,7 +22,7 @@ RETENTION_PATTERN: Final = f"^(forever|(0+{AGE_UNIT})*0*[1-9][0-9]*{AGE_UNIT}([0
 
 STORED_RETENTION_PATTERN: Final = f"^(forever|([1-9][0-9]{{0,8}}{AGE_UNIT}){{1,5}})$"
 """Matches a retention period in the normalized form in which it is stored, such as `1h30min` but
-not `1h0min`. Nodes of version 0.2 can read only this form."""
+not `1h0min`."""
 
 _UNITS_S: Final = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 

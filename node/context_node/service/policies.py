@@ -38,7 +38,6 @@ from context_node.state.api.errors import (
 from context_node.state.api.requests import TOKEN_BUDGET_MAX, PolicyChoice, PutPolicy
 from context_node.state.api.views import NamedPolicyView, shown_setting
 from context_node.state.shard.commands import (
-    NEWEST_RULES,
     Defaults,
     DeletePolicyCommand,
     PolicyRecord,
@@ -47,7 +46,6 @@ from context_node.state.shard.commands import (
 )
 from context_node.state.shard.retention import HOLD_MS, retention_ms
 from context_windows import tokens
-from context_windows.compaction import previous_rules
 from context_windows.compaction.compactors import Compactor, Summarize, Webhook
 from context_windows.compaction.strategies import parse_strategy
 from context_windows.messages.parts import encode_json
@@ -291,17 +289,11 @@ def _with_retention_dates(system: Replica, record: PolicyRecord, now_ms: int) ->
     since_ms, until_ms = old.retention_since_ms, old.default_until_ms
     # The operator stores the same policy repeatedly, which must not reset the dates.
     is_changed = old.deleted or (old.retention, old.default) != (record.retention, record.default)
-    if is_changed and not has_previous_rules(system):  # Nodes of 0.2 would not store the dates.
+    if is_changed:
         since_ms = now_ms
         if old.default and not record.default:
             until_ms = now_ms
     return msgspec.structs.replace(record, retention_since_ms=since_ms, default_until_ms=until_ms)
-
-
-def has_previous_rules(replica: Replica) -> bool:
-    """Return whether the cluster must still behave like release 0.2, because the upgrade from that
-    release has not been finalized."""
-    return previous_rules.apply_to(replica.rules_in_force(NEWEST_RULES).compaction_revision)
 
 
 def _view(record: PolicyRecord) -> NamedPolicyView:

@@ -7,7 +7,6 @@ that its contexts use.
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -17,18 +16,15 @@ from msgspec.structs import replace
 from context_node import vocabularies
 from context_node.admission.scheduler import in_thread, next_slice, thread_job
 from context_node.cluster.replication.replica import Replica
-from context_node.state.api.errors import ContextNotFound, InvalidRequest, accepted
+from context_node.state.api.errors import InvalidRequest, accepted
 from context_node.state.shard.commands import (
     CopyPolicy,
-    CountCuts,
     Defaults,
     PolicyRecord,
     Recount,
-    Rules,
 )
 from context_node.state.shard.context import Config
 from context_node.state.shard.preamble_changes import PreambleChange
-from context_node.state.window.stored_items import info_decoder
 from context_node.vocabularies import needs_thread
 from context_windows import tokens
 from context_windows.compaction.plan import Strategy
@@ -242,39 +238,6 @@ async def count_policy(replica: Replica, ref: str | None, tokenizer: str, at_ms:
     policy = None if ref is None else replica.machine.policies.get(ref)
     if policy is not None and policy.record.preamble and tokenizer not in policy.sizes:
         accepted(await replica.propose(await counted_copy(policy.record, [tokenizer], at_ms)))
-
-
-async def count_open_cuts(
-    replica: Replica,
-    context_id: str,
-    preparer: MessagePreparer,
-    at_ms: int,
-    rules: Rules,
-    replaced_id: str | None = None,
-) -> None:
-    """Recount the tokens of an unfinished answer that was written by release 0.2. That release
-    stored estimates where compaction needs exact counts.
-
-    `replaced_id` is the id of a message that the caller is about to overwrite, which needs no
-    recount.
-
-    Raises `Stale` if the answer grows during the count. Errors from `Replica.propose` are passed
-    on.
-    """
-    context = replica.context(context_id)
-    opened = context and context.meta.open_message(context.meta.open_seq)
-    # Compaction needs the token counts of a message's shortened forms (its cuts). When 0.2 added
-    # text to a message, it stored only upper bounds for them.
-    if not (context and opened and opened.has_cut_bounds) or opened.id == replaced_id:
-        return
-    _, body, info = context.recent_row(opened.seq)
-    stored = msgspec.json.decode(body)
-    message = NewMessage(stored["role"], stored["parts"], source=stored.get("source"))
-    meta, version = context.meta, info_decoder.decode(info).version
-    (counted,) = await preparer.make([message], meta.config.tokenizer, False, meta.config.model)
-    command = CountCuts(context_id, at_ms, rules, meta.incarnation, version, counted.parts)
-    with suppress(ContextNotFound):  # The caller's own command reports a purge.
-        accepted(await replica.propose(command))
 
 
 def are_long(messages: Sequence[NewMessage], chars_max: int = tokens.THREAD_CHARS_MIN) -> bool:

@@ -25,6 +25,7 @@ import apsw
 from context_node import __version__
 from context_node.storage.errors import OtherVersion
 from context_node.storage.sqlite import PAGE_BYTES
+from context_windows.compaction.revisions import OLDEST_REVISION
 
 logger = logging.getLogger("contextstore.node")
 
@@ -60,6 +61,9 @@ during development, and had no fixed layout."""
 
 DATA_FORMAT: Final = FIRST_FORMAT + len(MIGRATIONS)
 """The version of the on-disk data format that this release writes."""
+
+PREVIOUS_RELEASE: Final = "0.3"
+"""The release whose feature level is `OLDEST_REVISION`."""
 
 ROOTS_MAX: Final = 128
 """The maximum number of tables and indexes that one upgrade may add to a database.
@@ -127,6 +131,16 @@ def other_version(
         else "Export the conversations with that version, and import them into a new directory"
     )
     return OtherVersion(path, f"{both_versions(meta.get('release'), what, found, own)}. {remedy}")
+
+
+def unfinalized_cluster(level: int) -> str:
+    """Describe a cluster whose feature level is too low for this release, for an error message. The
+    text lacks its subject, such as "This node"."""
+    return (
+        f"belongs to a cluster at feature level {level}, and this is {__version__}, which needs"
+        f" level {OLDEST_REVISION}. Run release {PREVIOUS_RELEASE} on all nodes, run `contextstore"
+        " cluster finalize`, and then start this release again"
+    )
 
 
 def both_versions(release: str | None, what: str, found: int, own: int) -> str:

@@ -6,8 +6,7 @@ rules for building windows could reject those writes, or get different results f
 runs before anything is migrated, so the earlier release can still open the directory.
 """
 
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
 
 import apsw
 import msgspec
@@ -23,9 +22,9 @@ from context_node.storage.log.records import RAFT_RECORDS, read_entries
 from context_node.storage.sqlite import abandon, connect
 from context_windows.compaction.revisions import OLDEST_REVISION
 
-RELEASE_BY_LEVEL = {1: "0.1", 2: "0.2"}
-"""Maps each older version of the cluster's protocol to the release that introduced it. Error
-messages use this to say which release to run."""
+RELEASE_BY_REVISION = {1: "0.1", 2: "0.3"}
+"""The newest release that applies the entries of each outdated revision. Error messages use this to
+say which release to run."""
 
 
 def check_unapplied_entries(
@@ -33,37 +32,38 @@ def check_unapplied_entries(
     state_path: Callable[[int, str], str],
     disk: DiskAccess,
     log: apsw.Connection,
-    meta: Mapping[str, Any],
 ) -> None:
     """Check that this release can apply the Raft log entries that an older release left unapplied.
 
     Raises `OtherVersion` if it cannot, and `StorageCorrupt` if the log is damaged.
 
-    `path`, `log` and `meta` are the log's file, SQLite connection and metadata. `state_path`
-    returns the path of a shard's database.
+    `path` and `log` are the log's file and SQLite connection. `state_path` returns the path of a
+    shard's database.
     """
     for shard, found in read_log(log, path, RAFT_RECORDS).shards.items():
         outdated = [
-            index
+            (index, revision)
             for index, _, kind, data, _ in read_entries(found)
-            if kind == EntryKind.NORMAL and _has_outdated_rules(data)
+            if kind == EntryKind.NORMAL and (revision := _outdated_revision(data))
         ]
-        if outdated and _is_unapplied(outdated[-1], state_path(shard, found.generation), disk):
-            release = RELEASE_BY_LEVEL[meta.get("level") or 1]
+        if outdated and _is_unapplied(outdated[-1][0], state_path(shard, found.generation), disk):
+            release = RELEASE_BY_REVISION[outdated[-1][1]]
             raise OtherVersion(
                 path,
-                f"has writes that only release {release} can apply, and this is {__version__}."
+                f"has writes that need release {release}, and this is {__version__}."
                 f" Nothing was changed. Start {release} on this directory first, stop it with"
                 " SIGTERM, and then start this release again",
             )
 
 
-def _has_outdated_rules(data: bytes) -> bool:
+def _outdated_revision(data: bytes) -> int | None:
     try:
         command = decode_command(data)
     except msgspec.DecodeError:
-        return False  # A leader's first entry is empty. The replica reports any other cause.
-    return isinstance(command, ContextWrite) and command.rules.compaction_revision < OLDEST_REVISION
+        return None  # A leader's first entry is empty. The replica reports any other cause.
+    if isinstance(command, ContextWrite) and command.rules.compaction_revision < OLDEST_REVISION:
+        return command.rules.compaction_revision
+    return None
 
 
 def _is_unapplied(index: int, state_path: str, disk: DiskAccess) -> bool:

@@ -1,4 +1,4 @@
-"""An app with the Python client, also that of 0.2. `answer_workers.py` describes its jobs."""
+"""An app with the Python client, of this release or the last. `answer_workers.py` has its jobs."""
 
 import asyncio
 import json
@@ -41,7 +41,7 @@ async def ask(chat: AsyncContext, job: Job) -> None:
             tell(job, text=(text := text + word))
         if job["reason"] != "stop":
             await turn.write(None, finish_reason=job["reason"])
-    tell(job, ending=getattr(turn, "ending", "completed"))
+    tell(job, ending=turn.ending)
 
 
 async def follow(chat: AsyncContext, job: Job) -> None:

@@ -19,7 +19,7 @@ from support.releases.builds import PREVIOUS, typescript_of
 from support.releases.long_chats import KINDS, chat_messages
 
 PROBES = 16
-"""Number of chats that show after each step which rules are in force. They reach most shards."""
+"""Number of chats whose windows are checked after each step. They reach most shards."""
 
 
 class UpgradeRun(ClientRun):
@@ -30,7 +30,7 @@ class UpgradeRun(ClientRun):
         self.typescript = TypescriptRun(folder, nodes=0, seed=1)
         self.typescript.machines, self.typescript._stop = self.machines, self._stop
         self.windows = Counter[str]()
-        """The number of probes that got the `old` and the `new` window."""
+        """The number of probes under the `old` and the `new` rules."""
         self.answers = Counter[str]()
         """The number of streamed answers, by the release and the way of their client."""
         self._folder, self._old = folder, old_python
@@ -100,9 +100,9 @@ class UpgradeRun(ClientRun):
             chat = store.context(f"speech-{next(self._names)}", budget=paused_chat.BUDGET)
             for message in paused_chat.MESSAGES:
                 window = await chat.step("openai", message)
-            if rules == "old":  # The first probe ran on the old release alone.
-                assert window.messages == next(iter(self._past_windows.values()), window.messages)
-            assert (paused_chat.SPEECH in str(window.messages)) == (rules == "new")
+            # The first probe ran on the old release alone. No new rule changes this window so far.
+            assert window.messages == next(iter(self._past_windows.values()), window.messages)
+            assert paused_chat.SPEECH in str(window.messages)
             self._past_windows[chat.id, window.version] = window.messages
             self.windows[rules] += 1
         compared, differing = await self._compare_replicas()
@@ -146,7 +146,7 @@ class UpgradeRun(ClientRun):
                 assert ((await asked.done()).text, asked.error) == (said(20), None), (release, way)
                 _, answer = (await chat.page(branch="all")).messages
                 assert answer["parts"][-1]["text"] == said(20)
-                assert answer["metadata"].get("ending") == (None if build else "completed")
+                assert answer["metadata"].get("ending") == "completed"
                 self.answers[f"{release} {way}"] += 1
 
     async def _command(self, python: str, *words: str, on: Machine | None = None) -> str:

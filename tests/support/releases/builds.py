@@ -9,8 +9,8 @@ from support.machine.missing import skip_outside_ci
 from support.nodes.processes import clean_environment
 
 ROOT = Path(__file__).resolve().parents[3]
-COMMITS = {"0.1": "bcdf04bc", "0.2": "802e0222"}
-PREVIOUS = "0.2"
+COMMITS = {"0.2": "802e0222", "0.3": "c4bf7215"}
+PREVIOUS = "0.3"
 
 
 def built_release(release: str, target: str = ".venv/.node") -> Path:

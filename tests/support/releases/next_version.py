@@ -16,7 +16,7 @@ if __name__ == "__main__":
 
 from support.contexts.planted import Mutant, plant
 
-LEVEL = 4
+LEVEL = 5
 """The feature level of the next version."""
 
 MEMBER = "written_as"

@@ -1,4 +1,4 @@
-"""A chat whose window shows which rules made it: those of 0.2 cut the speech after the pause."""
+"""A chat with a long answer and a pause, after which the default window keeps that answer whole."""
 
 BUDGET = 8_000
 SPEECH = " ".join(f"This is sentence {number} of my speach." for number in range(340))

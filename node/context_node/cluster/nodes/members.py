@@ -18,6 +18,8 @@ from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.cluster.transport.handshake import PeerIdentity
 from context_node.state.api.errors import Unavailable
 from context_node.state.shard.cluster_state import ClusterState, NodeRecord
+from context_node.storage.migrations import unfinalized_cluster
+from context_windows.compaction.revisions import OLDEST_REVISION
 
 logger = logging.getLogger("contextstore.cluster")
 _node_lists = msgspec.msgpack.Decoder(tuple[NodeRecord, ...])
@@ -217,8 +219,9 @@ class Members:
 
     def known_level(self) -> int:
         """As `level`, but raises `Unavailable` if the cluster may have been finalized before this
-        node started, without its knowledge."""
-        if (level := self.level()) < self.revision and not self._is_level_confirmed:
+        node started, without its knowledge, or if the node is about to refuse the level."""
+        level = self.level()
+        if level < (OLDEST_REVISION if self._is_level_confirmed else self.revision):
             raise Unavailable(
                 "This node has not learned the cluster's feature level yet; try again shortly.",
                 retry_after_s=1,
@@ -226,13 +229,15 @@ class Members:
         return level
 
     def check_level(self) -> None:
-        """Raise RuntimeError if this node's release is too old for the protocol version that the
-        cluster uses."""
+        """Raise RuntimeError if this node's release is too old or too new for the cluster's feature
+        level."""
         if (level := self.level()) > self.revision:
             raise RuntimeError(
                 f"The cluster is at feature level {level}, but this node supports only"
                 f" {self.revision}; start a newer version."
             )
+        if level < OLDEST_REVISION and self._is_level_confirmed:
+            raise RuntimeError(f"This node {unfinalized_cluster(level)}.")
 
     def keep(self) -> bool:
         """Save the cluster's member list and protocol version to disk, so that they are known right
@@ -248,7 +253,8 @@ class Members:
         has_changed = bool(members) and log.notes.nodes != nodes
         if has_changed:
             engine.with_log(lambda log: log.notes.note_nodes(nodes))
-        if log.notes.level != (level := self.level()):
+        # A level below the oldest may be an outdated report, and would bar the next start.
+        if log.notes.level < (level := self.level()) and level >= OLDEST_REVISION:
             engine.with_log(lambda log: log.notes.note_level(level))
         return has_changed
 

@@ -836,7 +836,7 @@ class Replica:
 
 
 def _rules_at(level: int, rules: Rules) -> Rules:
-    # A cluster of 0.2 that was never finalized has level 1, but already follows revision 2.
+    # The level is below the oldest revision only while it is unknown.
     revision = max(OLDEST_REVISION, level)
     if rules.compaction_revision <= revision:
         return rules

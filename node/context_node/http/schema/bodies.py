@@ -27,7 +27,7 @@ from context_node.state.api.fields import (
 )
 from context_node.state.api.searches import ENTRY_CHARS_MAX, Recall
 from context_windows.formats.reading.usage import COUNT_MAX
-from context_windows.preparation.fields import JsonObject, MessageId, MetadataObject, Tokens
+from context_windows.preparation.fields import JsonObject, MetadataObject, Tokens
 
 Epoch = Annotated[
     int, Meta(ge=0, le=2**62, description="Epoch of the administrator; 0 disables the check.")

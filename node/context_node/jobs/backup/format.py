@@ -114,7 +114,7 @@ class Versions(msgspec.Struct, frozen=True):
 
 OWN_VERSIONS: Final = Versions(__version__, DATA_FORMAT, NEWEST)
 
-_EARLIER_FORMATS: Final = {2: 3}
+_EARLIER_FORMATS: Final = {3: 4}
 """The storage formats of earlier releases, as `{cluster's feature level: format version}`.
 
 A cluster keeps writing the old format until its upgrade is finalized. Backups made meanwhile are

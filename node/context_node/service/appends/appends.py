@@ -32,7 +32,6 @@ from context_node.service.lookups import (
 )
 from context_node.service.preparation import (
     MessagePreparer,
-    count_open_cuts,
     count_policy,
     defaults_for,
     tools_in_force,
@@ -349,12 +348,6 @@ class Appends(Operations):
         config = await self._find_config(replica, context_id, create)
         messages = await self._prepare_messages(replica, context_id, request, config)
         context = replica.machine.contexts.get(context_id)
-        if context is not None and context.meta.opened:
-            # This append may close a streaming message, whose token counts must be exact by then.
-            only_id = messages[0].id if len(messages) == 1 else None
-            await count_open_cuts(
-                replica, context_id, self.preparer, self.now_ms(), self.rules, only_id
-            )
         command = AppendMessages(
             context_id=context_id,
             at_ms=self.now_ms(),

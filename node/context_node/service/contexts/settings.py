@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from context_node.admission.scheduler import in_thread_if, reserve_memory
 from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import require_context, window_bytes
-from context_node.service.policies import check_numbers, has_previous_rules, policy_spec
+from context_node.service.policies import check_numbers, policy_spec
 from context_node.service.preparation import (
     MessagePreparer,
     count_policy,
@@ -305,15 +305,7 @@ class ContextSettings:
 def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> PutContext:
     """Return `request` with the context's own model filled in, if it names no model. A model that
     an append or a read has set as an override is ignored. The model is needed to work out the
-    default token budget.
-
-    Raises `Unprocessable` if the cluster has not finished upgrading from release 0.2.
-    """
-    if has_previous_rules(replica):
-        raise Unprocessable(
-            "follow_policy needs a finalized upgrade. Run `contextstore cluster finalize` first.",
-            field="follow_policy",
-        )
+    default token budget."""
     context = require_context(replica, context_id)
     check_active(context)
     own = context.meta.overridden or context.meta.config
@@ -411,7 +403,7 @@ async def _exceeds(window: Window, plan: Plan, recounts: Sequence[Recount] | Non
 
     def check() -> bool:
         if recounts:
-            window.replace_items(recounted_items(window.items, recounts, plan.revision))
+            window.replace_items(recounted_items(window.items, recounts))
         return is_due(window, plan)
 
     return await in_thread_if(window.count > LONG_ITEMS, check)

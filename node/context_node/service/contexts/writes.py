@@ -31,7 +31,6 @@ from context_node.service.lookups import (
 )
 from context_node.service.preparation import (
     MessagePreparer,
-    count_open_cuts,
 )
 from context_node.service.routing import On, Operations, write
 from context_node.service.windows.loader import WindowLoader
@@ -193,13 +192,8 @@ class Writes(Operations):
     async def delete_context(self, context_id: str) -> None:
         """Soft-delete (tombstone) a context. Idempotent."""
         replica = self.shards.replica_for(context_id)
-
-        async def attempt() -> None:
-            await count_open_cuts(replica, context_id, self.preparer, self.now_ms(), self.rules)
-            accepted(await replica.propose(Tombstone(context_id, self.now_ms(), self.rules)))
-
         async with self.withdrawing(context_id):
-            await self.proposer.repeat(context_id, attempt)
+            accepted(await replica.propose(Tombstone(context_id, self.now_ms(), self.rules)))
 
     @write(On.SHARD_LEADER)
     async def purge_context(self, context_id: str, actor: Actor = NO_ACTOR) -> None:
@@ -254,8 +248,6 @@ class Writes(Operations):
         if request.relation == "head":
             seq = await self.loader.with_late_answers(replica, context, seq)
         head = await self.loader.new_head(replica, context, seq)
-        if head.extents is not None:
-            await count_open_cuts(replica, context_id, self.preparer, self.now_ms(), self.rules)
         command = SwitchBranch(
             context_id,
             self.now_ms(),

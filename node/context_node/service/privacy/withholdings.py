@@ -31,12 +31,11 @@ from context_node.service.windows.withdrawals import Withdrawals
 from context_node.state.api.errors import (
     ArchiveUnavailable,
     ContextNotFound,
-    Unprocessable,
     accepted,
 )
 from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM
 from context_node.state.api.searches import Source
-from context_node.state.shard.commands import SINCE, WithholdMessages
+from context_node.state.shard.commands import WithholdMessages
 from context_node.state.shard.context import Context
 from context_node.state.shard.derived import latest_sources, named_sources
 from context_node.state.shard.sharing import RecallScope, continues_withheld_turn, profile_scope
@@ -117,11 +116,6 @@ class Withholdings(Operations):
         messages 1 to 12, and the answer to message 12.
         """
         replica = await stored_replica(self.shards, shard)  # Only a flush shows restored contexts.
-        if replica.known_level() < SINCE[WithholdMessages]:
-            raise Unprocessable(
-                "A fact cannot be forgotten or replaced until the upgrade of the cluster is"
-                " finalized. Run `contextstore cluster finalize`, and try again."
-            )
         async with self.withdrawals.awaited(replica, seqs):
             for context_id, seq in seqs.items():
                 await pause(replica)

@@ -59,7 +59,6 @@ from context_node.state.shard.loads import (
 from context_node.storage.databases.packing import pack
 from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
-from context_windows.compaction.revisions import OLDEST_REVISION
 
 PAUSE_FACTOR = 2.0
 """Throttles backups to leave time for client requests. After each read for a backup, the node
@@ -108,7 +107,7 @@ class Backups(Operations):
         self.shards.replicas()  # A node that does not serve may not know its cluster yet.
         restored = await self.shard_origin(0)
         # Until an upgrade is finalized, the previous release can restore the backup too.
-        versions = versions_at(max(OLDEST_REVISION, self.feature_level.known()))
+        versions = versions_at(self.feature_level.known())
         return Origin(self.cluster_id(), self.shards.count, self.now_ms(), versions, restored)
 
     @read(On.SHARD_REPLICA)

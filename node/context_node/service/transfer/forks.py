@@ -269,9 +269,7 @@ class Forks(Operations):
                 version = await past.version_at_message(seq)
             window = await past.at_message(old, seq)
             tools = tools_in_force(replica, old.config, preamble.tools)
-            extents = await self.loader.counted_extents(
-                replica, old, tools, window.extents, window.messages
-            )
+            extents = await self.loader.counted_extents(old, tools, window.extents, window.messages)
             base_version, prompt_seq = min(version, window.base_version), window.prompt_seq
             rewrites, changed_seq, too_old = window.rewrites, window.changed_seq, window.too_old
             old.window.trimmed_for = window.trimmed_for

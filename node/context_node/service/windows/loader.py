@@ -230,7 +230,7 @@ class WindowLoader:
             changes.append(first_change(extents, extents := to_extents(items)))
         own = context.preamble if changed is None else changed
         tools = tools_in_force(replica, config, own.tools)
-        extents = await self.counted_extents(replica, meta, tools, extents, rows.values())
+        extents = await self.counted_extents(meta, tools, extents, rows.values())
         trimmed_for, evicted, skipped = window.trimmed_for, list[Range](), list[Range]()
         if window.is_refill:
             replay = partial(_replayed, await _items_at(extents, rows), rows, plan)
@@ -255,7 +255,6 @@ class WindowLoader:
 
     async def counted_extents(
         self,
-        replica: Replica,
         meta: ContextMeta,
         tools: bytes,
         extents: list[Extent],
@@ -269,8 +268,7 @@ class WindowLoader:
         if not meta.history.recounted_seq:
             return extents
         items = await _items_at(extents, {row.seq: row for row in rows})
-        revision = replica.rules_in_force(self._rules).compaction_revision
-        recount = partial(recounted_items, items, await self.recounts(meta, tools, items), revision)
+        recount = partial(recounted_items, items, await self.recounts(meta, tools, items))
         return to_extents(await in_thread_if(len(items) > LONG_ITEMS, recount))
 
     async def recounts(

@@ -620,9 +620,7 @@ def _read_base(base: str) -> list[Prefix]:
     Each pair in the result is the length and hash of a list that the client already has, such as
     its messages. A malformed value gives [], so the client gets the whole window.
     """
-    # Nodes of 0.2 append a dot and their rendering state, which this release does not use.
-    prefixes = base.partition(".")[0]
     try:
-        return list(_PREFIX.iter_unpack(urlsafe_b64decode(prefixes + "==")))
+        return list(_PREFIX.iter_unpack(urlsafe_b64decode(base + "==")))
     except (ValueError, StructError):
         return []

@@ -4,11 +4,10 @@ The HTTP layer builds them and passes them to `service/`, which does not check t
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Any, Literal
+from typing import Any, Literal
 
 import msgspec
 
-from context_node.state.api.fields import Count
 from context_node.state.api.searches import Recall
 from context_node.state.api.usage import Payer
 from context_windows.preparation.new_messages import NewMessage

@@ -58,7 +58,6 @@ from context_node.state.shard.shard_state import CommandOutcome, Event, ShardSta
 from context_node.state.shard.sharing import continues_withheld_turn
 from context_node.state.window.stored_items import encode_info, info_decoder
 from context_node.state.window.tombstones import with_revision, without_entries
-from context_windows.compaction import previous_rules
 from context_windows.compaction.pauses import arrival
 from context_windows.compaction.plan import Outcome, Plan, compact
 from context_windows.compaction.shortening import with_earlier_edits
@@ -504,8 +503,7 @@ def _add_messages(
     meta, window, items = context.meta, context.window, []
     first_seq, replaced = meta.last_seq + 1, former
     # An imported chat is dated by its first message, not by the import.
-    is_backdated = first_seq == 1 and 0 < command.messages[0].at_ms < meta.created_at_ms
-    if is_backdated and not previous_rules.apply_to(command.rules.compaction_revision):
+    if first_seq == 1 and 0 < command.messages[0].at_ms < meta.created_at_ms:
         meta.history.began_at_ms = command.messages[0].at_ms
     for message in command.messages:
         precedes = 0

@@ -1,10 +1,10 @@
-"""Applies the Raft command that adds text to the end of a streaming message.
+"""Applies the commands for deltas, which this release never proposes. The next one deletes them.
 
-Only release 0.2 writes that command, so this module can go when support for 0.2 ends.
+`GrowMessage` adds text to a streaming message. Only 0.2 proposed it, but the frozen logs of 0.3
+contain it. It may store mere upper bounds for the tokens that the message has when it is truncated.
 
-The command must have the same effect as saving the whole message, with one exception. A message
-stores how many tokens it would have if truncated, and these numbers may be only upper bounds until
-`count_cuts` corrects them.
+`CountCuts` makes those bounds exact. A leader of 0.3 still proposes it for a message that 0.2 left
+open. This release keeps the bounds, which at worst truncate the message more than necessary.
 """
 
 from msgspec.structs import replace

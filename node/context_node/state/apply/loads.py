@@ -48,7 +48,6 @@ from context_node.state.shard.policies import parse_policy
 from context_node.state.shard.preamble_changes import decode_preamble
 from context_node.state.shard.retention import held
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState
-from context_windows.compaction import previous_rules
 from context_windows.compaction.plan import NOTHING, compact
 from context_windows.window.items import MessageItem
 from context_windows.window.preambles import NO_PREAMBLE
@@ -189,8 +188,7 @@ def _finish_fork(state: ShardState, context: Context, command: FinishLoad) -> No
     meta = context.meta
     meta.created_at_ms = meta.updated_at_ms = meta.last_message_at_ms = state.clock_ms
     meta.history.began_at_ms, meta.history.tokens = 0, context.window.tokens
-    if not previous_rules.apply_to(command.rules.compaction_revision):
-        meta.history.copied_seq = meta.last_seq
+    meta.history.copied_seq = meta.last_seq
     for item in context.window.items:  # The source's preview may be of another branch.
         if type(item) is MessageItem and item.role == "user" and not meta.history.preview.seq:
             note_question(meta, item.seq, item.original)

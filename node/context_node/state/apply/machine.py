@@ -341,7 +341,7 @@ class Machine(ShardState):
         if command.head and refilled:
             return self._refill(context, command.head, refilled, command.rules)
         has_new_limits = _limits(config) != _limits(old) or messages_budget(meta) != before
-        has_new_counts = self._recount(context, command.recounts or (), command.rules)
+        has_new_counts = self._recount(context, command.recounts or ())
         return self.settle(
             context,
             command.rules,
@@ -370,13 +370,13 @@ class Machine(ShardState):
         self.touch(context)
         return compaction_event(context)
 
-    def _recount(self, context: Context, recounts: Sequence[Recount], rules: Rules) -> bool:
+    def _recount(self, context: Context, recounts: Sequence[Recount]) -> bool:
         """Give the window's messages and summaries new token counts, as after a change of model.
         Return whether any count has changed."""
         if not recounts:
             return False
         items = context.window.items
-        new = recounted_items(items, recounts, rules.compaction_revision)
+        new = recounted_items(items, recounts)
         if [item.tokens for item in new] == [item.tokens for item in items]:
             return False
         context.window.replace_items(new)

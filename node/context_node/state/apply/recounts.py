@@ -20,14 +20,12 @@ from context_windows.window.synthetic_items import (
 )
 
 
-def recounted_items(
-    items: Sequence[Item], recounts: Sequence[Recount], revision: int
-) -> list[Item]:
+def recounted_items(items: Sequence[Item], recounts: Sequence[Recount]) -> list[Item]:
     """Return a window's messages and summaries with the new token counts in `recounts`, as after a
-    change of model. `revision` is the version of the compaction algorithm to use."""
+    change of model."""
     by_seq = by_item(recounts)
     new = [recounted_item(item, by_seq.get((item.kind, item.seq), [])) for item in items]
-    return after_provider_summary(new, revision) or new
+    return after_provider_summary(new) or new
 
 
 def by_item(recounts: Sequence[Recount]) -> dict[tuple[int, int], list[Recount]]:

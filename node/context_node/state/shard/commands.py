@@ -817,14 +817,14 @@ _GROWN_FIELDS: Final = {
 """Special encoders for the command attributes that have gained fields since release 0.2, as
 `{command type: (attribute name, encoder)}`.
 
-They omit the new fields when those are unused, so that nodes still on 0.2 can read the commands.
+They omit the new fields when those are unused, so that a released command keeps its bytes.
 """
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
 def encode_command(command: Command) -> bytes:
-    """Encode a command for the Raft log. To stay compatible with release 0.2, newer fields are
-    omitted if they have their default values."""
+    """Encode a command for the Raft log. Newer fields are omitted if they have their default
+    values."""
     if grown := _GROWN_FIELDS.get(type(command)):
         name, encode = grown
         raw = msgspec.Raw(encode(getattr(command, name)))
@@ -847,7 +847,7 @@ def decode_command(data: bytes) -> Command:
     return _decoder.decode(data)
 
 
-NEWEST: Final = 3
+NEWEST: Final = 4
 """The newest version of the Raft command set that this release supports. A newly created cluster
 uses it from the start."""
 

@@ -31,7 +31,6 @@ from context_node.state.records import record_encoder
 from context_node.state.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
 from context_node.state.shard.context import Config, ContextMeta, Sources
 from context_node.state.shard.preamble_changes import not_counted
-from context_windows.compaction import previous_rules
 from context_windows.compaction.compactors import COMPACTORS
 from context_windows.compaction.plan import Strategy, derived_trigger
 from context_windows.compaction.strategies import (
@@ -218,7 +217,7 @@ def first_config(command: PutConfig, policies: dict[str, Policy]) -> Config:
         alias=defaults.alias,
         opening_tokens=defaults.opening_tokens,
         retention=command.retention or "",
-        sources=None if previous_rules.apply_to(command.rules.compaction_revision) else sources,
+        sources=sources,
     )
     return with_policy(_checked(config, policies), policies)
 

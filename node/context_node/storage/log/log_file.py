@@ -7,9 +7,9 @@ data.
 The open file is locked, so that two processes cannot use the same data directory.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 import apsw
 
@@ -50,10 +50,10 @@ class LogOptions:
     revision: int = NEWEST
     """The newest version of the cluster's protocol that this release supports. The node refuses to
     open a Raft log that was written with a newer version."""
-    before_upgrade: Callable[[apsw.Connection, Mapping[str, Any]], None] = lambda _log, _meta: None
+    before_upgrade: Callable[[apsw.Connection], None] = lambda _log: None
     """A hook that can veto an upgrade by raising `StorageError`. It is called when the Raft log was
-    written with an older protocol version, before anything is migrated. Its arguments are the log's
-    connection and the contents of its `meta` table."""
+    written with an older protocol version, before anything is migrated. Its argument is the log's
+    connection."""
 
 
 LOG_OPTIONS: Final = LogOptions()

@@ -13,6 +13,7 @@ import apsw
 import msgspec
 
 from context_node.storage.disk import DiskAccess, with_checksum, without_checksum
+from context_node.storage.errors import OtherVersion
 from context_node.storage.log.log_file import LogFile, LogOptions
 from context_node.storage.log.records import SCHEMA, LogIdentity
 from context_node.storage.migrations import (
@@ -22,7 +23,9 @@ from context_node.storage.migrations import (
     migrate,
     note_format,
     other_version,
+    unfinalized_cluster,
 )
+from context_windows.compaction.revisions import OLDEST_REVISION
 
 STARTS_MAX = 16
 """Number of recent start times that are kept, to detect a crash loop."""
@@ -191,7 +194,11 @@ def _first_commit(
     if (level := meta.get("level") or 1) > options.revision:
         raise other_version(path, meta, "feature level", level, options.revision)
     if level < options.revision and FIRST_FORMAT <= meta["format"] <= DATA_FORMAT:
-        options.before_upgrade(database, meta)
+        # From 0.3 (format 4) on, level 1 may mean "not known". `Members.check_level` then decides.
+        is_doubtful = level == 1 and meta["format"] >= 4
+        if meta.get("nodes") and level < OLDEST_REVISION and not is_doubtful:
+            raise OtherVersion(path, unfinalized_cluster(level))
+        options.before_upgrade(database)
     migrate(database, path, meta, LOG_SCRIPTS)
     note_format(database, LOG_SCRIPTS)  # The release may be new although the format is not.
     # How this run will end is not known yet.
