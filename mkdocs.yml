@@ -82,7 +82,7 @@ nav:
       - Branches and forks: api/branches.md
       - Files: api/files.md
       - Search: api/search.md
-      - Answers in progress: api/answers.md
+      - Turns: api/turns.md
       - Streams: api/streams.md
       - Exports and erasures: api/privacy.md
       - Keys, usage and health: api/node.md
@@ -100,7 +100,7 @@ nav:
       - Design:
           - Overview: design/index.md
           - Windows: design/windows.md
-          - Answers in progress: design/answers.md
+          - Turns: design/answers.md
           - Formats: design/formats.md
           - Storage: design/storage.md
           - Cluster: design/cluster.md

@@ -107,22 +107,25 @@ export function parseSearch(search: string) {
   const words: string[] = [];
   const metadata: Query = {};
   let attention: string | undefined;
+  let turn: string | undefined;
   for (const word of search.split(/\s+/).filter(Boolean)) {
     const [name, ...value] = word.split("=");
     if (name && value.length) metadata[`metadata.${name}`] = value.join("=");
     else if (/^attention:(over_budget|failing_summaries|poor_cache)$/.test(word))
       attention = word.split(":")[1];
+    else if (/^turn:(,?(waiting|running|paused|completed|length|stopped|failed|abandoned))+$/.test(word))
+      turn = word.split(":")[1];
     else words.push(word);
   }
-  return { words: words.join(" "), metadata, attention };
+  return { words: words.join(" "), metadata, attention, turn };
 }
 
 /** Contexts by their last message. A word of `search` is the beginning of their ids. */
 export async function listContexts(search: string, cursor?: string): Promise<ContextsResponse> {
-  const { words, metadata, attention } = parseSearch(search);
+  const { words, metadata, attention, turn } = parseSearch(search);
   if (!/^[\w.:~@-]{0,256}$/.test(words)) return { contexts: [], next_cursor: null };
   const query = { order: "-last_message_at", limit: 50, cursor, prefix: words, ...metadata };
-  return call("GET", "/contexts", { query: { ...query, attention } });
+  return call("GET", "/contexts", { query: { ...query, attention, turn } });
 }
 
 /** The messages with the words of `search`, in all contexts that it selects. */

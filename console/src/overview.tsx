@@ -6,7 +6,7 @@ import type { ContextsResponse } from "../../clients/typescript/src/api.js";
 import { addressOf } from "./address.ts";
 import { call, type ContextResponse, type UsageResponse, type UsageRow } from "./api.ts";
 import { describePoorCache } from "./cache.ts";
-import { FailedAnswers, readRecent, type Recent, RecentChats } from "./recent.tsx";
+import { FailedAnswers, readFailed, readRecent, type Recent, RecentChats } from "./recent.tsx";
 import { count, day, nameOf, number, percent, short } from "./words.ts";
 
 const REFRESH_MS = 30_000;
@@ -27,6 +27,7 @@ export function Overview() {
   const [usage, setUsage] = useState<UsageResponse>();
   const [problems, setProblems] = useState<ContextsResponse[]>();
   const [recent, setRecent] = useState<Recent[]>();
+  const [failed, setFailed] = useState<ContextsResponse>();
   const [error, setError] = useState("");
   useEffect(() => {
     let isOver = false;
@@ -41,6 +42,8 @@ export function Overview() {
         const sums = await call<UsageResponse>("GET", "/usage", { query: { days } });
         const lists = await Promise.all(Object.keys(PROBLEMS).map(list));
         chats = await readRecent(chats);
+        const turns = await readFailed();
+        if (!isOver) setFailed(turns);
         if (!isOver) (setUsage(sums), setProblems(lists), setRecent(chats), setError(""));
       } catch (error) {
         if (!isOver) setError((error as Error).message);
@@ -80,7 +83,7 @@ export function Overview() {
           </p>
         ))}
       {recent && <RecentChats recent={recent} />}
-      {recent && <FailedAnswers recent={recent} />}
+      {recent && failed && <FailedAnswers recent={recent} turns={failed} />}
       {problems && <Attention lists={problems} />}
       {usage && usage.total.calls > 0 && <Days days={usage.days} />}
       {usage && usage.total.calls > 0 && <Rows title="Model" rows={usage.models} />}

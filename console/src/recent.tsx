@@ -1,17 +1,24 @@
 /** The chats that were active last, and those of their answers that have failed. */
 
 import { addressOf } from "./address.ts";
-import { ApiError, type ContextResponse, getPage, listContexts, type Message } from "./api.ts";
+import { ApiError, type ContextResponse, type ContextsResponse, getPage, listContexts } from "./api.ts";
 import { ago, count, moment, nameOf, number, percent } from "./words.ts";
 
 const ROWS = 8;
-/** The API has no filter for endings, so the console reads the ends of the newest chats. */
+/** Answers that were stored without a turn, as the gateway does, are found only by reading. */
 const SEARCHED_CHATS = 20;
 const SEARCHED_MESSAGES = 10;
 
 export interface Recent {
   chat: ContextResponse;
-  failed: Message[];
+  failed: { seq: number; ending: unknown; at: string }[];
+}
+
+const FAILED_SEARCH = "turn:failed,abandoned";
+
+/** The chats whose newest turn has failed or was abandoned. */
+export function readFailed(): Promise<ContextsResponse> {
+  return listContexts(FAILED_SEARCH);
 }
 
 /** Chats that are unchanged since `known` are not read again. */
@@ -20,19 +27,19 @@ export async function readRecent(known: Recent[]): Promise<Recent[]> {
   const read = async (chat: ContextResponse) =>
     known.find((old) => old.chat.id === chat.id && old.chat.updated_at === chat.updated_at) ?? {
       chat,
-      failed: await failedAnswers(chat),
+      failed: chat.turn ? [] : await failedAnswers(chat),
     };
   return Promise.all(contexts.slice(0, SEARCHED_CHATS).map(read));
 }
 
-async function failedAnswers({ id, last_seq }: ContextResponse): Promise<Message[]> {
+async function failedAnswers({ id, last_seq }: ContextResponse): Promise<Recent["failed"]> {
   // A retry moves the failed answer to a branch of its own.
   const query = { before_seq: last_seq + 1, limit: SEARCHED_MESSAGES, branch: "all" };
   try {
     const { messages } = await getPage(id, query);
-    return messages.filter(
-      ({ metadata: { ending } }) => ending === "failed" || ending === "abandoned",
-    );
+    return messages
+      .map(({ seq, metadata, inserted_at }) => ({ seq, ending: metadata.ending, at: inserted_at }))
+      .filter(({ ending }) => ending === "failed" || ending === "abandoned");
   } catch (error) {
     if (error instanceof ApiError && error.status === 404) return []; // It was purged just now.
     throw error;
@@ -86,14 +93,18 @@ function Row({ chat }: { chat: ContextResponse }) {
   );
 }
 
-export function FailedAnswers({ recent }: { recent: Recent[] }) {
-  const rows = recent.flatMap(({ chat, failed }) =>
-    failed.map(({ seq, metadata, inserted_at }) => (
+export function FailedAnswers({ recent, turns }: { recent: Recent[]; turns: ContextsResponse }) {
+  const ofTurns = turns.contexts.map((chat) => ({
+    chat,
+    failed: [{ seq: chat.turn!.seq, ending: chat.turn!.state, at: chat.updated_at }],
+  }));
+  const rows = [...ofTurns, ...recent].flatMap(({ chat, failed }) =>
+    failed.map(({ seq, ending, at }) => (
       <li key={`${chat.id} ${seq}`}>
-        <b class="unwell">{metadata.ending === "failed" ? "Failed" : "Abandoned"}</b>
+        <b class="unwell">{ending === "failed" ? "Failed" : "Abandoned"}</b>
         <a href={addressOf({ id: chat.id, branch: seq })}>{nameOf(chat)}</a>
         <span class="quiet">
-          message {seq}, {moment(inserted_at)}
+          message {seq}, {moment(at)}
         </span>
       </li>
     )),
@@ -102,8 +113,9 @@ export function FailedAnswers({ recent }: { recent: Recent[] }) {
     <section>
       <h2>Failed answers</h2>
       <p class="quiet">
-        {rows.length || "None"} among the last {SEARCHED_MESSAGES} messages of the {SEARCHED_CHATS}{" "}
-        newest chats.
+        {rows.length || "None"} among the newest turns of all chats, and the other answers of the{" "}
+        {SEARCHED_CHATS} newest chats.
+        {turns.next_cursor && ` More of these: search for ${FAILED_SEARCH}`}
       </p>
       <ul class="attention">{rows}</ul>
     </section>

@@ -41,6 +41,10 @@ before(async () => {
   await node.call("POST", "/contexts/full/messages", { message });
   const failed = { role: "assistant", content: "It", metadata: { ending: "failed" } };
   await node.call("POST", "/contexts/chat-0/messages", { message: failed });
+  // A failed turn is found by the list's filter, without a read of its chat.
+  const asked = { id: "q", role: "user", content: "Long ago" };
+  await node.call("POST", "/contexts/broken/turns?create=true", { message: asked, token: "t" });
+  await node.call("POST", "/contexts/broken/turns/t/messages", { ending: "failed" });
 });
 afterEach(() => Promise.all(browser.contexts().map((each) => each.close())));
 after(() => Promise.all([browser?.close(), node?.stop()]));
@@ -54,6 +58,7 @@ test("the overview has the totals, and a chat that needs attention is one click 
   assert.equal(await page.locator(".days g").count(), 30);
   await page.locator(".attention li", { hasText: "Over budget" }).getByText("9,000 of").waitFor();
   await page.locator(".attention li", { hasText: "Failed" }).getByText(TITLES[0]).waitFor();
+  await page.locator(".attention li", { hasText: "Failed" }).getByText("Long ago").waitFor();
   await page.getByRole("row", { name: /long contract 42 1 9,000 tokens – now/ }).waitFor();
   assert.deepEqual(await barriers(page), []);
   await picture(page, "overview");

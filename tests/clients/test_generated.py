@@ -111,6 +111,8 @@ def test_a_go_client_holds_a_chat(project: Project) -> None:
     project.run(documented("oapi-codegen"))
     assert (project.folder / "go.mod").read_bytes() == (PROGRAMS / "go/go.mod").read_bytes()
     project.check_chat("go run .")
+    assert project.run("go run ./turn") == "It is on its way.\n"
+    assert len((PROGRAMS / "go/turn/turn.go").read_text("utf-8").splitlines()) <= 40
 
 
 @pytest.mark.parametrize(("library", "option"), [("default", ""), ("native", "--library native")])

@@ -1,10 +1,8 @@
 """A turn is asked once and answered once, however often it is tried."""
 
 import asyncio
-import json
-import re
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from typing import Any
@@ -15,7 +13,6 @@ import pytest
 
 import contextstore
 from contextstore import AsyncStore, Context, Store
-from contextstore.core.turns import answer_in
 from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode
 
@@ -64,15 +61,23 @@ def test_a_turn_stays_answered_when_the_chat_goes_on(chat: Context) -> None:
     assert (first.answer, len(first.messages)) == ("No.", 1)
 
 
-def test_two_questions_at_once_get_their_own_answers(chat: Context) -> None:
-    first, second = chat.turn(QUESTION), chat.turn({**QUESTION, "id": "m2"})
-    first.append(ANSWER)
-    assert second.answer is None
-    second.append({**ANSWER, "content": "Yes."})
-    assert (chat.turn(QUESTION).answer, first.answer, second.answer) == ("No.", "No.", "Yes.")
-    assert chat.turn({**QUESTION, "id": "m2"}).answer == "Yes."
+def test_a_turn_waits_for_a_person_without_holding_up_the_chat(chat: Context) -> None:
+    with chat.turn(QUESTION) as turn:
+        turn.append(CALL)
+    assert (turn.ending, chat.info().turn.state) == (None, "paused")
+
+    with chat.turn("m1") as approved:
+        assert len(approved.messages) == 1
+        assert approved.step("openai", RESULT).messages[1:] == [CALL, RESULT]
+        approved.append(CALL)
+    with chat.turn({**QUESTION, "id": "m2"}) as other:
+        assert other.window("openai").messages[-2]["content"] == "It was cancelled."
+        other.append(ANSWER)
+
+    assert chat.turn(QUESTION).ending == "stopped"
 
 
+@pytest.mark.slow
 def test_a_turn_whose_worker_hangs_is_taken_over(chat: Context) -> None:
     dead = chat.turn(QUESTION, answer_s=0.5)
     dead.append(CALL)
@@ -85,7 +90,7 @@ def test_a_turn_whose_worker_hangs_is_taken_over(chat: Context) -> None:
     second.append(ANSWER)
 
     assert chat.turn(QUESTION).answer == "No."
-    assert len(chat.page().seqs) == 4
+    assert len(chat.page().seqs) == 4, "the ending of the first attempt is on another branch"
 
 
 def test_a_turn_whose_worker_failed_goes_on_at_once(chat: Context) -> None:
@@ -104,24 +109,24 @@ def test_a_turn_whose_worker_failed_goes_on_at_once(chat: Context) -> None:
 def test_a_question_needs_an_id_and_keeps_its_words(chat: Context) -> None:
     with pytest.raises(ValueError, match="needs an id"):
         chat.turn({"role": "user", "content": "Hello"})
-    chat.turn(QUESTION)
+    chat.turn(QUESTION).leave()
     with pytest.raises(contextstore.Conflict):
         chat.turn({**QUESTION, "content": "Something else"})
 
 
-def test_an_answer_is_what_follows_the_last_tool() -> None:
-    def said(*parts: dict[str, Any], role: str = "assistant") -> dict[str, Any]:
-        return {"role": role, "parts": list(parts)}
-
-    text, call = {"type": "text", "text": "Yes."}, {"type": "tool_call"}
-    result = said({"type": "tool_result"}, role="tool")
-    assert answer_in([]) is None
-    assert answer_in([said(text, call)]) is None
-    assert answer_in([said(text, call), result]) is None
-    assert answer_in([said(text, call), result, said(text, text)]) == "Yes.Yes."
-    assert answer_in([said({"type": "tool-search"}, text)]) == "Yes."
-    assert answer_in([said({"type": "error"})]) == ""
-    assert answer_in([said(text, role="system")]) is None
+@pytest.mark.parametrize(
+    ("parts", "answer"),
+    [
+        ([{"type": "text", "text": "Yes."}] * 2, "Yes.Yes."),
+        ([{"type": "text", "text": "Wait."}, {"type": "web_search_tool_result"}], None),
+        ([{"type": "reasoning", "text": "Hm."}], None),
+        ([{"type": "error"}], ""),
+    ],
+)
+def test_a_turn_ends_when_the_model_has_no_more_to_say(chat: Context, parts: Any, answer: Any):
+    with chat.turn(QUESTION) as turn:
+        turn.append({"role": "assistant", "parts": parts})
+        assert turn.answer == answer
 
 
 class Cancelling(httpx.AsyncHTTPTransport):
@@ -171,27 +176,22 @@ def test_a_turn_that_is_cancelled_anywhere_goes_on_at_once(
     assert len(chat.page().seqs) == 4
 
 
-def test_a_turn_goes_on_at_its_question_after_the_user_has_edited_it(chat: Context) -> None:
+def test_a_late_retry_does_not_undo_an_edit(chat: Context) -> None:
     chat.turn(QUESTION).leave()
     with chat.turn({**QUESTION, "id": "m2", "content": "In Rome?"}, replaces="m1") as edited:
         edited.append({"role": "assistant", "content": "Yes."})
 
-    with chat.turn(QUESTION) as again:
-        assert len(chat.window("openai").messages) == 1
-        again.append(ANSWER)
+    again = chat.turn(QUESTION)
 
-    assert (chat.page().seqs, chat.page().siblings) == ([1, 4], {1: [1, 2]})
-    assert len(list(chat.history(branch="all"))) == 4
+    assert (again.answer, again.ending, texts(chat)) == ("", "abandoned", ["In Rome?", "Yes."])
 
 
 def test_a_turn_ends_if_its_answer_or_its_question_was_erased(chat: Context) -> None:
-    turn = chat.turn(QUESTION)
-    turn.leave()  # The next try need not wait for this claim.
-    turn.append(ANSWER)
+    chat.turn(QUESTION).append(ANSWER)
     chat.erase_message(2)
 
-    with pytest.raises(contextstore.Conflict, match="regenerate"):
-        chat.turn(QUESTION).append(ANSWER)
+    repeated = chat.turn(QUESTION)
+    assert (repeated.answer, repeated.messages[0]["erased"]) == ("", True)
     turn = chat.turn(QUESTION, regenerate="again")
     turn.append(ANSWER)
     assert turn.answer == "No."
@@ -278,8 +278,6 @@ def test_the_whole_response_replaces_the_streamed_text(
         endings = [message["metadata"].get("ending") for message in each.history()]
         assert endings[-1] == turn.ending == "completed" and not any(endings[:-1])
     shown = chat.window(format).messages
-    if format == "langchain":  # Only this window has the ids of the store.
-        shown = json.loads(re.sub(r', "id": "answer-[^"]+"', "", json.dumps(shown)))
     assert shown == plain.window(format).messages
     assert not chat.page().siblings
 
@@ -299,8 +297,7 @@ def test_half_an_answer_stays_when_the_connection_drops(
 
     asyncio.run(dropped())
     assert texts(chat)[1:] == ["It is co"]
-    assert chat.page().metadata[2]["incomplete"] is True
-    assert chat.page().metadata[2]["ending"] == "stopped"
+    assert chat.page().metadata[2]["ending"] == "abandoned"
 
     if moves_on:
         chat.append({"role": "user", "content": "And in Rome?"})
@@ -320,7 +317,7 @@ def test_another_try_waits_for_the_end_of_a_streamed_answer(
     has_polled = threading.Event()
 
     def note(response: httpx.Response) -> None:
-        if "after_seq" in str(response.url):
+        if response.url.path.endswith("/turns"):
             has_polled.set()
 
     http = httpx.Client(event_hooks={"response": [note]})
@@ -334,20 +331,33 @@ def test_another_try_waits_for_the_end_of_a_streamed_answer(
 
 
 def test_streamed_text_does_not_bring_back_a_purged_context(chat: Context) -> None:
-    with pytest.raises(contextstore.NotFound), chat.turn(QUESTION) as turn:
+    with chat.turn(QUESTION) as turn:
         turn.write("It is")
         chat.delete(purge=True)
-    assert chat.page().last_seq == 0
+    assert (turn.ending, chat.page().last_seq) == ("stopped", 0)
 
 
-def test_a_safe_turn_makes_three_requests(node: RunningNode, chat: Context) -> None:
+def test_a_turn_makes_two_requests(node: RunningNode, chat: Context) -> None:
     sent: list[httpx.Request] = []
     with Store(node.url, http=httpx.Client(event_hooks={"request": [sent.append]})) as store:
-        with (same := store.context(chat.id)).turn(QUESTION) as turn:
-            turn.append(ANSWER, window=same.window("openai"))
-        # On a slow machine, the lease may be renewed.
-        paths = [each.url.path.rpartition("/")[2] for each in sent if each.method != "PUT"]
-    assert paths == ["messages", "context", "messages"]
+        with store.context(chat.id).turn(QUESTION, format="openai") as turn:
+            assert len(turn.window("openai").messages) == 1
+            turn.append(ANSWER)
+        paths = [each.url.path.rpartition("/")[2] for each in sent]
+    # On a slow machine, there may be a heartbeat too.
+    assert [path for path in paths if path != "live"] == ["turns", "messages"]
+
+
+def test_a_generator_that_is_collected_gives_its_turn_up_without_waiting(chat: Context) -> None:
+    def stream() -> Iterator[None]:
+        with chat.turn(QUESTION) as turn:
+            turn.write("It is")
+            yield
+
+    next(stream())
+
+    wait_until(lambda: chat.info().turn.state == "abandoned", "the ending", 10, every_s=0.02)
+    assert texts(chat)[1] == "It is"
 
 
 @pytest.mark.parametrize(
@@ -399,14 +409,18 @@ def test_a_slow_model_does_not_undo_what_has_replaced_its_turn(
         options: Any = {"edit": {"replaces": "m1"}, "regenerate": {"regenerate": "r"}}.get(how, {})
         with chat.turn(question, **options) as new:
             new.append(ANSWER)
-        before = list(chat.history(branch="all"))
+        before = list(chat.history())
 
         if streams:
             slow.write("Late", window=window)
         else:
             slow.append({"role": "assistant", "content": "Late"}, window=window)
 
-    assert (slow.ending, list(chat.history(branch="all"))) == ("stopped", before)
+    assert (slow.ending, list(chat.history())) == ("stopped", before)
+    # Text that the user has seen is kept, but only in the stopped answer's own place.
+    assert ("Late" in str(list(chat.history(branch="all")))) == (
+        slow.answer == "Late" and how != "purge"
+    )
 
 
 def test_a_failed_regeneration_returns_to_the_branch_that_the_user_had(chat: Context) -> None:

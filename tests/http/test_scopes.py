@@ -118,6 +118,7 @@ def requests(route: Route) -> Iterator[tuple[str, Any]]:
     path = route.path.format(
         id="chat-1",
         lease="l-1",
+        token="t-1",
         seq=1,
         message_id="m-1",
         node="n1",

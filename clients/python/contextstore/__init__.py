@@ -38,6 +38,7 @@ from contextstore.core.responses import (
     KeyInfo,
     Page,
     PolicyPreview,
+    TurnInfo,
     Window,
 )
 from contextstore.core.searches import SearchResult, SearchResults
@@ -77,6 +78,7 @@ __all__ = [
     "Store",
     "TooLarge",
     "Turn",
+    "TurnInfo",
     "TurnTaken",
     "Unavailable",
     "Window",

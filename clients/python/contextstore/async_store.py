@@ -22,7 +22,7 @@ from contextstore.core.contexts import (
     key_info,
     warn_if_shadowed,
 )
-from contextstore.core.endings import Ending
+from contextstore.core.endings import Ending, TurnState
 from contextstore.core.errors import Stopped
 from contextstore.core.exchange import (
     Lost,
@@ -33,7 +33,6 @@ from contextstore.core.exchange import (
     Send,
     Spawn,
     Steps,
-    Upload,
     Wait,
 )
 from contextstore.core.following import Follower
@@ -63,7 +62,7 @@ from contextstore.core.responses import (
 )
 from contextstore.core.searches import SearchResults
 from contextstore.core.transports import AsyncHttpClient, async_transport
-from contextstore.core.turns import TurnCalls
+from contextstore.core.turns import IfBusy, TurnCalls
 from contextstore.core.windows import CACHE_BYTES, WindowCache
 from contextstore.formats import (
     AnthropicRequest,
@@ -212,6 +211,7 @@ class AsyncStore:
         *,
         metadata: Mapping[str, Any] | None = None,
         status: str = "active",
+        turn: Sequence[TurnState] = (),
         newest_first: bool = False,
     ) -> AsyncGenerator[ContextInfo, None]:
         """Iterate over the contexts, fetching them page by page. See `list_page` for the arguments.
@@ -225,6 +225,7 @@ class AsyncStore:
                 prefix,
                 metadata=metadata,
                 status=status,
+                turn=turn,
                 newest_first=newest_first,
                 cursor=cursor,
             )
@@ -239,6 +240,7 @@ class AsyncStore:
         *,
         metadata: Mapping[str, Any] | None = None,
         status: str = "active",
+        turn: Sequence[TurnState] = (),
         newest_first: bool = False,
         limit: int = 100,
         cursor: str | None = None,
@@ -251,6 +253,7 @@ class AsyncStore:
             prefix: Only ids that begin with it.
             metadata: Only contexts whose metadata has these scalar values.
             status: `active`, `tombstoned` (deleted) or `any`.
+            turn: Only chats whose newest turn has one of these states, such as `["failed"]`.
             newest_first: Order by the last message, not by id.
             limit: Maximum number of contexts, up to 1,000.
             cursor: `next_cursor` of the page before, which had the same filters and order.
@@ -261,6 +264,7 @@ class AsyncStore:
             prefix=prefix,
             metadata=metadata,
             status=status,
+            turn=turn,
             newest_first=newest_first,
             limit=limit,
             cursor=cursor,
@@ -505,10 +509,6 @@ class AsyncStore:
                 elif isinstance(step, Wait):
                     await self._background.wait(step)
                     outcome = None
-                elif isinstance(step, Upload):
-                    outcome = await self._send(
-                        Send("POST", step.url, step.headers, self._body(step))
-                    )
                 elif isinstance(step, Spawn):
                     self._background.start(partial(self._run, step.steps))
                     outcome = None
@@ -521,15 +521,11 @@ class AsyncStore:
         finally:
             steps.close()  # After a cancellation, this runs their `finally` blocks.
 
-    async def _body(self, step: Upload) -> AsyncIterator[bytes]:
-        while chunk := await self._run(step.next_chunk()):
-            yield chunk
-
     async def _send(self, step: Send | Probe) -> Response | Lost:
         try:
             if isinstance(step, Probe):
                 return await self._transport.probe(step)
-            return await self._transport.send(step, timeout_for(self._shared.timeout, step.body))
+            return await self._transport.send(step, timeout_for(self._shared.timeout, step))
         except self._transport.error as error:
             return Lost(str(error) or type(error).__name__)
 
@@ -807,59 +803,61 @@ class AsyncContext:
         self,
         question: Any,
         *,
-        answer_s: float = 600.0,
+        format: str | None = None,
         replaces: MessageName | None = None,
         regenerate: str | None = None,
+        if_busy: IfBusy = "wait",
         recall: bool | None = None,
+        answer_s: float = 600.0,
     ) -> "AsyncTurn":
-        """Store a question and start answering it, so that it gets only one answer even if the
-        request is sent twice. This resumes an interrupted attempt, or waits if another worker of
-        your app is already answering. See `AsyncTurn` for an example.
+        """Store a question and begin its turn. See `AsyncTurn` for an example.
+
+        A chat runs one turn at a time, so this waits while another worker is answering. The next
+        turn answers all questions that have waited. If another worker has answered this question,
+        the result has that answer. If an earlier attempt broke off, this one goes on from there.
 
         Args:
             question: One message with an `id`. The id stays the same when the question is sent
-                again, for instance by a browser that got no response. With `regenerate`, the seq or
-                id of the stored question is enough, or that of its answer.
-            answer_s: Maximum seconds between two writes of the answer. After that, another worker
-                may take over. If this worker dies, another may take over within 15 seconds.
+                again, for instance by a browser that got no response. For a stored question, its
+                seq or id is enough, or that of its answer.
+            format: The format that you will pass to `AsyncTurn.window`. It saves that request.
             replaces: The seq or id of the question that the user has edited. The edited question
                 needs a new id.
             regenerate: To get another answer to a stored question, pass an id of your choice for
                 the new answer. Use the same id when you retry.
+            if_busy: With `stop`, a new question stops the running turn instead of waiting for it.
             recall: As in `append`.
+            answer_s: Maximum seconds between two writes of the answer. After that, another worker
+                may take over. If this worker dies, another may take over within 15 seconds.
 
         Raises:
             ValueError: The question has no id, or `answer_s` is not positive.
             Conflict: The id was used for another message, or the question is erased or hidden.
             NotFound: No message has this seq or id.
         """
-        calls = TurnCalls(
-            self._calls,
-            question,
-            answer_s,
-            replaces,
-            regenerate,
-            recall,
-            new_signal=self._store._background.new_signal,
-            timeout_s=self._store._shared.timeout[1],
-        )
+        calls = TurnCalls(self._calls, answer_s, self._store._background.new_signal())
         turn = AsyncTurn(self._store, calls)
+        options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
+        read = None if format is None else WindowRead(format, None, None, None)
         try:
-            await self._store._run(turn._calls.begin())
+            await self._store._run(calls.begin(question, read, {**options, "recall": recall}))
         except BaseException as error:
-            # The caller never gets the turn, so its lease must be released here.
-            await turn.__aexit__(type(error), error, None)
+            if not isinstance(error, Exception):  # The turn may have begun before the cancellation.
+                await turn._leave(error)
             raise
         return turn
 
-    async def stop(self) -> int:
-        """Stop all answers that are streaming in this chat, as for a stop button (`POST
-        /contexts/{id}/stop`). Their text so far is kept. Returns how many were stopped.
+    async def stop(self, turn: str | None = None) -> int:
+        """Stop the running turn and the questions that wait, as for a stop button. The text so far
+        is kept with the ending `stopped`, and nothing more is accepted from its writer.
 
-        Raises:
-            NotFound: The context does not exist.
+        Args:
+            turn: The id of a question, to stop only the turn that answers it.
+
+        Returns:
+            The number of turns that were stopped.
         """
-        return await self._store._run(self._calls.stop())
+        return await self._store._run(self._calls.stop(turn))
 
     async def history(
         self,
@@ -1308,15 +1306,15 @@ class AsyncContext:
 
 @checked_methods
 class AsyncTurn:
-    """A context manager for answering one user question. It ensures that only one worker of your
-    app answers at a time. Get one from `AsyncContext.turn`.
+    """A question and its answer, which only one worker of your app writes at a time. Get one from
+    `AsyncContext.turn`.
 
         async with await chat.turn(question) as turn:
             while turn.answer is None:
-                await turn.append(await ask_the_model(await chat.window("openai")))
+                await turn.append(await ask_the_model(await turn.window("openai")))
 
-    If the block raises an error, a partial answer is marked `failed`. If the block is cancelled,
-    the answer is marked `stopped`. In both cases the question can be retried immediately.
+    If the block raises an error, the answer is marked `failed`, and if it is cancelled,
+    `abandoned`. In both cases the question can be retried at once. A stop ends the block quietly.
     """
 
     def __init__(self, store: AsyncStore, calls: TurnCalls) -> None:
@@ -1356,15 +1354,16 @@ class AsyncTurn:
         response instead, call `append` or `step` inside the block.
 
         Args:
-            text: The new text. It is saved in the background, about every two seconds.
-            window: The window that was sent to the model.
+            text: The new text. It goes to the store in the background.
+            window: Not needed, because the turn knows what its model has read.
             finish_reason: The provider's finish reason, such as `length`, if this chunk has one.
 
         Raises:
-            Stopped: Someone has stopped the answer. The `with` block catches this error.
-            ContextStoreError: An earlier save was refused, or the answer was erased.
+            Stopped: The answer was stopped, or its chat was cleared or erased. The `with` block
+                catches this error.
+            ContextStoreError: Earlier text was refused, for example as too long.
         """
-        await self._store._run(self._calls.write(text or "", window, finish_reason))
+        await self._store._run(self._calls.write(text or "", finish_reason))
 
     async def append(self, *messages: Any, window: Window | None = None) -> None:
         """Store the model's output or tool results while answering a user's question. See
@@ -1373,10 +1372,31 @@ class AsyncTurn:
         Raises:
             TurnTaken: Another worker of your app has taken over answering the question.
             Stopped: The answer was stopped, for example by the user.
-            Conflict: An earlier attempt stored these messages, and they have since been
-                erased. Pass `regenerate` to `AsyncContext.turn` to get a new answer.
+            Conflict: The turn has its final answer already.
         """
-        await self._store._run(self._calls.append(messages, window))
+        await self._store._run(self._calls.append(messages or [[]]))
+
+    @overload
+    async def window(self, format: Literal["openai"]) -> Window[OpenAIRequest]: ...
+    @overload
+    async def window(
+        self, format: Literal["openai-responses"]
+    ) -> Window[OpenAIResponsesRequest]: ...
+    @overload
+    async def window(self, format: Literal["anthropic"]) -> Window[AnthropicRequest]: ...
+    @overload
+    async def window(self, format: Literal["gemini"]) -> Window[GeminiRequest]: ...
+    @overload
+    async def window(self, format: Literal["bedrock"]) -> Window[BedrockRequest]: ...
+    @overload
+    async def window(self, format: str) -> Window[Any]: ...
+    async def window(self, format: str) -> Window:
+        """Return the input of the model's next call. Unlike the chat's window, it is that of this
+        turn's branch, and lacks the questions that wait for the next turn.
+
+        Raises the errors of `append`.
+        """
+        return await self._store._run(self._calls.window(WindowRead(format, None, None, None)))
 
     @overload
     async def step(
@@ -1421,13 +1441,13 @@ class AsyncTurn:
         See `AsyncContext.step` for the arguments, and `append` for the errors.
         """
         read = WindowRead(format, model, model_family, budget, cache_marks=cache_marks)
-        return await self._store._run(self._calls.step(messages, read, window))
+        return await self._store._run(self._calls.step(messages, read))
 
     async def leave(self) -> None:
         """Give up answering the user's message.
 
-        If the message is still unanswered, another process of your app can take over. Any text
-        streamed so far stays in the history, marked as `stopped`.
+        After a tool call, the turn is `paused` until you begin it again, for example with a
+        person's approval. Text that was streamed stays in the history, marked as `stopped`.
         """
         await self._leave(None)
 
@@ -1439,6 +1459,10 @@ class AsyncTurn:
         return self
 
     async def __aexit__(self, kind: object, error: object, traceback: object) -> bool | None:
+        if isinstance(error, GeneratorExit):
+            # The garbage collector may be closing a generator, in any thread and under any lock.
+            self._calls.drop()
+            return False
         try:
             if error is None:
                 await self._store._run(self._calls.finish())

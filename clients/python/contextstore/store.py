@@ -21,7 +21,7 @@ from contextstore.core.contexts import (
     key_info,
     warn_if_shadowed,
 )
-from contextstore.core.endings import Ending
+from contextstore.core.endings import Ending, TurnState
 from contextstore.core.errors import Stopped
 from contextstore.core.exchange import (
     Lost,
@@ -32,7 +32,6 @@ from contextstore.core.exchange import (
     Send,
     Spawn,
     Steps,
-    Upload,
     Wait,
 )
 from contextstore.core.following import Follower
@@ -62,7 +61,7 @@ from contextstore.core.responses import (
 )
 from contextstore.core.searches import SearchResults
 from contextstore.core.transports import HttpClient, transport
-from contextstore.core.turns import TurnCalls
+from contextstore.core.turns import IfBusy, TurnCalls
 from contextstore.core.windows import CACHE_BYTES, WindowCache
 from contextstore.formats import (
     AnthropicRequest,
@@ -210,6 +209,7 @@ class Store:
         *,
         metadata: Mapping[str, Any] | None = None,
         status: str = "active",
+        turn: Sequence[TurnState] = (),
         newest_first: bool = False,
     ) -> Generator[ContextInfo, None, None]:
         """Iterate over the contexts, fetching them page by page. See `list_page` for the arguments.
@@ -223,6 +223,7 @@ class Store:
                 prefix,
                 metadata=metadata,
                 status=status,
+                turn=turn,
                 newest_first=newest_first,
                 cursor=cursor,
             )
@@ -236,6 +237,7 @@ class Store:
         *,
         metadata: Mapping[str, Any] | None = None,
         status: str = "active",
+        turn: Sequence[TurnState] = (),
         newest_first: bool = False,
         limit: int = 100,
         cursor: str | None = None,
@@ -248,6 +250,7 @@ class Store:
             prefix: Only ids that begin with it.
             metadata: Only contexts whose metadata has these scalar values.
             status: `active`, `tombstoned` (deleted) or `any`.
+            turn: Only chats whose newest turn has one of these states, such as `["failed"]`.
             newest_first: Order by the last message, not by id.
             limit: Maximum number of contexts, up to 1,000.
             cursor: `next_cursor` of the page before, which had the same filters and order.
@@ -258,6 +261,7 @@ class Store:
             prefix=prefix,
             metadata=metadata,
             status=status,
+            turn=turn,
             newest_first=newest_first,
             limit=limit,
             cursor=cursor,
@@ -500,8 +504,6 @@ class Store:
                 elif isinstance(step, Wait):
                     self._background.wait(step)
                     outcome = None
-                elif isinstance(step, Upload):
-                    outcome = self._send(Send("POST", step.url, step.headers, self._body(step)))
                 elif isinstance(step, Spawn):
                     self._background.start(partial(self._run, step.steps))
                     outcome = None
@@ -514,15 +516,11 @@ class Store:
         finally:
             steps.close()  # After a cancellation, this runs their `finally` blocks.
 
-    def _body(self, step: Upload) -> Iterator[bytes]:
-        while chunk := self._run(step.next_chunk()):
-            yield chunk
-
     def _send(self, step: Send | Probe) -> Response | Lost:
         try:
             if isinstance(step, Probe):
                 return self._transport.probe(step)
-            return self._transport.send(step, timeout_for(self._shared.timeout, step.body))
+            return self._transport.send(step, timeout_for(self._shared.timeout, step))
         except self._transport.error as error:
             return Lost(str(error) or type(error).__name__)
 
@@ -800,59 +798,61 @@ class Context:
         self,
         question: Any,
         *,
-        answer_s: float = 600.0,
+        format: str | None = None,
         replaces: MessageName | None = None,
         regenerate: str | None = None,
+        if_busy: IfBusy = "wait",
         recall: bool | None = None,
+        answer_s: float = 600.0,
     ) -> "Turn":
-        """Store a question and start answering it, so that it gets only one answer even if the
-        request is sent twice. This resumes an interrupted attempt, or waits if another worker of
-        your app is already answering. See `Turn` for an example.
+        """Store a question and begin its turn. See `Turn` for an example.
+
+        A chat runs one turn at a time, so this waits while another worker is answering. The next
+        turn answers all questions that have waited. If another worker has answered this question,
+        the result has that answer. If an earlier attempt broke off, this one goes on from there.
 
         Args:
             question: One message with an `id`. The id stays the same when the question is sent
-                again, for instance by a browser that got no response. With `regenerate`, the seq or
-                id of the stored question is enough, or that of its answer.
-            answer_s: Maximum seconds between two writes of the answer. After that, another worker
-                may take over. If this worker dies, another may take over within 15 seconds.
+                again, for instance by a browser that got no response. For a stored question, its
+                seq or id is enough, or that of its answer.
+            format: The format that you will pass to `Turn.window`. It saves that request.
             replaces: The seq or id of the question that the user has edited. The edited question
                 needs a new id.
             regenerate: To get another answer to a stored question, pass an id of your choice for
                 the new answer. Use the same id when you retry.
+            if_busy: With `stop`, a new question stops the running turn instead of waiting for it.
             recall: As in `append`.
+            answer_s: Maximum seconds between two writes of the answer. After that, another worker
+                may take over. If this worker dies, another may take over within 15 seconds.
 
         Raises:
             ValueError: The question has no id, or `answer_s` is not positive.
             Conflict: The id was used for another message, or the question is erased or hidden.
             NotFound: No message has this seq or id.
         """
-        calls = TurnCalls(
-            self._calls,
-            question,
-            answer_s,
-            replaces,
-            regenerate,
-            recall,
-            new_signal=self._store._background.new_signal,
-            timeout_s=self._store._shared.timeout[1],
-        )
+        calls = TurnCalls(self._calls, answer_s, self._store._background.new_signal())
         turn = Turn(self._store, calls)
+        options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
+        read = None if format is None else WindowRead(format, None, None, None)
         try:
-            self._store._run(turn._calls.begin())
+            self._store._run(calls.begin(question, read, {**options, "recall": recall}))
         except BaseException as error:
-            # The caller never gets the turn, so its lease must be released here.
-            turn.__exit__(type(error), error, None)
+            if not isinstance(error, Exception):  # The turn may have begun before the cancellation.
+                turn._leave(error)
             raise
         return turn
 
-    def stop(self) -> int:
-        """Stop all answers that are streaming in this chat, as for a stop button (`POST
-        /contexts/{id}/stop`). Their text so far is kept. Returns how many were stopped.
+    def stop(self, turn: str | None = None) -> int:
+        """Stop the running turn and the questions that wait, as for a stop button. The text so far
+        is kept with the ending `stopped`, and nothing more is accepted from its writer.
 
-        Raises:
-            NotFound: The context does not exist.
+        Args:
+            turn: The id of a question, to stop only the turn that answers it.
+
+        Returns:
+            The number of turns that were stopped.
         """
-        return self._store._run(self._calls.stop())
+        return self._store._run(self._calls.stop(turn))
 
     def history(
         self,
@@ -1297,15 +1297,15 @@ class Context:
 
 @checked_methods
 class Turn:
-    """A context manager for answering one user question. It ensures that only one worker of your
-    app answers at a time. Get one from `Context.turn`.
+    """A question and its answer, which only one worker of your app writes at a time. Get one from
+    `Context.turn`.
 
         with chat.turn(question) as turn:
             while turn.answer is None:
-                turn.append(ask_the_model(chat.window("openai")))
+                turn.append(ask_the_model(turn.window("openai")))
 
-    If the block raises an error, a partial answer is marked `failed`. If the block is cancelled,
-    the answer is marked `stopped`. In both cases the question can be retried immediately.
+    If the block raises an error, the answer is marked `failed`, and if it is cancelled,
+    `abandoned`. In both cases the question can be retried at once. A stop ends the block quietly.
     """
 
     def __init__(self, store: Store, calls: TurnCalls) -> None:
@@ -1345,15 +1345,16 @@ class Turn:
         response instead, call `append` or `step` inside the block.
 
         Args:
-            text: The new text. It is saved in the background, about every two seconds.
-            window: The window that was sent to the model.
+            text: The new text. It goes to the store in the background.
+            window: Not needed, because the turn knows what its model has read.
             finish_reason: The provider's finish reason, such as `length`, if this chunk has one.
 
         Raises:
-            Stopped: Someone has stopped the answer. The `with` block catches this error.
-            ContextStoreError: An earlier save was refused, or the answer was erased.
+            Stopped: The answer was stopped, or its chat was cleared or erased. The `with` block
+                catches this error.
+            ContextStoreError: Earlier text was refused, for example as too long.
         """
-        self._store._run(self._calls.write(text or "", window, finish_reason))
+        self._store._run(self._calls.write(text or "", finish_reason))
 
     def append(self, *messages: Any, window: Window | None = None) -> None:
         """Store the model's output or tool results while answering a user's question. See
@@ -1362,10 +1363,29 @@ class Turn:
         Raises:
             TurnTaken: Another worker of your app has taken over answering the question.
             Stopped: The answer was stopped, for example by the user.
-            Conflict: An earlier attempt stored these messages, and they have since been
-                erased. Pass `regenerate` to `Context.turn` to get a new answer.
+            Conflict: The turn has its final answer already.
         """
-        self._store._run(self._calls.append(messages, window))
+        self._store._run(self._calls.append(messages or [[]]))
+
+    @overload
+    def window(self, format: Literal["openai"]) -> Window[OpenAIRequest]: ...
+    @overload
+    def window(self, format: Literal["openai-responses"]) -> Window[OpenAIResponsesRequest]: ...
+    @overload
+    def window(self, format: Literal["anthropic"]) -> Window[AnthropicRequest]: ...
+    @overload
+    def window(self, format: Literal["gemini"]) -> Window[GeminiRequest]: ...
+    @overload
+    def window(self, format: Literal["bedrock"]) -> Window[BedrockRequest]: ...
+    @overload
+    def window(self, format: str) -> Window[Any]: ...
+    def window(self, format: str) -> Window:
+        """Return the input of the model's next call. Unlike the chat's window, it is that of this
+        turn's branch, and lacks the questions that wait for the next turn.
+
+        Raises the errors of `append`.
+        """
+        return self._store._run(self._calls.window(WindowRead(format, None, None, None)))
 
     @overload
     def step(
@@ -1410,13 +1430,13 @@ class Turn:
         See `Context.step` for the arguments, and `append` for the errors.
         """
         read = WindowRead(format, model, model_family, budget, cache_marks=cache_marks)
-        return self._store._run(self._calls.step(messages, read, window))
+        return self._store._run(self._calls.step(messages, read))
 
     def leave(self) -> None:
         """Give up answering the user's message.
 
-        If the message is still unanswered, another process of your app can take over. Any text
-        streamed so far stays in the history, marked as `stopped`.
+        After a tool call, the turn is `paused` until you begin it again, for example with a
+        person's approval. Text that was streamed stays in the history, marked as `stopped`.
         """
         self._leave(None)
 
@@ -1427,6 +1447,10 @@ class Turn:
         return self
 
     def __exit__(self, kind: object, error: object, traceback: object) -> bool | None:
+        if isinstance(error, GeneratorExit):
+            # The garbage collector may be closing a generator, in any thread and under any lock.
+            self._calls.drop()
+            return False
         try:
             if error is None:
                 self._store._run(self._calls.finish())

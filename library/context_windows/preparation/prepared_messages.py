@@ -63,10 +63,10 @@ class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
     def stays_open(self) -> bool:
         """Whether an append with the same id may replace this message while it is the newest: it is
         marked `open`, or it has a tool part that is still waiting for its result."""
-        if self.id is None:
-            return False
         if self.open:
             return True
+        if self.id is None:
+            return False
         for part in self.parts:  # noqa: SIM110 - any() is slower, and every append needs this
             if part.kind == CALL_AND_RESULT and not part.ended:
                 return True

@@ -20,6 +20,9 @@ BURST_S = 2.0
 """The burst that a rate limit allows, in seconds' worth of requests. For example, an idle API key
 limited to 10 requests per second may send 20 at once. A burst is always at least one request."""
 
+OVERDRAFT_S = 60.0
+"""How many seconds of a key's rate the writes of running turns may use in advance."""
+
 
 class KeyCounts(msgspec.Struct, array_like=True):
     """How many requests an API key has sent, and how many its limits have refused."""
@@ -55,7 +58,9 @@ class KeyRates:
         self._unsent: dict[str, KeyReport] = {}
         self._listener: Callable[[], None] = lambda: None
 
-    def take(self, key_id: str, rate: float | None, now_s: float) -> None:
+    def take(
+        self, key_id: str, rate: float | None, now_s: float, may_overdraw: bool = False
+    ) -> None:
         """Count a request against an API key's limit of `rate` requests per second (None for no
         limit). Raises `RateLimited` if the key is over its limit."""
         self.counts[key_id].requests += 1
@@ -63,7 +68,7 @@ class KeyRates:
             return
         cost_s = 1 / rate
         missing_s = max(0.0, self._full_at_s.get(key_id, now_s) - now_s)
-        wait_s = missing_s - max(0.0, BURST_S - cost_s)
+        wait_s = missing_s - max(0.0, BURST_S - cost_s) - OVERDRAFT_S * may_overdraw
         if wait_s > 1e-9:  # rounding must not cost the last request of a burst
             self.counts[key_id].rate_limited += 1
             self._report(key_id).rate_limited += 1

@@ -240,6 +240,8 @@ class Admitted:
         self.end()
 
     def end(self) -> None:
+        if self.has_ended:
+            return
         self.has_ended = True
         if self.reservation is not None:
             self.admission.leave(self.reservation)
@@ -279,6 +281,20 @@ async def take_turn() -> None:
     """
     if (request := _current()) is not None:
         await request.admission.resume(request.ticket)
+
+
+@asynccontextmanager
+async def idle(wait: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
+    """Let the current request wait for something without counting as a request in progress, and
+    admit it again for the block."""
+    if (request := _CURRENT.get()) is None:
+        await wait()
+        yield
+        return
+    request.end()
+    await wait()
+    with await request.admission.admit(request.flow, is_new=False):
+        yield
 
 
 async def in_thread(work: Callable[P, Result], *args: P.args, **kwargs: P.kwargs) -> Result:

@@ -22,18 +22,19 @@ from context_node.http.auth import Access, Hosts
 from context_node.http.calls import audited, endpoint
 from context_node.http.environment import ENVIRONMENT, Environment, HttpCounts, OpenStreams
 from context_node.http.handlers import (
-    answers,
     appends,
     backups,
     cluster,
     contexts,
     health,
+    leases,
     media,
     messages,
     policies,
     privacy,
     profiles,
     streams,
+    turns,
     usage,
     window,
 )
@@ -152,7 +153,8 @@ def all_routes() -> tuple[Route, ...]:
         *window.routes,
         *messages.search_routes,
         *profiles.routes,
-        *answers.routes,
+        *turns.routes,
+        *leases.routes,
         *streams.routes,
         *policies.routes,
         *usage.routes,

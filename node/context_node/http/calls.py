@@ -286,6 +286,7 @@ _READERS: Mapping[str, Callable[[web.Request], object]] = {
     "shard": _read_shard,
     "key": _read_idempotency_key,
     "lease": _read_lease,
+    "token": lambda request: valid_id(request.match_info["token"], KEY_CHARACTERS_MAX, "token"),
 }
 """HTTP handlers receive their arguments by parameter name. This maps each supported name, such as
 `context_id`, to the function that extracts its value from the URL path or a header."""

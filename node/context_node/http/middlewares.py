@@ -180,7 +180,10 @@ class Middlewares:
             connection.mark_authenticated()
         if identity.is_restricted:
             admission = environment.admission
-            admission.rates.take(identity.key_id, identity.requests_per_second, admission.clock())
+            rate = None if route.rate == "free" else identity.requests_per_second
+            admission.rates.take(
+                identity.key_id, rate, admission.clock(), route.rate == "overdraft"
+            )
             auth.confine(identity, route, request.match_info)
         admitted: Admitted | None = None
         if not route.is_exempt:

@@ -76,6 +76,7 @@ ERROR_STATUS: Mapping[str, int] = {
     MethodNotAllowed.code: 405,
     errors.ContextTombstoned.code: 409,
     errors.VersionConflict.code: 409,
+    errors.TurnEnded.code: 409,
     errors.SettingsNeeded.code: 409,
     errors.IdempotencyConflict.code: 409,
     errors.ContextExists.code: 409,

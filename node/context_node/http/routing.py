@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from inspect import getdoc
 from types import NoneType, UnionType
-from typing import Any, get_type_hints
+from typing import Any, Literal, get_type_hints
 
 from aiohttp import web
 
@@ -125,6 +125,9 @@ class Route:
     is_waiting: bool = False
     """Whether the route's requests are mostly idle, as streams and long polls are. They do not
     count against the limit on requests in progress."""
+    rate: Literal["limited", "overdraft", "free"] = "limited"
+    """How a key's limit on requests applies. The writes of a turn that has begun may overdraw it,
+    and its heartbeats do not count, so that the limit refuses new turns and breaks none."""
     is_frequent: bool = False
     """Whether the route gets much traffic. Such routes are registered first, because the router
     tries paths in order."""

@@ -419,6 +419,7 @@ class Node:
         self.tasks.spawn(self.expiry.run(), "expiry")
         self.tasks.spawn(self.service.withdrawals.keep_finishing(), "withdrawals")
         self.tasks.spawn(self.service.other_contexts.keep_probing(), "late shards")
+        self.tasks.spawn(self.service.drafts.keep_watching(self.tasks.spawn), "turns")
         self.tasks.spawn(self.service.leases.keep_expiring(self.tasks.spawn), "leases")
         if self.cluster is None:
             await self.service.policies.reconcile()

@@ -19,6 +19,10 @@ class FeatureLevel:
     fetch: Callable[[], Awaitable[int]]
     """Returns the level by a linearizable read, or raises `Unavailable`."""
 
+    async def has(self, level: int) -> bool:
+        """Whether the cluster has reached this level. Raises `Unavailable` if nobody can tell."""
+        return self.reached() >= level or await self.fetch() >= level
+
     async def require(self, level: int, features: str) -> None:
         """Return if the cluster has reached `level`. This node may then propose the commands of
         that level, so call this on the node that proposes. It costs nothing once the level is
@@ -27,7 +31,7 @@ class FeatureLevel:
         Raises `Unprocessable` if the upgrade is not finalized, and `Unavailable` if this node
         cannot find out. `features` begins the error's sentence, and is a plural such as "Leases".
         """
-        if self.reached() < level and await self.fetch() < level:
+        if not await self.has(level):
             raise Unprocessable(
                 f"{features} begin when the cluster's upgrade is finalized. Run"
                 " `contextstore cluster finalize` once all nodes have the new version."

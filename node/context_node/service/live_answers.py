@@ -27,9 +27,11 @@ from context_node.state.api.answers import (
     Piece,
 )
 from context_node.state.api.errors import VersionConflict
+from context_node.state.api.turns import TurnStatus
 from context_node.state.shard.context import ACTIVE, BodyRow, Context
 from context_node.state.shard.open_messages import OPEN_MS
 from context_node.state.shard.shard_state import Event
+from context_node.state.shard.turns import Turn
 
 Spawn = Callable[[Coroutine[Any, Any, None], str], None]
 """A function that starts a coroutine as a named background task. The task is cancelled when the
@@ -93,6 +95,9 @@ class Draft:
     may_store_piece: bool = False
     """Whether the node may save the streamed but unsaved text of this answer if the app fails to
     finish it. The app chooses this."""
+    unsaved: Piece | None = None
+    """The text of a turn's draft since its last save. None until the writer's next heartbeat."""
+    unsaved_ticks: int = 0
     watched_ticks: int = 0
     """For how many more seconds this streaming answer counts as watched by a reader on another
     node. Each poll from that node restarts the countdown."""
@@ -108,6 +113,10 @@ class LiveContext:
         self.leases: dict[str, Lease] = {}
         """Tracks whether each app that is streaming an answer into this context is still alive.
         Keyed by the lease id that the app sends with its heartbeats."""
+        self.turn: Turn | None = None
+        """A copy of the record of the newest turn, so that a heartbeat needs no read."""
+        self.idle_ticks = 0
+        """For how many seconds the worker that this turn needs has been silent."""
         self._waiters: dict[asyncio.Event, Callable[[], bool]] = {}
 
     @property
@@ -115,10 +124,38 @@ class LiveContext:
         """The event streams through which this node's clients are watching the context."""
         return self.replica.followed.get(self.id, [])
 
+    @property
+    def leased_drafts(self) -> dict[int, Draft]:
+        """The drafts that belong to no turn: those of 0.3's clients, and copies in a fork."""
+        own = self.turn.draft_seq if self.turn else 0
+        return {seq: draft for seq, draft in self.drafts.items() if seq != own}
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self.drafts or self.leases or (self.turn and self.turn.needs_worker))
+
+    def note_turn(self, turn: Turn | None) -> None:
+        old, self.turn = self.turn, turn
+        if old is None or turn is None or (old.token, old.state) != (turn.token, turn.state):
+            self.idle_ticks = 0
+
+    def is_run_by(self, token: str) -> bool:
+        return self.turn is not None and (self.turn.token, self.turn.state) == (token, "running")
+
+    def status(self, token: str) -> TurnStatus:
+        """Return the news for the worker that has begun a turn with this token."""
+        if self.turn is None or not self.is_run_by(token):
+            return TurnStatus(self.turn.state_for(token) if self.turn else "stopped")
+        return TurnStatus("running", self.turn.draft_seq, 0, self.is_followed(self.turn.draft_seq))
+
+    def is_followed(self, seq: int) -> bool:
+        """Whether a client of any node is reading the draft `seq`."""
+        return seq in self.drafts and bool(self.subscriptions or self.drafts[seq].watched_ticks)
+
     def seqs_of(self, lease_id: str) -> list[int]:
         """Return the seqs of the unfinished answers that one writer, identified by `lease_id`, is
         streaming."""
-        return [seq for seq, draft in self.drafts.items() if draft.lease_id == lease_id]
+        return [seq for seq, draft in self.leased_drafts.items() if draft.lease_id == lease_id]
 
     def view(self, lease_id: str) -> LeaseView:
         """Build the response to the heartbeat of an app that is streaming an answer. It says
@@ -126,13 +163,12 @@ class LiveContext:
         # A node forgets its leases when it stops leading. The holder then asks the next leader.
         status = self.leases.get(lease_id, Lease()).status
         seq = max(self.seqs_of(lease_id), default=0)
-        is_followed = bool(seq and (self.subscriptions or self.drafts[seq].watched_ticks))
-        return LeaseView(status, is_followed, seq)
+        return LeaseView(status, self.is_followed(seq), seq)
 
     def lease_drafts(self) -> None:
         """Start a timeout for each unfinished answer that lacks one, for example after a change of
         leader. Without it, an answer would stay open forever if the app writing it had died."""
-        for seq, draft in self.drafts.items():
+        for seq, draft in self.leased_drafts.items():
             if draft.lease_id not in self.leases:
                 self.leases[draft.lease_id] = Lease(seq=seq)
 
@@ -262,6 +298,8 @@ class LiveAnswers:
         """
         if context.meta.status != ACTIVE:
             return
+        if (turn := context.meta.turn) is not None and turn.needs_worker:
+            self.of(replica, context.id).note_turn(turn)
         opened = [context.recent_row(each.seq)[:2] for each in context.meta.opened]
         # The context lists its own streaming messages, but not those that a fork or an import has
         # copied into it.
@@ -280,8 +318,11 @@ class LiveAnswers:
     def note(self, replica: Replica, event: Event) -> None:
         """Update the node's list of streaming answers after a change to a context, such as a saved
         or erased message. Call this before `event` is sent to clients."""
-        if event.kind == "message":
-            context = replica.machine.contexts[event.context_id]
+        context = replica.machine.contexts.get(event.context_id)
+        turn = None if context is None else context.meta.turn
+        if event.context_id in self.contexts or (turn is not None and turn.needs_worker):
+            self.of(replica, event.context_id).note_turn(turn)
+        if event.kind == "message" and context is not None:
             # Only the first body can replace an existing message. The others are the newest in the
             # history.
             first_new = context.meta.last_seq - len(event.bodies) + 1
@@ -289,7 +330,12 @@ class LiveAnswers:
                 seq = first_new + index if index else event.first_seq
                 is_open = context.meta.open_message(seq) is not None
                 self._note_message(replica, context.id, seq, body if is_open else b"")
-                if b'"ending":' in body and replica.leads:
+                # A stopped draft is counted when it is closed.
+                if (
+                    b'"ending":' in body
+                    and replica.leads
+                    and not (is_open and _LEASED in body and b'"stopped"' in body)
+                ):
                     self._count_ending(body)
         if (live := self.contexts.get(event.context_id)) is None:
             return
@@ -314,7 +360,8 @@ class LiveAnswers:
         live, named = self.of(replica, context_id), metadata.get(LEASE)
         draft = live.drafts.setdefault(seq, Draft(""))
         draft.lease_id, draft.size_bytes = named if type(named) is str else "", len(body)
-        if replica.leads:
+        draft.unsaved, draft.unsaved_ticks = None, 0
+        if replica.leads and seq in live.leased_drafts:
             lease = live.leases.setdefault(draft.lease_id, Lease())
             lease.idle_ticks, lease.seq = 0, max(lease.seq, seq)
 

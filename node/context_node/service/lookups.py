@@ -240,6 +240,7 @@ def context_view(
         expires_at=UNSET if expires_at_ms is None else timestamp(expires_at_ms),
         cleared_seq=(meta.history.hiding and meta.history.hiding.cleared_seq) or UNSET,
         withheld_seq=meta.sharing.withheld_seq or UNSET,
+        turn=UNSET if meta.turn is None else meta.turn.view,
     )
 
 

@@ -9,9 +9,13 @@ from context_node.cluster.nodes.members import ShardMap
 from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.control.health.conditions import Readiness
 from context_node.jobs.backup.destination import Destination
+from context_node.service.answers.drafts import Drafts
 from context_node.service.answers.endings import Endings
 from context_node.service.answers.leases import Leases
 from context_node.service.answers.live_text import LiveText
+from context_node.service.answers.questions import Questions
+from context_node.service.answers.turn_log import TurnLog
+from context_node.service.answers.turns import Turns
 from context_node.service.appends.appends import Appends
 from context_node.service.contexts.clock_resets import ClockResets
 from context_node.service.contexts.compactions import Compactions
@@ -203,10 +207,25 @@ class Service:
             answers=self.answers,
             check_derived=self.erasures.check_derived,
         )
+        endings = Endings(self.appends, self.writes, histories)
+        turn_log = TurnLog(self.appends, self.writes, endings, self.answers)
+        self.turns = Turns(
+            **common,
+            log=turn_log,
+            questions=Questions(turn_log, histories, self.answers),
+            appends=self.appends,
+            settings=settings,
+            histories=histories,
+            answers=self.answers,
+            feature_level=feature_level,
+        )
+        self.drafts = Drafts(
+            **common, turns=self.turns, log=turn_log, settings=settings, answers=self.answers
+        )
         self.leases = Leases(
             **common,
             answers=self.answers,
-            endings=Endings(self.appends, self.writes, histories),
+            endings=endings,
             writes=self.writes,
             feature_level=feature_level,
         )

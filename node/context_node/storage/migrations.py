@@ -51,6 +51,7 @@ class Migration:
 MIGRATIONS: Final[Sequence[Migration]] = (
     Migration(),  # `Sharing.withheld_seq`
     Migration(),  # The fields that records have gained since 0.2, such as `began_at_ms`.
+    Migration(),  # `ContextMeta.turn`
 )
 """The oldest first. These are all migrations of the on-disk data format, each of which raises its
 version by one. Never change a migration that has been released."""

@@ -148,6 +148,12 @@ class LargestRequests:
         add("appendMessages", "many", "", new, lambda _: self._full_batch, id="batch-#")
         add("appendMessages", "parts", "", new, lambda _: self._parts_batch, id="parts-#")
         add("appendMessages", "file", "", new, lambda _: self._file_batch, id="upload-#")
+        question = {**self._largest_messages[0], "id": "q"}
+        begin = {"message": question, "token": "t", "window": {"format": "anthropic"}}
+        add("beginTurn", "", "", new, begin, id="turn-#")
+        add("reportProgress", "", "", body={"text": "😀" * 20_000}, id="turn-#", token="t")
+        answer = {"messages": [{**self._largest_messages[0], "role": "assistant"}]}
+        add("writeTurn", "", "", body=answer, id="turn-#", token="t")
         for route in "acquireLease", "renewLease", "releaseLease":
             add(route, "", "open", id="open-#", lease="turn:" + "w" * 251)
         piece = {"seq": 1, "offset": 0, "text": "😀" * PIECE_CHARS_MAX}

@@ -213,8 +213,6 @@ class ContextCalls:
         replaces: MessageName | None = None,
         recall: bool | None = None,
         create: bool | None = None,
-        headers: Mapping[str, str] | None = None,
-        on_response: Callable[[JsonObject], None] | None = None,
     ) -> Steps[Any]:
         found = extract_messages(messages)
         body = {"message": found[0]} if len(found) == 1 else {"messages": found}
@@ -235,13 +233,31 @@ class ContextCalls:
             "recall": None if recall is None else str(recall).lower(),
         }
         body |= _given({**options, "parent": parent, "replaces": replaces})
-        send = partial(
-            self.send, "POST", "/messages", query=query, key=key or new_key(), headers=headers
-        )
-        result = (yield from self._with_settings(send, body, is_needed=read is not None)).json()
-        if on_response is not None:
-            on_response(result)
-        return result
+        send = partial(self.send, "POST", "/messages", query=query, key=key or new_key())
+        return (yield from self._with_settings(send, body, is_needed=read is not None)).json()
+
+    def post_turn(
+        self,
+        path: str,
+        body: Mapping[str, Any],
+        read: WindowRead | None = None,
+        query: Mapping[str, Any] | None = None,
+        key: str | None = None,
+    ) -> Steps[tuple[JsonObject, Window | None]]:
+        """Begin a turn or write to one. Returns the response, and the window for `read` if this
+        worker is to call the model."""
+        held = None
+        if read is not None:
+            read = self._for_model(read)
+            held = self._windows.get(read.key(self.path))
+            body = {**body, "window": _given({**read._asdict(), "base": held and held.base})}
+        send = partial(self.send, "POST", path, query=query, key=key)
+        result = (yield from self._with_settings(send, _given(body), is_needed=bool(read))).json()
+        if read is None or "token" not in result:
+            return result, None
+        if "window" not in result:  # It was too large or too slow for that response.
+            return result, (yield from self.window(read))
+        return result, self._window(read, held, result.pop("window"))
 
     def _with_settings(
         self, send: Callable[..., Steps[Response]], body: Mapping[str, Any], *, is_needed: bool
@@ -483,8 +499,9 @@ class ContextCalls:
     def get(self, path: str, query: Mapping[str, Any]) -> Steps[Response]:
         return self.send("GET", path, query=query)
 
-    def stop(self) -> Steps[int]:
-        return int((yield from self.send("POST", "/stop")).json()["stopped"])
+    def stop(self, turn: str | None) -> Steps[int]:
+        response = yield from self.send("POST", "/stop", body=_given({"turn": turn}))
+        return int(response.json()["stopped"])
 
     def _merge(self, metadata: Mapping[str, Any]) -> Steps[Response]:
         body = {"metadata": metadata}
@@ -498,13 +515,13 @@ class ContextCalls:
         body: Mapping[str, Any] | None = None,
         query: Mapping[str, Any] | None = None,
         key: str | None = None,
-        headers: Mapping[str, str] | None = None,
+        timeout_s: float | None = None,
     ) -> Steps[Response]:
         """Send a request to `path`, which is relative to the context's URL."""
         given = _given(query or {})
         path = self.path + path + ("?" + urlencode(given) if given else "")
         return self.exchange.send(
-            Request(method, path, None if body is None else encode(body), key, headers=headers)
+            Request(method, path, None if body is None else encode(body), key, timeout_s=timeout_s)
         )
 
 

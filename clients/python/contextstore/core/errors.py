@@ -163,8 +163,8 @@ def parse_error(status: int, body: bytes, request_id: str) -> ContextStoreError:
         )
     kind = _BY_STATUS.get(status, ServerError if status >= 500 else InvalidRequest)
     advice = _ADVICE.get(code, message)
-    if details.get("lease") == "stopped":
-        kind, advice = Stopped, message
+    if code == "turn_ended":
+        kind = {"stopped": Stopped, "abandoned": TurnTaken}.get(details.get("state", ""), kind)
     elif code in _BY_CODE:
         kind = _BY_CODE[code]
     elif kind is AccessDenied and "prefix" in details:

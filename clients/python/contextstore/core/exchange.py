@@ -13,7 +13,7 @@ import json
 import logging
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeAlias, TypeVar
 from urllib.parse import unquote, urlsplit
@@ -49,6 +49,8 @@ class Request:
     key: str | None = None
     content_type: str = "application/json"
     headers: Mapping[str, str] | None = None
+    timeout_s: float | None = None
+    """Seconds for each attempt, in place of the store's timeout."""
     """Headers to send in addition to the client's own."""
 
 
@@ -60,7 +62,8 @@ class Send:
     method: str
     url: str
     headers: Mapping[str, str]
-    body: "bytes | Iterator[bytes] | AsyncIterator[bytes] | None"
+    body: bytes | None
+    timeout_s: float | None = None
 
 
 @dataclass(frozen=True)
@@ -105,16 +108,6 @@ class Wait:
 
 
 @dataclass(frozen=True)
-class Upload:
-    """An instruction for the client's I/O layer: send a POST with a streamed body. `next_chunk`
-    supplies the body, and returns empty bytes at its end."""
-
-    url: str
-    headers: Mapping[str, str]
-    next_chunk: "Callable[[], Steps[bytes]]"
-
-
-@dataclass(frozen=True)
 class Response:
     status: int
     headers: Mapping[str, str]
@@ -138,9 +131,7 @@ class Lost:
     reason: str
 
 
-Steps: TypeAlias = Generator[
-    Send | Upload | Probe | Spawn | Pause | Wait, Response | Lost | None, T
-]
+Steps: TypeAlias = Generator[Send | Probe | Spawn | Pause | Wait, Response | Lost | None, T]
 
 
 @dataclass
@@ -226,7 +217,9 @@ class Exchange:
             leader = self._map.leader(context_id) if tries_leader else None
             node = leader or self._spare()
             url = node.url if node else self.nodes.urls[given]
-            outcome = yield Send(request.method, url + request.path, headers, request.body)
+            outcome = yield Send(
+                request.method, url + request.path, headers, request.body, request.timeout_s
+            )
             assert outcome is not None
             if context_id and self._discovers:
                 self._map.note(_headers(outcome), is_direct=leader is not None)
@@ -235,6 +228,8 @@ class Exchange:
             if node and self._needs_detour(node, outcome, is_leader=leader is not None):
                 # The app has not asked for this node, so its failure costs no pause and no budget.
                 tries_leader = False
+                if isinstance(outcome, Lost) and url == self.nodes.urls[given]:
+                    self.nodes.leave(given, 0.0)  # Otherwise a frozen node would be tried twice.
                 continue
             if isinstance(outcome, Response):
                 if outcome.status < 300:

@@ -1,12 +1,12 @@
 """Fetches pages of the list of contexts, and parses each context's description."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import urlencode
 
 from contextstore.core.exchange import Exchange, Request, Steps
-from contextstore.core.responses import ContextInfo, ContextList, parse_response
+from contextstore.core.responses import ContextInfo, ContextList, TurnInfo, parse_response
 
 
 def list_page(
@@ -16,6 +16,7 @@ def list_page(
     prefix: str,
     metadata: Mapping[str, Any] | None,
     status: str,
+    turn: Sequence[str],
     newest_first: bool,
     limit: int,
     cursor: str | None,
@@ -24,6 +25,7 @@ def list_page(
     query = {
         "prefix": store_prefix + prefix or None,
         "status": status,
+        "turn": (turn if isinstance(turn, str) else ",".join(turn)) or None,
         "order": "-last_message_at" if newest_first else "id",
         "limit": limit,
         "cursor": cursor,
@@ -39,4 +41,7 @@ def list_page(
 def parse_info(body: Mapping[str, Any], prefix: str) -> ContextInfo:
     """Parse a context's description from a response, and remove the tenant's `prefix` from its
     id."""
-    return parse_response(ContextInfo, {**body, "id": body["id"].removeprefix(prefix)})
+    turn = parse_response(TurnInfo, body["turn"]) if "turn" in body else None
+    return parse_response(
+        ContextInfo, {**body, "id": body["id"].removeprefix(prefix), "turn": turn}
+    )

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from contextstore.core.exchange import Exchange, Nodes
+from contextstore.core.exchange import Exchange, Nodes, Send
 from contextstore.core.windows import WindowCache
 
 URL = "http://127.0.0.1:4000"
@@ -64,10 +64,11 @@ def shared(
     )
 
 
-def timeout_for(timeout: Timeout, body: object) -> Timeout:
-    """Extend the timeouts by one second for each MiB of the body, because nodes throttle
-    uploads."""
-    if not isinstance(body, bytes) or not (more_s := len(body) >> 20):
-        return timeout
+def timeout_for(timeout: Timeout, step: Send) -> Timeout:
+    """Return the timeouts for one request. They grow by one second for each MiB of its body,
+    because nodes throttle uploads."""
     connect_s, read_s, write_s, pool_s = timeout
+    if step.timeout_s is not None:
+        connect_s, read_s = min(connect_s, step.timeout_s), step.timeout_s
+    more_s = len(step.body or b"") >> 20
     return connect_s, read_s + more_s, write_s + more_s, pool_s

@@ -5,6 +5,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
+from contextstore.core.endings import TurnState
+
 A = TypeVar("A")
 
 if TYPE_CHECKING:  # The standard TypeVar takes a default only from Python 3.13 on.
@@ -126,6 +128,21 @@ class ContextInfo:
     It is set when you erase or correct a fact that was learned from this chat, such as "Lives in
     Oslo". This keeps the model from learning the old fact again.
     """
+    turn: "TurnInfo | None" = None
+    """The newest turn, or None if the chat has had none."""
+
+
+@dataclass(frozen=True)
+class TurnInfo:
+    """A chat's newest turn: one or more questions, and the answer to them."""
+
+    id: str
+    """The id of its first question."""
+    state: TurnState
+    seq: int
+    """Its newest message."""
+    waiting: int
+    """How many questions no turn has begun to answer yet."""
 
 
 @dataclass(frozen=True)

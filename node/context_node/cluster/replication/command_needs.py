@@ -13,6 +13,7 @@ from context_node.state.apply.references import (
     referred,
     with_messages,
 )
+from context_node.state.apply.turns import with_draft
 from context_node.state.shard.audit import NoteCall, RestoreEvents
 from context_node.state.shard.changes import NOTHING_FOUND, REWRITES_MAX, Changes, Found
 from context_node.state.shard.cluster_state import ClusterCommand
@@ -206,7 +207,7 @@ def found_for(
     ids: list[str] = []
     if isinstance(command, AppendMessages):
         key = command.key
-        ids = [message.id for message in command.messages if message.id is not None]
+        ids = [message.id for message in with_draft(command) if message.id is not None]
     elif isinstance(command, GrowMessage):
         ids = [command.message.id or ""]
     elif isinstance(command, EraseMessage):

@@ -6,9 +6,9 @@ the request before its JSON is parsed, and leaves short placeholders ("stubs") i
 
 import secrets
 from collections.abc import Iterable, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from hashlib import sha256
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 from aiohttp import web
@@ -27,7 +27,7 @@ from context_node.http.schema import parsing
 from context_node.http.schema.bodies import AppendBody, WindowBody
 from context_node.http.schema.parsing import new_messages, read_message
 from context_node.http.schema.queries import AppendQuery
-from context_node.http.schema.responses import AppendResponse, Problem
+from context_node.http.schema.responses import AppendResponse, Problem, TurnResponse
 from context_node.service.appends.appends import Stepped
 from context_node.service.service import Service
 from context_node.state.api.answers import ENDING
@@ -40,6 +40,7 @@ from context_node.state.api.errors import (
 )
 from context_node.state.api.requests import Append, ReadWindow
 from context_node.state.api.results import Appended, ErrorResult
+from context_node.state.api.views import WindowJson
 from context_node.state.messages.file_references import find_references, put_stub
 from context_node.state.messages.inline_files import (
     MEDIA_CHARS_MIN,
@@ -76,6 +77,7 @@ PAGE_MAX = 200
 """Maximum number of stored messages that an append sends back if the client asks for them with
 `Prefer: return=representation`."""
 
+Written = TypeVar("Written", AppendResponse, TurnResponse)
 _NO_UPLOAD = nullcontext()
 _APPEND = msgspec.json.Decoder(AppendBody)
 _ANY = msgspec.json.Decoder()
@@ -97,12 +99,8 @@ async def append_messages(
     body, is_repaired = parsing.decode_repaired(upload.json, _APPEND, limits.json_depth_max)
     messages = await _new_messages(body, query.format, upload)
     operation = _operation(call, context_id, query, body, messages, key, lease)
-    read = None if body.window is None else _window_read(call, body.window)
-    async with (
-        service.files.upload(context_id, upload.contents, call.environment.renew_deadline)
-        if upload.contents
-        else _NO_UPLOAD
-    ):
+    read = None if body.window is None else window_read(call, body.window)
+    async with upload.stored_files(call, context_id):
         if read is None:
             step = Stepped(await service.appends.append(context_id, operation))
         else:
@@ -116,7 +114,7 @@ async def append_messages(
         response = await _with_lease(call, context_id, response, lease, messages[-1])
     if "return=representation" in call.request.headers.get("Prefer", "") and call.may_read:
         response = await _with_page(call, context_id, response, step.appended)
-    return response if read is None else await _with_window(call, context_id, response, step)
+    return response if read is None else await respond_with_window(call, context_id, response, step)
 
 
 def _operation(
@@ -194,11 +192,12 @@ async def _with_page(
     return response
 
 
-async def _with_window(
-    call: Call, context_id: str, response: AppendResponse, step: Stepped
-) -> AppendResponse | web.Response:
+async def respond_with_window(
+    call: Call, context_id: str, response: Written, step: Stepped
+) -> Written | web.Response:
     error: ApiError | ErrorResult | None = step.error
-    if (window := step.window) is not None:
+    window: WindowJson | None = step.window
+    if window is not None:
         # The window may be large, so its pieces are not copied into the struct.
         pieces = [_encode(response)[:-1], b',"window":', *(window.pieces or ()), b"}"]
         if not window.file_keys:
@@ -237,7 +236,7 @@ def _with_window_version(message: NewMessage, window_version: int) -> NewMessage
     return msgspec.structs.replace(message, window_version=window_version)
 
 
-def _window_read(call: Call, wanted: WindowBody) -> ReadWindow:
+def window_read(call: Call, wanted: WindowBody) -> ReadWindow:
     require(call.identity, Scope.READ, "An append that returns the window also")
     format = "parts" if wanted.format is None else wanted.format
     check_format(format, "window.format")
@@ -351,6 +350,12 @@ class Upload:
         files = {stub.digest for stub in stubs} - inline
         self.contents.update({digest: self._found[digest] for digest in files})
         return msgspec.structs.replace(message, file_key=self._key) if files else message
+
+    def stored_files(self, call: Call, context_id: str) -> AbstractAsyncContextManager[object]:
+        """Upload the files of the messages that were read. Append those messages in the block."""
+        if not self.contents:
+            return _NO_UPLOAD
+        return call.service.files.upload(context_id, self.contents, call.environment.renew_deadline)
 
     async def take_files(self) -> None:
         """Replace each base64-encoded file in the request body (`self.json`) with a short

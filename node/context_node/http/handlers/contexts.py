@@ -6,7 +6,7 @@ because policies have the same settings.
 
 import re
 from collections.abc import Callable
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
 from msgspec import UNSET
@@ -57,7 +57,7 @@ from context_node.state.api.requests import (
     PutContext,
 )
 from context_node.state.api.searches import Recall
-from context_node.state.api.views import ContextView
+from context_node.state.api.views import ContextView, TurnState
 from context_windows.compaction.strategies import DEFAULT_NAME
 from context_windows.formats.writing.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.parts import encode_json
@@ -124,7 +124,16 @@ async def list_contexts(call: Call, query: ListQuery, filters: dict[str, str]) -
     prefix = auth.listed_prefix(call.identity, query.prefix)
     if prefix is None:
         return ContextsResponse([], None)
-    operation = ListContexts(**msgspec.structs.asdict(query) | {"prefix": prefix}, metadata=filters)
+    states = tuple(query.turn.split(",")) if query.turn is not None else ()
+    if not {*states} <= {*get_args(TurnState)}:
+        known = ", ".join(get_args(TurnState))
+        raise InvalidRequest(f"turn takes one or more of {known}, with commas.", field="turn")
+    if (
+        states and not await call.service.turns.are_enabled()
+    ):  # Nodes of 0.3 would ignore the filter.
+        return ContextsResponse([], None)
+    given = msgspec.structs.asdict(query) | {"prefix": prefix, "turn": states}
+    operation = ListContexts(**given, metadata=filters)
     views, next_cursor = await call.service.lists.list_contexts(operation)
     return ContextsResponse([shown_context(call, view) for view in views], next_cursor)
 

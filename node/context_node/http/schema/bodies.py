@@ -5,12 +5,13 @@ Unknown fields are rejected. Sending `null` is the same as omitting a field, exc
 settings, such as `retention`, where it removes the setting.
 """
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from context_node.http.schema.queries import Cursor, Format, Prefix
+from context_node.state.api.answers import Ending
 from context_node.state.api.fields import (
     MESSAGE,
     Base,
@@ -27,7 +28,7 @@ from context_node.state.api.fields import (
 )
 from context_node.state.api.searches import ENTRY_CHARS_MAX, Recall
 from context_windows.formats.reading.usage import COUNT_MAX
-from context_windows.preparation.fields import JsonObject, MetadataObject, Tokens
+from context_windows.preparation.fields import JsonObject, MessageId, MetadataObject, Tokens
 
 Epoch = Annotated[
     int, Meta(ge=0, le=2**62, description="Epoch of the administrator; 0 disables the check.")
@@ -167,6 +168,52 @@ class AppendBody(CallBody, frozen=True):
     replaces: MessageName | None = None
 
 
+class TurnBody(CallBody, frozen=True):
+    """A request to answer a question: a new `message`, or the stored one that `question` names."""
+
+    message: Annotated[msgspec.Raw, Meta(extra_json_schema=MESSAGE)] | UnsetType = UNSET
+    """A user's message with an `id`, which stays the same when it is sent again."""
+    question: MessageName | None = None
+    """The seq or id of a stored question, or of a message that answers it."""
+    token: Annotated[str, Meta(min_length=1, max_length=128)] | None = None
+    """A random token of your choice, so that a repeat of this request gets the same turn even if
+    the first response was lost. By default the node makes one."""
+    window: WindowBody | None = None
+    wait_s: Annotated[float, Meta(ge=0, le=60)] = 0
+    """How long to wait while another worker is busy. The node may respond earlier; send the request
+    again then."""
+    follow: bool = False
+    """Whether to stop waiting as soon as another worker runs this question's turn, in order to
+    follow its draft."""
+    if_busy: Literal["wait", "stop"] = "wait"
+    """What a new question does to a running turn."""
+    regenerate: MessageId | None = None
+    """To get another answer to a question, a name of your choice for that answer."""
+    parent: MessageName | None = None
+    replaces: MessageName | None = None
+    """The question that the user has edited."""
+    answer: Annotated[msgspec.Raw, Meta(extra_json_schema=MESSAGE)] | UnsetType = UNSET
+    """The first form of the answer, if you want to choose its id. With the id of an open answer
+    that ends the chat, the turn goes on in that message."""
+    if_version: Version | None = None
+
+
+class WriteBody(CallBody, frozen=True):
+    """A turn's next messages, its ending, or a request for its window."""
+
+    messages: Batch | None = None
+    """The model's output and tool results. If the last is `open`, it is saved as the draft."""
+    window: WindowBody | None = None
+    finish_reason: Annotated[str, Meta(max_length=100)] | None = None
+    """The provider's reason for ending the output, such as `max_tokens`. It sets the ending."""
+    ending: Ending | None = None
+    """Ends the turn. Not needed after a final answer."""
+    pause: bool = False
+    """Whether to leave the turn until a person has decided about a call. Begin it again then."""
+    window_version: Count | None = None
+    """The `version` of the window that the model got, if it is not the turn's own."""
+
+
 class BranchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A request to switch to another branch of a chat. Branches are the alternative versions
     created by editing or regenerating messages.
@@ -206,9 +253,10 @@ class AcquireBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class StopBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to stop answers that are still streaming. `seq` selects one answer; without it, all
-    of the context's unfinished answers stop."""
+    """A request to stop a turn. Without a field, it stops the running turn and the waiting one."""
 
+    turn: MessageId | None = None
+    """The id of a question. Only its turn is stopped, so a late request cannot stop the next."""
     seq: Seq | None = None
 
 

@@ -91,6 +91,21 @@ class AppendQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     quote them in the window. By default the policy decides."""
 
 
+class BeginQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The query parameters for beginning a turn. They mean the same as for an append."""
+
+    create: bool = False
+    format: Format | None = None
+    recall: bool | None = None
+
+
+class WriteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The query parameters for writing to a turn."""
+
+    format: Format | None = None
+    """The format of the messages. By default it is detected from their shape."""
+
+
 class ReleaseQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ending: Interruption | None = None
     """Why the model's answer was interrupted. The reason is saved on the partial answer, or on a
@@ -125,6 +140,9 @@ class ListQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     attention: Literal["over_budget", "failing_summaries", "poor_cache"] | None = None
     """List only the contexts that have this problem: a window over its token budget, summaries that
     are failing, or poor use of the prompt cache."""
+    turn: Annotated[str, Meta(max_length=100)] | None = None
+    """List only the contexts whose newest turn has one of these states, such as
+    `failed,abandoned`."""
     order: Literal["id", "-last_message_at", "-updated_at"] = "id"
     limit: Annotated[int, Meta(ge=1, le=1000)] = 100
     """Maximum number of contexts."""

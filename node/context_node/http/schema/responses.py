@@ -24,7 +24,13 @@ from context_node.state.api.fields import (
     Version,
 )
 from context_node.state.api.searches import RecallResult
-from context_node.state.api.views import ContextView, NamedPolicyView, UsageSum, WindowMetadata
+from context_node.state.api.views import (
+    ContextView,
+    NamedPolicyView,
+    TurnState,
+    UsageSum,
+    WindowMetadata,
+)
 from context_node.state.shard.audit import Cause
 from context_windows.formats.omissions import OmissionCode
 from context_windows.preparation.fields import JsonObject, Parent, Parts
@@ -79,6 +85,28 @@ class AppendResponse(msgspec.Struct, frozen=True):
     It is absent if the messages have attached files, or if reading them back failed. The append has
     still succeeded.
     """
+
+
+class TurnResponse(msgspec.Struct, frozen=True):
+    """A turn, after you have begun it or written to it."""
+
+    state: TurnState
+    messages: list["Message"]
+    """The answer's finished messages: after a begin those so far (the newest 200), and after a
+    write the new ones. Empty without the scope `read`."""
+    token: str | UnsetType = UNSET
+    """Present while you are the turn's writer."""
+    question_seq: Seq | UnsetType = UNSET
+    seq: Seq | UnsetType = UNSET
+    """The draft: the message that the model is writing."""
+    answer: str | UnsetType = UNSET
+    """The text of the answer, once the turn has ended."""
+    token_estimate: Count | UnsetType = UNSET
+    """The size of the messages that were written."""
+    repaired: Literal[True] | UnsetType = UNSET
+    window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
+    """The input of the model's next call, if you have asked for it and have the token."""
+    window_error: "Problem | UnsetType" = UNSET
 
 
 class StopResponse(msgspec.Struct, frozen=True):

@@ -124,7 +124,7 @@ def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
     `last_seq`, for example if the user has undone an edit.
     """
     new = meta.copy()
-    new.last_seq, new.opened = last_seq, []
+    new.last_seq, new.opened, new.turn = last_seq, [], None
     new.tree = meta.tree.up_to(last_seq, head, meta.version)
     history = new.history
     history.prompt_seq = min(history.prompt_seq, head)

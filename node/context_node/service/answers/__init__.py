@@ -1,19 +1,12 @@
-"""Tracks answers while an app streams them from a model, and ends them if the app stops or dies.
+"""Runs turns: one or more questions of a user, and the model's answer to them.
 
-While it streams, the app does three things:
+    begun = await service.turns.begin_turn("chat-1", Begin(token, Append([question])), read, 10)
+    await service.drafts.report_progress("chat-1", token, Progress("It is"), bytes_max)
+    await service.turns.write_turn("chat-1", Write(token, Append([answer])), None, 10)
 
-- It saves the unfinished answer (the *draft*) every few seconds.
-- It renews a *lease*, to show that it is still alive.
-- If someone is watching the chat, it also sends new text between saves (*live text*).
+The *token* names the one worker that may write a turn. The *draft* is the open message that its
+model is writing. Streamed text and heartbeats stay in the leader's memory; all else goes through
+Raft. See docs/design/answers.md.
 
-For example:
-
-    lease_id = "turn-7:worker-a"
-    await service.leases.acquire_lease("chat-1", lease_id, question_seq)
-    await service.appends.append("chat-1", draft)  # about every two seconds
-    view = await service.leases.renew_lease("chat-1", lease_id, Renewal(wait_s=6))
-    if view.followed:
-        await service.live_text.show_piece("chat-1", piece, ...)  # between saves
-
-Only the saves go through Raft. See docs/design/answers.md.
+`leases.py` serves the clients of release 0.3, which know no turns.
 """

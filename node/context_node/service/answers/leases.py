@@ -1,10 +1,10 @@
-"""Detects when an app dies while streaming an answer, and stops answers at the user's request.
+"""Serves the leases of 0.3's clients, and ends the drafts that belong to no turn.
 
-While an app streams an answer, it keeps renewing a *lease* to show that it is alive. If the lease
-expires, the answer is marked as `abandoned`.
+Such a client renews a *lease* while it streams an answer, to show that it is alive. If the lease
+expires, the answer is marked as `abandoned`. A lease can also lock a question for one worker.
 
-A lease can also lock a question, so that only one of the app's workers answers it. During a Raft
-election, two workers may both get the lock. Idempotency keys ensure that only one answer is stored.
+The next release drops the leases. Their expiry must stay, because it also ends the copy of a draft
+in a fork.
 """
 
 import asyncio
@@ -150,7 +150,7 @@ class Leases(Operations):
         """Stop the streaming answer `seq`, or all of the context's answers if `seq` is None. Waits
         until they are saved as finished, and returns how many were stopped."""
         live = await self._find(context_id, None)
-        seqs = [each for each in live.drafts if seq in (None, each)]
+        seqs = [each for each in live.leased_drafts if seq in (None, each)]
         writers = {live.drafts[each].lease_id for each in seqs}
         stopped = [
             lease
@@ -183,10 +183,11 @@ class Leases(Operations):
         for live in list(self.answers.contexts.values()):
             if self.shards.held(live.replica.shard) is not live.replica:
                 live.drafts.clear()  # The replica has moved, or a snapshot has replaced it.
+                live.note_turn(None)
             # Writers need time to find a new leader, or to learn that leases have begun.
             is_settled = self._tenure(live.replica) > LEASE_S
             expired += [(live, lease_id) for lease_id in live.tick(has_leases=is_settled)]
-            if not (live.drafts or live.leases):
+            if live.is_idle:
                 del self.answers.contexts[live.id]
         return expired
 

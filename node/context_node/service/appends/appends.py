@@ -56,6 +56,7 @@ from context_node.state.api.requests import Append, CallSettings, ReadWindow
 from context_node.state.api.results import Appended, ErrorResult
 from context_node.state.api.views import WindowJson
 from context_node.state.apply.checks import check_active, model_basis, window_basis
+from context_node.state.shard.changes import Found
 from context_node.state.shard.commands import (
     AppendMessages,
     Defaults,
@@ -68,6 +69,7 @@ from context_node.state.shard.context import ACTIVE, Config, Context
 from context_node.state.shard.derived import may_be_derived
 from context_node.state.shard.policies import first_config, recall_for, strategy_for
 from context_node.state.shard.shard_state import not_found
+from context_node.state.shard.turns import TurnChange
 from context_windows.messages.parts import encode_json
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage
@@ -187,6 +189,59 @@ class Appends(Operations):
                 return await self.windows.read_on(replica, context_id, read)
             return await self._window(replica, context_id, settings, read)
 
+    async def with_settings(
+        self, replica: Replica, context_id: str, request: Append, read: ReadWindow | None
+    ) -> Append:
+        """Put a request's settings in force, and return what is left of it to append. Hold the
+        context's lock if it has settings."""
+        call = request.settings
+        if_version = await self.settings.apply(
+            replica,
+            context_id,
+            call,
+            read,
+            if_version=request.if_version,
+            may_create=request.create,
+        )
+        # `apply` has created the context if necessary. Should it be purged now, the append must not
+        # create it again without its settings.
+        may_create = request.create and (call is None or call.given == NO_CHANGE)
+        return replace(request, create=may_create, if_version=if_version)
+
+    async def append_to_turn(
+        self,
+        replica: Replica,
+        context_id: str,
+        request: Append,
+        change: TurnChange,
+        draft: NewMessage | None,
+    ) -> Appended:
+        """Append messages, which may be none, and change the context's turn in the same entry.
+        Raises `TurnOutdated` if the context is no longer as `change` expects."""
+        attempt = partial(
+            self._try_append, replica, context_id, request, None, Retry(), change, draft
+        )
+        return await self.proposer.repeat(context_id, attempt)
+
+    def repeated(
+        self, replica: Replica, context: Context, key: str | None, token: str
+    ) -> Appended | None:
+        """Return the result of a turn's earlier write with this idempotency key, or None."""
+        if (use := key_use(key, token.encode())) is None:
+            return None
+        found = Found(replica.store.key(context.ordinal, use.key))
+        return cast(Appended | None, replica.machine.known_key(context, use, self.rules, found))
+
+    async def read_window(
+        self, replica: Replica, context_id: str, request: Append, read: ReadWindow, timeout_s: float
+    ) -> Stepped:
+        """Read the window after a turn's write. An error becomes a part of the result."""
+        if self.router is not None:
+            timeout_s = min(timeout_s, self.router.wait_s_max)
+        until_s = asyncio.get_running_loop().time() + timeout_s
+        window = self._window(replica, context_id, request.settings, read)
+        return await self._stepped(context_id, Appended(0, 0, 0, 0), window, until_s)
+
     async def _window(
         self, replica: Replica, context_id: str, settings: CallSettings | None, read: ReadWindow
     ) -> WindowJson:
@@ -240,19 +295,9 @@ class Appends(Operations):
         """
         # This also validates the parents, so it comes before anything is written.
         starts = _branch_starts(request.messages) if request.batch else []
-        call = request.settings
-        if_version = await self.settings.apply(
-            replica,
-            context_id,
-            call,
-            read,
-            if_version=request.if_version,
-            may_create=request.create,
-        )
-        if call is not None and call.given != NO_CHANGE:
-            # `apply` has created the context if necessary. Should it be purged now, the append must
-            # not create it again without its settings.
-            request = replace(request, create=False)
+        # An idempotency key covers the request as it was sent, with its own `if_version`.
+        settled = await self.with_settings(replica, context_id, request, read)
+        request, if_version = replace(request, create=settled.create), settled.if_version
         if starts:
             return await self._append_tree(replica, context_id, request, if_version, starts)
         return await self._append_branch(replica, context_id, request, if_version)
@@ -312,10 +357,14 @@ class Appends(Operations):
         request: Append,
         if_version: int | None,
         retry: Retry,
+        turn: TurnChange | None = None,
+        draft: NewMessage | None = None,
     ) -> Appended:
         """Make one attempt to append messages through Raft. Raises `Stale` if the context has
         changed in the meantime, in which case the caller should retry."""
-        command = await self._build_command(replica, context_id, request, if_version, retry)
+        command = await self._build_command(replica, context_id, request, if_version, retry, turn)
+        if turn is not None:
+            command = await self._with_turn(replica, command, turn, draft)
         # Check the lease last, because the answer may be stopped while its command is built.
         if request.lease:
             self.answers.check_writer(replica.context(context_id), request.lease)
@@ -338,6 +387,7 @@ class Appends(Operations):
         request: Append,
         if_version: int | None,
         retry: Retry,
+        turn: TurnChange | None,
     ) -> AppendMessages:
         """Build the Raft command for an append. The leader does all slow work here, such as
         counting tokens and searching the history, so that the replicas can apply the command
@@ -357,11 +407,16 @@ class Appends(Operations):
             if_version=if_version,
             if_seq=request.if_seq,
             create=create,
-            key=_key_use(request, messages),
+            key=key_use(request.key, turn.new.token.encode())
+            if turn
+            else _key_use(request, messages),
             basis=model_basis(config),
             payer=request.payer,
         )
-        if _may_name_parent(request, context):
+        if not messages:
+            return command
+        # A turn's messages follow the active branch, whatever window their model has read.
+        if _may_name_parent(request, None if turn else context):
             command = await self._with_parent(replica, command, request, retry)
         # The provider's count is compared with the current window, so it must be for this branch.
         if request.messages[-1].billed_tokens and context is not None and command.parent is None:
@@ -370,6 +425,17 @@ class Appends(Operations):
         if request.recall or recall_for(config.policy, replica.machine.policies):
             command = await self.recaller.with_candidates(replica, command, request, retry.count)
         return command
+
+    async def _with_turn(
+        self, replica: Replica, command: AppendMessages, turn: TurnChange, draft: NewMessage | None
+    ) -> AppendMessages:
+        if draft is not None:
+            config = await self._find_config(replica, command.context_id, command.create)
+            prepared = await self._prepare_messages(
+                replica, command.context_id, Append([draft]), config
+            )
+            turn = replace(turn, draft=prepared[0])
+        return replace(command, turn=turn)
 
     async def _prepare_messages(
         self, replica: Replica, context_id: str, request: Append, config: Config

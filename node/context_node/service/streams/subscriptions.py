@@ -27,7 +27,7 @@ from context_node.cluster.replication.replica import Replica
 from context_node.service.history import HistoryReader, with_patches
 from context_node.state.api.answers import Piece, with_piece
 from context_node.state.api.errors import CursorAhead, Unavailable
-from context_node.state.api.views import Frame
+from context_node.state.api.views import Frame, TurnView
 from context_node.state.messages.histories import write_history
 from context_node.state.shard.branches import count_in
 from context_node.state.shard.context import BodyRow, Context, ContextMeta
@@ -121,6 +121,7 @@ class Subscription:
         self._is_switched = self._position > 0 and self._position not in meta.branch
         """Whether the subscriber still has to be told that the chat has switched to another version
         of its history, for example because the user edited an earlier question."""
+        self._turn = meta.turn and meta.turn.view
         self._is_purged = False
         self._is_over = False
         self._error: Exception | None = None
@@ -158,12 +159,22 @@ class Subscription:
             )
         elif event.compacted:
             self._notices.append((self._head, Frame("compaction", None, self._state())))
+        if meta is not None and meta.turn is not None:
+            self._note_turn(meta.turn.view)
         if len(self._notices) > NOTICES_MAX:
             # Drop the oldest compaction: each contains the whole state of the window, so the next
             # one replaces it. Without compactions, drop the oldest frame.
             events = [frame.event for _, frame in self._notices]
             del self._notices[events.index("compaction") if "compaction" in events else 0]
         self._wake.set()
+
+    def _note_turn(self, turn: TurnView) -> None:
+        """Announce a turn that has changed in more than its newest message."""
+        old, self._turn = self._turn, turn
+        if old is None or msgspec.structs.replace(old, seq=turn.seq) != turn:
+            # A reader who is behind needs only the newest state.
+            self._notices = deque(each for each in self._notices if each[1].event != "turn")
+            self._notices.append((self._head, Frame("turn", None, encode_json(turn))))
 
     def notify_piece(self, seq: int) -> None:
         """Tell the subscription that the streaming message `seq` has new text to send to the

@@ -195,7 +195,7 @@ class _LoadChecker:
             _require(hashed.digest() == digest, "a file is damaged")
 
     def _check_open_message(self, meta: ContextMeta) -> None:
-        for opened in meta.opened:
+        for opened in (each for each in meta.opened if each.id):  # A turn's draft may have none.
             name = message_id(self._message(opened.seq)[0]) or ""
             row = name_hash(name), opened.seq
             stored = self._store.message_ids(self._load.ordinal, [name]).get(name)

@@ -350,6 +350,7 @@ class WindowReads(Operations):
                 "cleared_seq": meta.history.hiding.cleared_seq if meta.history.hiding else 0,
                 "open_revision": newest and newest.revision,
                 "open_seqs": [each.seq for each in meta.opened],
+                "turn": meta.turn and meta.turn.view,
                 "token_budget": meta.config.token_budget,
                 "used_tokens": max(0, window.tokens + extra_tokens(meta)),
                 "needs_compaction": needs_compaction(window, plan),

@@ -60,6 +60,19 @@ class VersionConflict(ApiError):
     code = "version_conflict"
 
 
+class TurnEnded(ApiError):
+    """A writer's turn takes no more messages. `details["state"]` says why, such as `stopped`."""
+
+    code = "turn_ended"
+
+
+class TurnOutdated(ApiError):
+    """The context has changed since the leader decided about its turn. The leader decides again, so
+    no client gets this error."""
+
+    code = "turn_outdated"
+
+
 class SettingsNeeded(ApiError):
     """To save bandwidth, a client may send a hash in place of its settings (model, budget and so
     on). This error means that the server does not recognize the hash. Nothing was done, and the

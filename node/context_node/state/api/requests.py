@@ -73,12 +73,13 @@ class ChooseBranch(msgspec.Struct, frozen=True):
 
     `relation` says where the chat ends after the switch:
 
-    - `head`: at `message`.
+    - `head`: at `message`, or at a later answer that belongs before it.
+    - `exactly`: at `message`.
     - `before`: just before `message`.
     - `through`: at the newest message of any branch that contains `message`.
     """
 
-    relation: Literal["head", "before", "through"]
+    relation: Literal["head", "exactly", "before", "through"]
     message: MessageName
     if_version: int | None = None
     if_seq: int | None = None
@@ -271,6 +272,8 @@ class ListContexts(msgspec.Struct, frozen=True):
     metadata: Mapping[str, str] = {}
     order: ListOrder = "id"
     attention: Attention | None = None
+    turn: tuple[str, ...] = ()
+    """The states of which the newest turn must have one. Empty for any context."""
     limit: int = 100
     cursor: str | None = None
 

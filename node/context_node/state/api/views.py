@@ -28,6 +28,24 @@ from context_windows.compaction.explanations import State
 from context_windows.messages.rewrites import Rewrite
 from context_windows.preparation.fields import JsonObject
 
+TurnState = Literal[
+    "waiting", "running", "paused", "completed", "length", "stopped", "failed", "abandoned"
+]
+
+
+class TurnView(msgspec.Struct, frozen=True):
+    """A context's newest turn: one or more questions, and the answer to them."""
+
+    id: str
+    """The id of its first question."""
+    state: TurnState
+    """`waiting` for a worker, `running`, `paused` until a person has decided about a tool call, or
+    how its answer has ended."""
+    seq: Count
+    """Its newest message."""
+    waiting: Count = 0
+    """How many questions no turn has begun to answer yet."""
+
 
 def shown_setting(json: bytes) -> Any:
     """Decode the stored JSON of a context's or policy's instructions or tools, for use in an API
@@ -132,6 +150,7 @@ class ContextView(msgspec.Struct, frozen=True):
     """Messages up to this seq are never recalled in the user's other chats. This is set when a
     remembered fact about the user is deleted or corrected, so that recall cannot bring the old fact
     back."""
+    turn: TurnView | UnsetType = UNSET
 
 
 class StoredContext(NamedTuple):

@@ -47,6 +47,7 @@ from context_node.state.shard.derived import DerivedMessages, may_be_derived
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.ledger import Charge, difference
 from context_node.state.shard.message_ids import (
+    DIGEST_BYTES,
     find_revision,
     first_result,
     known_rows,
@@ -167,6 +168,8 @@ def append(state: ShardState, index: int, command: AppendMessages, found: Found)
         check_not_withdrawn(state, context, command.recall.shared)
     if command.key is not None:
         known = state.known_key(context, command.key, command.rules, found)
+    if command.turn is not None and command.turn.fills:
+        return _revise(state, context, command, _filling(context, command.turn.fills))
     if known is None and (found.ids or context.fresh_ids):
         rows = known_rows(context, command.messages, found)
         if rows:
@@ -188,6 +191,20 @@ def append(state: ShardState, index: int, command: AppendMessages, found: Found)
         _check_found(command, missing)
         return _carry_out_append(state, context, command, _return_calls(context, command, missing))
     return _carry_out_append(state, context, command, [])
+
+
+def append_draft(
+    state: ShardState, context: Context, command: AppendMessages, draft: PreparedMessage
+) -> CommandOutcome:
+    """Append the empty answer that keeps a place for a turn's model. This cannot fail."""
+    alone = AppendMessages(command.context_id, command.at_ms, command.rules, (draft,))
+    return _carry_out_append(state, context, alone, [])
+
+
+def _filling(context: Context, seq: int) -> Growth:
+    """Describe an append whose first message replaces the open message `seq`, whatever its id."""
+    info = info_decoder.decode(context.recent_row(seq)[2])
+    return Growth([IdRow(seq, info.version, info.tokens, bytes(DIGEST_BYTES))], 0)
 
 
 def _create_context(state: ShardState, index: int, command: AppendMessages) -> Context:
@@ -507,7 +524,9 @@ def _add_messages(
         meta.history.began_at_ms = command.messages[0].at_ms
     for message in command.messages:
         precedes = 0
-        if replaced is not None:
+        if command.turn is not None:
+            precedes = _unseen_question(context, command.turn.precedes, message, replaced)
+        elif replaced is not None:
             precedes = replaced.info.precedes
         elif message.window_version is not None and message.window_version < meta.version - 1:
             precedes = later_question(context, message.window_version, first_seq)
@@ -538,6 +557,18 @@ def _add_messages(
         # Only the command's first message can be a revision.
         replaced = None
     return items
+
+
+def _unseen_question(
+    context: Context, seq: int, message: PreparedMessage, former: FormerRevision | None
+) -> int:
+    """Return the question before which the window shows a turn's message, or 0. `seq` is the first
+    that the turn's model has not seen."""
+    if former is not None:
+        return former.info.precedes or (seq if seq < former.row.seq else 0)
+    # A result finds its place by its call.
+    is_result = any(part.kind == RESULT for part in message.parts)
+    return seq if seq in context.meta.branch and not is_result else 0
 
 
 def _charge(
@@ -667,7 +698,7 @@ def _record_message(
     meta, history = context.meta, context.meta.history
     fields, digest, pinned = message.fields, message.digest, message.pinned
     seq, parent, is_prompt = _place_in_history(meta, message, former)
-    if message.id is not None or message.window_version is not None:
+    if message.id is not None or message.window_version is not None or former is not None:
         fields += _window_version_fields(meta.version, message, former)
     if parent != seq - 1:
         fields = b'"parent":%d,%b' % (parent, fields)
@@ -711,9 +742,9 @@ def _record_message(
     store(context, (rowid(context.ordinal, seq), body, encode_info(info)))
     if message.id is not None:
         state.changes.put_id(context, message.id, IdRow(seq, meta.version, message.tokens, digest))
-        if message.stays_open():
-            opened = OpenMessage(seq, message.id, state.clock_ms, revision, usage, bool(precedes))
-            meta.opened = sorted([*meta.opened, opened], key=lambda each: each.seq)
+    if message.stays_open():  # Only a turn's message can be open without an id.
+        opened = OpenMessage(seq, message.id or "", state.clock_ms, revision, usage, bool(precedes))
+        meta.opened = sorted([*meta.opened, opened], key=lambda each: each.seq)
     return live_item(seq, body, info, pinned)
 
 

@@ -40,6 +40,7 @@ from context_node.state.apply.switches import (
     head_window,
     switch_branch,
 )
+from context_node.state.apply.turns import append_to_turn, stop_withdrawn_turn
 from context_node.state.apply.withdrawals import (
     begin_withdrawal,
     note_withdrawal,
@@ -157,6 +158,8 @@ class Machine(ShardState):
             ):
                 check_basis(context, command.basis)
             if type(command) is AppendMessages:
+                if command.turn is not None:
+                    return append_to_turn(self, index, command, command.turn, found)
                 return append(self, index, command, found)
             context = (
                 self.contexts.get(command.context_id)
@@ -167,6 +170,10 @@ class Machine(ShardState):
             # contexts.
             before = shared_state(context)
             outcome = self._apply_other(index, command, found)
+            if context is not None and isinstance(command, SwitchBranch | EraseMessage | Tombstone):
+                stop_withdrawn_turn(
+                    context.meta, command.seq if type(command) is EraseMessage else 0
+                )
             if context is not None and before is not None:
                 note_withdrawal(self, index, context, before)
             return outcome

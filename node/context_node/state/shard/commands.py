@@ -29,6 +29,7 @@ from context_node.state.shard.preamble_changes import PreambleChange
 from context_node.state.shard.retention import ForgetKeys, WatchRetention
 from context_node.state.shard.sharing import RecallScope
 from context_node.state.shard.splices import Splice
+from context_node.state.shard.turns import TurnChange
 from context_node.state.window.limits import Limits
 from context_node.state.window.recalled_blocks import Quote
 from context_windows.compaction.revisions import OLDEST_REVISION, REVISION
@@ -327,6 +328,9 @@ class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     provider's count of input tokens minus ours. Used to correct future estimates."""
     payer: Payer | None = None
     """The tenant and API key to which the messages' token usage is attributed."""
+    turn: TurnChange | None = None
+    """What the append does to the context's turn. With it, `messages` may be empty. It is set only
+    from feature level 4 on."""
 
 
 class GrowMessage(ContextWrite, frozen=True, tag="grow/1"):

@@ -35,6 +35,7 @@ from context_node.state.shard.open_messages import (
 )
 from context_node.state.shard.preamble_changes import PreambleInfo
 from context_node.state.shard.sharing import NOT_SHARING, Sharing
+from context_node.state.shard.turns import Turn
 from context_node.state.window.limits import Limits
 from context_node.state.window.stored_items import (
     drop_last,
@@ -343,6 +344,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
     settings_hash: str = ""
     """The hash that the client sent with the current settings, or empty. Later requests may send
     only this hash instead of repeating the settings."""
+
+    turn: Turn | None = None
 
     def copy(self) -> "ContextMeta":
         """Return a copy that shares no mutable state with the original."""
@@ -755,7 +758,7 @@ class Context:
         filter such as `user=42` finds it. The result is cached."""
         meta, known = self.meta, self._terms
         meta.window.tokens = self.window.tokens
-        inputs = meta.metadata, problems(meta)
+        inputs = meta.metadata, flags(meta)
         if known is None or known[0] != inputs:
             known = self._terms = inputs, index_terms(self.id, *inputs)
         return known[1]
@@ -931,6 +934,11 @@ def problems(meta: ContextMeta) -> list[Attention]:
         "poor_cache": is_repeated and 2 * sum([each.cache_read_tokens for each in used]) < billed,
     }
     return [name for name in found if found[name]]
+
+
+def flags(meta: ContextMeta) -> list[str]:
+    """Return what lists can filter a context by, besides its id and its metadata."""
+    return [*problems(meta), *([] if meta.turn is None else [f"turn {meta.turn.view.state}"])]
 
 
 def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:

@@ -51,6 +51,8 @@ class ListFilter:
             return False
         if self._request.attention and self._request.attention not in problems(meta):
             return False
+        if self._request.turn and not (meta.turn and meta.turn.view.state in self._request.turn):
+            return False
         wanted = self._request.metadata
         present = msgspec.json.decode(meta.metadata) if wanted else {}
         return all(name in present and _equals(present[name], wanted[name]) for name in wanted)
@@ -71,6 +73,12 @@ class ListFilter:
     def searches(self) -> list[Search]:
         """Return the index lookups that together find all contexts that match the filter. The
         lookups ignore status and id prefix, so the caller must check those."""
+        states = [terms.problem_term(f"turn {state}") for state in self._request.turn]
+        searches = self._searches_without_turn()
+        narrow = [Search((*each.terms, at), each.is_exact) for each in searches for at in states]
+        return narrow or searches
+
+    def _searches_without_turn(self) -> list[Search]:
         request, is_exact = self._request, True
         problem = [terms.problem_term(request.attention)] if request.attention else []
         if not request.metadata:

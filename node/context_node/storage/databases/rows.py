@@ -18,8 +18,8 @@ from context_node.state.shard.cluster_state import ClusterState
 from context_node.state.shard.context import (
     ContextMeta,
     context_size_bytes,
+    flags,
     is_over_budget,
-    problems,
     saved_tokens,
 )
 from context_node.state.shard.file_state import Upload
@@ -303,7 +303,7 @@ def _add_loaded(rows: StateChanges, loaded: LoadedBatch) -> None:
     if (end := batch.end) is None or meta is None:
         return
     own = decode_preamble(end.preamble) if end.preamble else NO_PREAMBLE
-    terms = index_terms(end.id, meta.metadata, problems(meta))
+    terms = index_terms(end.id, meta.metadata, flags(meta))
     rows.contexts.append(context_row(ordinal, end.id, meta, end.record, own, terms))
     if end.preamble:
         rows.preambles.append((ordinal, end.preamble))

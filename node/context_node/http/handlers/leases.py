@@ -1,8 +1,4 @@
-"""HTTP handlers for answers that an LLM is still generating.
-
-An app uses them to relay the partial text to live readers, and to stop an answer. They also manage
-leases, the locks that keep two of the app's processes from answering the same question.
-"""
+"""HTTP handlers for the leases and the live text of 0.3's clients. The next release drops them."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -16,9 +12,8 @@ from aiohttp.http_exceptions import HttpProcessingError
 from context_node.http.calls import Call, check_content_type, send_continue
 from context_node.http.routing import CONTEXT, JSON, JSON_LINES, PATH, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
-from context_node.http.schema.bodies import AcquireBody, StopBody
+from context_node.http.schema.bodies import AcquireBody
 from context_node.http.schema.queries import ReleaseQuery
-from context_node.http.schema.responses import StopResponse
 from context_node.state.api.answers import PIECE_CHARS_MAX, LeaseView, Piece, Renewal
 from context_node.state.api.errors import (
     InvalidRequest,
@@ -28,7 +23,7 @@ from context_node.state.api.errors import (
     Unavailable,
 )
 
-routes = Routes("Answers", errors=WRITE_ERRORS)
+routes = Routes("Leases", errors=WRITE_ERRORS)
 LEASE = CONTEXT + "/leases/{lease}"
 
 LINE_BYTES_MAX = 12 * PIECE_CHARS_MAX + 256
@@ -109,18 +104,6 @@ async def send_live_text(call: Call, context_id: str) -> None:
     check_content_type(call.request, (JSON_LINES, JSON))
     await call.service.leases.check_level()
     await _as_stream(call, lambda: _show_pieces(call, context_id))
-
-
-@routes.add("POST", CONTEXT + "/stop", WRITE, PATH, makes_room=True, **_SMALL_BODY)
-async def stop_answers(call: Call, context_id: str, body: StopBody) -> StopResponse:
-    """Stop the answers that are being written.
-
-    Use this for a chat's stop button. The text so far is kept and marked as `stopped`. The process
-    that is generating an answer is told the next time it renews its lease (its lock on that
-    answer).
-    """
-    await call.service.leases.check_level()
-    return StopResponse(await call.service.leases.stop_answers(context_id, body.seq))
 
 
 async def _as_stream(call: Call, work: Callable[[], Coroutine[Any, Any, Result]]) -> Result:

@@ -1,0 +1,223 @@
+"""Keeps the text that a turn's writer streams, and steps in when the writer falls silent.
+
+Text and heartbeats stay in the leader's memory. A new leader gives each writer the full time again,
+as etcd does with leases, and the writer sends the text that it lacks.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+
+from msgspec.structs import replace
+
+from context_node.cluster.replication.replica import Replica
+from context_node.service.answers.turn_log import Target, TurnLog
+from context_node.service.answers.turns import Turns
+from context_node.service.contexts.settings import ContextSettings
+from context_node.service.live_answers import LiveAnswers, LiveContext, Spawn
+from context_node.service.lookups import find_context, pause
+from context_node.service.positions import find_positions
+from context_node.service.routing import On, Operations, read
+from context_node.state.api.answers import LEASE_S, PIECE_CHARS_MAX, Piece, with_piece
+from context_node.state.api.errors import (
+    ApiError,
+    ContextNotFound,
+    InvalidRequest,
+    TooLarge,
+    TurnOutdated,
+)
+from context_node.state.api.requests import Append, ListContexts
+from context_node.state.api.turns import Progress, TurnStatus
+from context_node.state.shard.list_filter import ListFilter
+from context_node.state.shard.open_messages import OPEN_MS
+
+logger = logging.getLogger("contextstore.service")
+
+TICK_S = 1.0
+
+SAVE_TICKS = 10
+"""For how many seconds streamed text may stay unsaved."""
+
+REFRESH_TICKS = OPEN_MS // 2000
+"""After how many seconds a draft is saved even without new text, so that it stays open."""
+
+FOUND_MAX = 500
+"""How many contexts with a running turn a new leader looks up at a time."""
+
+_UNATTENDED = ListFilter(ListContexts(turn=("running", "waiting")))
+
+
+@dataclass(kw_only=True, eq=False)
+class Drafts(Operations):
+    """Takes the text and the heartbeats of running turns."""
+
+    turns: Turns
+    log: TurnLog
+    settings: ContextSettings
+    answers: LiveAnswers
+    _terms: dict[int, int] = field(default_factory=dict)
+    """The Raft term in which this node last searched each shard for running turns."""
+    _attended: set[LiveContext] = field(default_factory=set)
+
+    @read(On.SHARD_LEADER)
+    async def report_progress(
+        self, context_id: str, token: str, progress: Progress, message_bytes_max: int
+    ) -> TurnStatus:
+        """Note that a turn's writer is alive, and show its new text to followers. Raises `TooLarge`
+        if the draft would exceed `message_bytes_max`."""
+        live = self.answers.contexts.get(context_id)
+        if not (live and live.is_run_by(token) and live.replica.leads):
+            try:
+                live = await self._find(context_id, token)
+            except ContextNotFound:
+                return TurnStatus("stopped")
+        if not live.is_run_by(token):
+            return live.status(token)
+        live.idle_ticks = 0
+        status = live.status(token)
+        length = await self._add_text(live, progress, message_bytes_max) if status.seq else 0
+
+        def has_news() -> bool:
+            now = live.status(token)
+            return now != status or now.followed or not live.replica.leads
+
+        await live.wait_until(has_news, progress.wait_s)
+        now = live.status(token)
+        return replace(now, length=length if now.seq == status.seq else 0)
+
+    async def keep_watching(self, spawn: Spawn) -> None:
+        """Save drafts, and end the turns whose workers are gone. Runs until cancelled."""
+        while True:
+            await asyncio.sleep(TICK_S)
+            for replica in self.shards.all():
+                if replica.leads and self._terms.get(replica.shard) != replica.group.term:
+                    self._terms[replica.shard] = replica.group.term
+                    spawn(self._discover(replica), "running turns")
+            for live in list(self.answers.contexts.values()):
+                if (work := self._due(live)) is not None and live not in self._attended:
+                    self._attended.add(live)
+                    spawn(self._attend(live, work), "turn")
+
+    async def _find(self, context_id: str, token: str) -> LiveContext:
+        async with self.settings.lock(context_id):
+            replica, _ = await find_context(self.shards, context_id)
+            await self.turns.revive(target := Target(replica, context_id), token)
+            self.answers.discover(replica, target.context)
+            live = self.answers.of(replica, context_id)
+            live.note_turn(target.newest)
+            return live
+
+    async def _add_text(self, live: LiveContext, progress: Progress, bytes_max: int) -> int:
+        """Add the writer's text to the draft. Returns the length of its part afterwards."""
+        seq = live.turn.draft_seq if live.turn else 0
+        if (draft := live.drafts.get(seq)) is None or progress.seq not in (None, seq):
+            return 0
+        if draft.unsaved is None or draft.unsaved.part != progress.part:
+            draft.unsaved = _unsaved_text(live, seq, progress)
+        if (old := draft.unsaved) is None:
+            return 0
+        length = old.offset + len(old.text)
+        offset = length if progress.offset is None else progress.offset
+        if not offset <= length < offset + len(progress.text):
+            return length
+        piece = replace(old, text=old.text + progress.text[length - offset :])
+        if draft.size_bytes + len(piece.text.encode()) > bytes_max:
+            raise TooLarge(
+                f"With this text, the message would have more than {bytes_max} bytes.",
+                field="text",
+                bytes_max=bytes_max,
+            )
+        if len(piece.text) <= PIECE_CHARS_MAX:
+            draft.unsaved = piece
+            live.show(piece)
+            return offset + len(progress.text)
+        async with self.settings.lock(live.id):
+            return offset + len(progress.text) if await self._save(live, piece) else length
+
+    def _due(self, live: LiveContext) -> Callable[[], Awaitable[object]] | None:
+        """Count a second for a context's turn, and return what has to be done now, if anything."""
+        turn = live.turn
+        # Ticks and not the clock, so that a node that was frozen takes no writer for dead.
+        live.idle_ticks = live.idle_ticks + 1 if live.replica.leads else 0
+        if turn is None or not turn.needs_worker or not live.replica.leads:
+            return None
+        draft = live.drafts.get(turn.draft_seq)
+        if live.idle_ticks > LEASE_S or (draft is not None and turn.state != "running"):
+            return partial(self._give_up, live)
+        if draft is None:
+            return None
+        draft.unsaved_ticks += 1
+        has_text = draft.unsaved is not None and bool(draft.unsaved.text)
+        is_due = draft.unsaved_ticks >= (SAVE_TICKS if has_text else REFRESH_TICKS)
+        return partial(self._save, live) if is_due else None
+
+    async def _attend(self, live: LiveContext, work: Callable[[], Awaitable[object]]) -> None:
+        try:
+            async with self.settings.lock(live.id):
+                await live.replica.read_barrier()  # A deposed leader gets no heartbeats.
+                if live.replica.leads:
+                    await work()
+        except Exception as error:  # The next tick tries again. One turn must not end the node.
+            logger.warning(
+                "a turn was not saved or ended",
+                exc_info=not isinstance(error, ApiError),
+                extra={"event": "ending_failed", "context_id": live.id, "reason": str(error)},
+            )
+        finally:
+            self._attended.remove(live)
+
+    async def _save(self, live: LiveContext, piece: Piece | None = None) -> bool:
+        """Save the running turn's draft, with `piece` in place of its unsaved text if that is
+        given. Returns whether it has worked."""
+        target = Target(live.replica, live.id)
+        turn = target.newest
+        if turn is None or turn.state != "running" or (piece and piece.seq != turn.draft_seq):
+            return False
+        try:
+            if (draft := self.log.draft_so_far(target, piece)) is not None:
+                await self.log.write(target, Append([replace(draft, open=True)]))
+        except TurnOutdated:
+            return False
+        return draft is not None
+
+    async def _give_up(self, live: LiveContext) -> None:
+        """Do what the app has left undone: end its turn, or close the draft of a stopped one."""
+        target = Target(live.replica, live.id)
+        if (turn := target.newest) is None:
+            return live.note_turn(None)
+        is_running = turn.state == "running"
+        if turn.draft_seq and not is_running:
+            await self.log.close_draft(target)
+        elif live.idle_ticks > LEASE_S:
+            await self.turns.end(target, "abandoned", running=is_running, waiting=not is_running)
+
+    async def _discover(self, replica: Replica) -> None:
+        """Find the turns that were running before this node led their shard."""
+        after = None
+        try:
+            await replica.read_barrier()
+            while found := await find_positions(replica, _UNATTENDED, after, FOUND_MAX):
+                for _, context_id in found:
+                    if (context := replica.context(context_id)) is not None:
+                        self.answers.discover(replica, context)
+                    await pause(replica)
+                after = found[-1]
+        except ApiError:
+            self._terms.pop(replica.shard, None)  # The next tick tries again.
+
+
+def _unsaved_text(live: LiveContext, seq: int, progress: Progress) -> Piece | None:
+    """Return the text of the writer's part that is only in memory. None if the draft has no such
+    text part, which is an error only if there is text for it."""
+    if (stored := Target(live.replica, live.id).open_message(seq)) is None:
+        return None
+    parts, piece, part = stored["parts"], live.drafts[seq].piece, progress.part
+    if type(saved := parts[part].get("text") if part < len(parts) else None) is not str:
+        if progress.text and progress.offset is None:
+            text = f"The draft has no text in part {part}. Write it as an open message first."
+            raise InvalidRequest(text, field="part")
+        return None
+    grown = with_piece(stored, piece) if piece is not None and piece.part == part else None
+    return Piece(seq, len(saved), grown["parts"][part]["text"][len(saved) :] if grown else "", part)

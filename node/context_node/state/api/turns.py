@@ -1,0 +1,95 @@
+"""Requests and results of turns.
+
+A *turn* is one or more questions of a user, and the model's answer to them with all its tool steps.
+The worker that writes the answer proves its right to do so with a *token*. The message that the
+model is about to write is the turn's *draft*. See docs/design/answers.md.
+"""
+
+from typing import Annotated, Final
+
+import msgspec
+
+from context_node.state.api.answers import Ending
+from context_node.state.api.fields import Count, Seq
+from context_node.state.api.requests import Append, MessageName
+from context_node.state.api.views import TurnState
+from context_windows.preparation.new_messages import NewMessage
+
+TURN_LEVEL: Final = 4
+"""The feature level from which a cluster has turns."""
+
+WAIT_S_MAX: Final = 5
+"""The longest that a request waits for news of a turn. It is short, so that a writer soon notices a
+node that has frozen."""
+
+
+class Begin(msgspec.Struct, frozen=True):
+    """A request to answer a question."""
+
+    token: str
+    append: Append
+    """The question as its only message, or no message if `question` is set."""
+    question: MessageName | None = None
+    """A stored question, or one of the messages that answer it."""
+    regenerate: str | None = None
+    """The caller's name for another answer to a question that has one."""
+    answer: NewMessage | None = None
+    """The first form of the draft, or the next form of an open answer that is to go on."""
+    stops_running: bool = False
+    """Whether to stop a running turn, instead of waiting for its end."""
+
+
+class Write(msgspec.Struct, frozen=True):
+    """A writer's messages, and how its turn goes on."""
+
+    token: str
+    append: Append
+    ending: Ending | None = None
+    """If None, the turn ends when the last message is a final answer."""
+    finish_reason: str | None = None
+    """The provider's word for why the model has stopped, such as `max_tokens`."""
+    pause: bool = False
+
+
+class Progress(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """A writer's heartbeat, with the text that its model has added to the draft."""
+
+    text: str = ""
+    offset: Count | None = None
+    """How many Unicode code points of the part come before `text`. With it, a repeated request adds
+    nothing twice. Without it, `text` is added at the end."""
+    part: Count = 0
+    """The index of the text in the draft's `parts`."""
+    seq: Seq | None = None
+    """The draft that `text` belongs to. With it, a delayed request cannot reach a later draft."""
+    wait_s: Annotated[float, msgspec.Meta(ge=0, le=WAIT_S_MAX)] = 0
+    """How long the response may wait for the turn to end, or for the draft to get a follower."""
+
+
+class TurnStatus(msgspec.Struct, frozen=True, gc=False):
+    """What a writer must know in order to go on."""
+
+    state: TurnState
+    """Stop the model's call unless it is `running`."""
+    seq: Count = 0
+    """The draft, or 0 while tools run."""
+    length: Count = 0
+    """How many code points of the part the node has. Send the text from there on. It falls back
+    after a change of leader."""
+    followed: bool = False
+    """Whether somebody is reading along. If not, send text only about once a second."""
+
+
+class TurnResult(msgspec.Struct, frozen=True):
+    """The turn that answers a question, as one worker may know it."""
+
+    state: TurnState
+    question_seq: int = 0
+    is_own: bool = False
+    """Whether the turn is running under the caller's token."""
+    draft_seq: int = 0
+    messages: list[bytes] = []
+    """Stored messages of the answer as JSON, without a draft that is still being written."""
+    answer: str | None = None
+    """The text after the last tool call, once the turn has ended."""
+    token_estimate: int = 0

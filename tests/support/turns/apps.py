@@ -1,0 +1,132 @@
+"""The same small chat app, written for each way to run a turn.
+
+An app gets a request such as `{"chat": "c", "message": {…}, "stream": true}`, with any of the
+options `question`, `replaces`, `regenerate` and `if_busy`. It asks the puppet's model, runs its
+tool, and returns `{"ending": …, "answer": …}`, or `{"status": 409}` if the store refuses.
+"""
+
+import json
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+import httpx
+
+from contextstore import Conflict, Store
+from support.turns.puppet import Json
+
+App = Callable[[Json], Json]
+OPTIONS = "replaces", "regenerate", "if_busy"
+
+
+class Model:
+    """Calls the puppet for one chat."""
+
+    def __init__(self, http: httpx.Client, url: str, request: Json) -> None:
+        self._http, self._url, self._streams = http, url, request["stream"]
+        self._headers = {"X-Chat": request["chat"]}
+
+    def ask(self, messages: Any, on_text: Callable[[str], object]) -> Json:
+        """Return the model's response. Raises `httpx.HTTPError` if it breaks."""
+        body = {"messages": messages, "stream": self._streams}
+        url = f"{self._url}/v1/chat/completions"
+        with self._http.stream("POST", url, json=body, headers=self._headers) as response:
+            if not self._streams:
+                return dict(json.loads(response.raise_for_status().read()))
+            message: Json = {"role": "assistant", "content": ""}
+            for line in response.iter_lines():
+                if line.startswith("data: {"):
+                    (choice,) = json.loads(line[6:])["choices"]
+                    for call in choice["delta"].get("tool_calls", ()):
+                        del call["index"]
+                        message["tool_calls"] = [call]
+                    if text := choice["delta"].get("content"):
+                        on_text(text)
+                        message["content"] += text
+            return {"choices": [{"message": message, "finish_reason": choice["finish_reason"]}]}
+
+    def run_tool(self, call_id: str) -> Json:
+        response = self._http.post(f"{self._url}/tool", headers=self._headers).raise_for_status()
+        output = response.json()["choices"][0]["message"]["content"]
+        return {"role": "tool", "tool_call_id": call_id, "content": output}
+
+
+def _open_call(messages: list[Json]) -> str | None:
+    last = messages[-1]["parts"][-1] if messages else {}
+    return last["tool_call_id"] if last.get("type") == "tool_call" else None
+
+
+@contextmanager
+def python_app(store_url: str, model_url: str) -> Iterator[App]:
+    def answer(request: Json) -> Json:
+        chat, model = store.context(request["chat"]), Model(http, model_url, request)
+        options = {name: request[name] for name in OPTIONS if name in request}
+        try:
+            turn = chat.turn(request.get("question") or request["message"], **options)
+        except Conflict as error:
+            return {"status": error.status}
+        with suppress(httpx.HTTPError), turn:
+            while turn.answer is None:
+                if call_id := _open_call(turn.messages):
+                    turn.append(model.run_tool(call_id))
+                else:
+                    turn.append(model.ask(turn.window("openai").messages, turn.write))
+        return {"ending": turn.ending, "answer": turn.answer or ""}
+
+    with Store(store_url) as store, httpx.Client(timeout=60, verify=False) as http:
+        yield answer
+
+
+@contextmanager
+def http_app(store_url: str, model_url: str) -> Iterator[App]:
+    """Uses no client. Without a heartbeat, each of its steps must take less than 12 seconds."""
+
+    def answer(request: Json) -> Json:
+        url = f"{store_url}/v1/contexts/{request['chat']}/turns"
+        fields = "message", "question", *OPTIONS
+        body = {name: request[name] for name in fields if name in request} | {"wait_s": 5}
+        turn: Json = {"state": "waiting"}
+        while "token" not in turn and turn["state"] in ("waiting", "running"):
+            response = http.post(url + "?create=true", json=body | {"window": {"format": "openai"}})
+            if response.is_error:
+                return {"status": response.status_code}
+            turn = response.json()
+        if "token" in turn:
+            turn = write(f"{url}/{turn['token']}", turn, Model(http, model_url, request))
+        has_answer = turn["state"] not in ("failed", "abandoned") or "token" not in turn
+        return {"ending": turn["state"], "answer": turn.get("answer", "") * has_answer}
+
+    def write(url: str, turn: Json, model: Model) -> Json:
+        shown: list[str] = []
+
+        def show(text: str) -> None:
+            if http.post(f"{url}/live", json={"text": text}).json()["state"] != "running":
+                raise InterruptedError
+            shown.append(text)
+
+        def send(**body: Any) -> Json:
+            response = http.post(f"{url}/messages", json={"window": {"format": "openai"}, **body})
+            if response.status_code == 409:
+                raise InterruptedError
+            shown.clear()
+            return dict(response.raise_for_status().json())
+
+        try:
+            while turn["state"] == "running":
+                if call_id := _open_call(turn["messages"]):
+                    turn = send(messages=[model.run_tool(call_id)])
+                else:
+                    (choice,) = model.ask(turn["window"]["messages"], show)["choices"]
+                    turn = send(messages=[choice["message"]], finish_reason=choice["finish_reason"])
+        except InterruptedError:
+            http.post(f"{url}/messages", json={"ending": "stopped"})
+            return {"state": "stopped", "answer": "".join(shown)}
+        except httpx.HTTPError:
+            return send(ending="failed") | {"answer": ""}
+        return turn
+
+    with httpx.Client(timeout=60, verify=False) as http:
+        yield answer
+
+
+APPS = {"http": http_app, "python": python_app}
