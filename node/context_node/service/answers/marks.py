@@ -86,8 +86,13 @@ def has_content(parts: Sequence[Part]) -> bool:
 
 def stays_open(message: NewMessage) -> bool:
     """Whether the writer will send this message again, as the AI SDK does with each tool result."""
+    return message.open or bool(message.id and has_running_call(message))
+
+
+def has_running_call(message: NewMessage) -> bool:
+    """Whether a message has a call whose result belongs in the same part, and is still missing."""
     tools = (part for part in message.parts if part_kind(part) == kinds.CALL_AND_RESULT)
-    return message.open or bool(message.id and any(not describe_part(at, 0).ended for at in tools))
+    return any(not describe_part(at, 0).ended for at in tools)
 
 
 def open_calls(calls: Iterable[str], parts: Iterable[Part]) -> tuple[str, ...]:

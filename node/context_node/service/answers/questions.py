@@ -86,6 +86,8 @@ class Questions:
         state = self._state(target, answer)
         if _is_newest(target, answer) and target.turn.token == request.token:  # The same request.
             return _result(answer, seq, target.turn.state, is_own=target.turn.state == "running")
+        if request.answer is not None and _is_kept(target, answer, state, request.answer):
+            return _result(answer, seq, state or "paused")
         if state in ("failed", "abandoned") and _may_retry(target, answer, request):
             return await self._answer(history, request, question, answer, answer.newest["seq"])
         if state not in (None, "paused") or answer.is_superseded or seq not in target.meta.branch:
@@ -186,6 +188,15 @@ def _continues(target: Target, answer: Answer, form: NewMessage) -> bool:
     if opened is None or opened.id != form.id or _is_running(target):
         return False
     return bool(answer.messages) and answer.ending != "stopped" and not answer.is_unfinished
+
+
+def _is_kept(target: Target, answer: Answer, state: TurnState | None, form: NewMessage) -> bool:
+    """Whether an answer that `form` does not continue must stay as it is: it has the id of `form`,
+    or it is an open message that waits for a person's decision."""
+    if not answer.messages:
+        return False
+    is_open = target.meta.open_message(answer.newest["seq"]) is not None
+    return answer.newest.get("id") == form.id or (is_open and state in (None, "paused"))
 
 
 def _started(target: Target, question_seq: int, steps: list[bytes] | None = None) -> TurnResult:

@@ -155,6 +155,8 @@ class TurnLog:
                 questions that have waited, so the turn answers those too.
         """
         old, draft = target.turn, None
+        if _paused_answer(target) is not None:
+            old = replace(old, draft_seq=old.last_seq)
         turn = old.after(_ACTIONS[ending] if ending else "pause" if pauses else "write")
         parts = [part for message in append.messages for part in message.parts]
         turn = replace(turn, calls=marks.open_calls(old.calls, parts))
@@ -184,6 +186,8 @@ class TurnLog:
         async with self.visiting(target, 0 if target.turn.draft_seq else target.turn.last_seq):
             draft = self.draft_so_far(target)
             messages = [] if draft is None else [replace(draft, open=ending == "stopped")]
+            if (paused := _paused_answer(target)) is not None:
+                messages = [marks.as_new(paused)]
             await self.write(target, Append(messages), ending)
         await self.show_previous_answer(target)
 
@@ -210,12 +214,15 @@ class TurnLog:
             await self._propose(target, replace(turn, draft_seq=0), NO_MESSAGES)
 
     async def hand_in(self, target: Target, seq: int, message: NewMessage) -> None:
-        """Replace an open message of a stopped turn for the last time."""
+        """Replace an open message of a stopped turn for the last time. Only an `open` answer with
+        a call that still runs keeps its place, for that call's result."""
         if (stored := target.open_message(seq)) is None:
             raise TurnOutdated("The message was closed.")
         kept = {name: value for name, value in stored["metadata"].items() if name in marks.OF_TURN}
         kept |= {ENDING: "stopped"} if stored["role"] == "assistant" else {}
-        message = replace(marks.interrupted(message), id=stored.get("id", message.id), open=False)
+        stays = message.open and marks.has_running_call(message)
+        kept |= {LEASE: stored["metadata"][LEASE]} if stays else {}
+        message = replace(marks.interrupted(message), id=stored.get("id", message.id), open=stays)
         turn = target.turn
         turn = replace(turn, draft_seq=0) if turn.draft_seq == seq else turn
         await self._propose(target, turn, Append([with_marks(message, kept)]), fills=seq)
@@ -279,6 +286,13 @@ class TurnLog:
         version = target.meta.version if target.exists else 0
         change = TurnChange(version, target.newest, turn, fills, precedes)
         return await self.appends.append_to_turn(target.replica, target.id, append, change, draft)
+
+
+def _paused_answer(target: Target) -> dict[str, Any] | None:
+    """Return the open answer in which the turn has paused, as the AI SDK's does for an approval. A
+    stop has to close its calls."""
+    stored = target.open_message(target.turn.last_seq) if target.turn.state == "paused" else None
+    return stored if stored is not None and stored["role"] == "assistant" else None
 
 
 def _running(target: Target, turn: Turn) -> Turn:
