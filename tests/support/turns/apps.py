@@ -6,13 +6,18 @@ tool, and returns `{"ending": …, "answer": …}`, or `{"status": 409}` if the 
 """
 
 import json
+import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 import httpx
 
 from contextstore import Conflict, Store
+from support.clients.typescript_client import build_client
+from support.machine.missing import skip_outside_ci
 from support.turns.puppet import Json
 
 App = Callable[[Json], Json]
@@ -129,4 +134,27 @@ def http_app(store_url: str, model_url: str) -> Iterator[App]:
         yield answer
 
 
-APPS = {"http": http_app, "python": python_app}
+@contextmanager
+def node_app(way: str, store_url: str, model_url: str) -> Iterator[App]:
+    """Runs app.mjs, which uses the TypeScript client's `Turn` or its `respond`."""
+    if missing := build_client():
+        skip_outside_ci(missing)
+    command = "node", Path(__file__).with_name("app.mjs"), way, store_url, model_url
+    with (
+        subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process,
+        httpx.Client(timeout=120, verify=False) as http,
+    ):
+        try:
+            assert process.stdout is not None
+            url = f"http://127.0.0.1:{int(process.stdout.readline())}"
+            yield lambda request: dict(http.post(url, json=request).json())
+        finally:
+            process.kill()
+
+
+APPS = {
+    "http": http_app,
+    "python": python_app,
+    "typescript": partial(node_app, "turn"),
+    "respond": partial(node_app, "respond"),
+}

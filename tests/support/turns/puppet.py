@@ -58,6 +58,8 @@ def lines_of(messages: list[Json]) -> list[str]:
     lines = []
     for message in messages:
         content = message.get("content") or ""
+        if message["role"] == "tool" and str(content).startswith('{"error":'):
+            content = json.loads(content)["error"]  # The AI SDK wraps a tool's error.
         texts = [content] if isinstance(content, str) else [each["text"] for each in content]
         lines += [f"{message['role']}: {text}" for text in texts if text]
         lines += ["call"] * len(message.get("tool_calls") or ())
@@ -121,7 +123,9 @@ class _Handler(BaseHTTPRequestHandler):
         self.end_headers()
         for kind, value in self._steps(call):
             if kind == "fail":
-                return  # The body breaks off.
+                # Node.js would take a body that only breaks off for complete.
+                self.wfile.write(b"no chunk\r\n")
+                return
             deltas: dict[str, Json] = {
                 "say": {"role": "assistant", "content": value},
                 "call": {"role": "assistant", "tool_calls": [{"index": 0, **_tool_call(value)}]},
