@@ -540,6 +540,7 @@ export interface components {
             cleared_seq?: number;
             /** @description Messages up to this seq are never recalled in the user's other chats. This is set when a remembered fact about the user is deleted or corrected, so that recall cannot bring the old fact back. */
             withheld_seq?: number;
+            turn?: components["schemas"]["TurnView"];
         };
         /**
          * PolicyResponse
@@ -614,6 +615,26 @@ export interface components {
             retry_at?: string;
         };
         /**
+         * TurnView
+         * @description A context's newest turn: one or more questions, and the answer to them.
+         */
+        TurnView: {
+            /** @description The id of its first question. */
+            id: string;
+            /**
+             * @description `waiting` for a worker, `running`, `paused` until a person has decided about a tool call, or how its answer has ended.
+             * @enum {string}
+             */
+            state: "abandoned" | "completed" | "failed" | "length" | "paused" | "running" | "stopped" | "waiting";
+            /** @description Its newest message. */
+            seq: number;
+            /**
+             * @description How many questions no turn has begun to answer yet.
+             * @default 0
+             */
+            waiting: number;
+        };
+        /**
          * ContextsResponse
          * @description A page of contexts. `next_cursor` is null on the last page.
          */
@@ -661,19 +682,6 @@ export interface components {
             kept_profiles: string[];
             /** @description Human-readable advice on how to finish an incomplete erasure. The store can keep a profile of facts about a user, which that user's chats share. This field is present if a profile was kept because some of those chats remain. */
             advice?: string;
-        };
-        /**
-         * LeaseResponse
-         * @description Tells the writer of a streaming answer whether it may go on writing, and whether anyone is
-         *         watching.
-         */
-        LeaseResponse: {
-            /** @enum {string} */
-            status: "held" | "lost" | "stopped";
-            /** @default false */
-            followed: boolean;
-            /** @default 0 */
-            draft_seq: number;
         };
         /**
          * MessageMetadataResponse
@@ -878,6 +886,44 @@ export interface components {
             expires_in_s: number;
         };
         /**
+         * TurnResponse
+         * @description A turn, after you have begun it or written to it.
+         */
+        TurnResponse: {
+            /** @enum {string} */
+            state: "abandoned" | "completed" | "failed" | "length" | "paused" | "running" | "stopped" | "waiting";
+            /** @description The answer's finished messages: after a begin those so far (the newest 200), and after a write the new ones. Empty without the scope `read`. */
+            messages: components["schemas"]["Message"][];
+            /** @description Present while you are the turn's writer. */
+            token?: string;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            question_seq?: number;
+            /** @description The draft: the message that the model is writing. */
+            seq?: number;
+            /** @description The text of the answer, once the turn has ended. */
+            answer?: string;
+            /** @description The size of the messages that were written. */
+            token_estimate?: number;
+            repaired?: boolean;
+            /** @description The input of the model's next call, if you have asked for it and have the token. */
+            window?: components["schemas"]["FormattedWindow"] | components["schemas"]["WindowResponse"];
+            window_error?: components["schemas"]["Problem"];
+        };
+        /**
+         * TurnStatus
+         * @description What a writer must know in order to go on.
+         */
+        TurnStatus: {
+            /** @enum {string} */
+            state: "abandoned" | "completed" | "failed" | "length" | "paused" | "running" | "stopped" | "waiting";
+            /** @default 0 */
+            seq: number;
+            /** @default 0 */
+            length: number;
+            /** @default false */
+            followed: boolean;
+        };
+        /**
          * UsageResponse
          * @description A report of the tokens used by model calls.
          *
@@ -950,10 +996,10 @@ export type PolicyResponse = components['schemas']['PolicyResponse'];
 export type Recall = components['schemas']['Recall'];
 export type UsageSum = components['schemas']['UsageSum'];
 export type CompactionResponse = components['schemas']['CompactionResponse'];
+export type TurnView = components['schemas']['TurnView'];
 export type ContextsResponse = components['schemas']['ContextsResponse'];
 export type ErasedResponse = components['schemas']['ErasedResponse'];
 export type ErasureResponse = components['schemas']['ErasureResponse'];
-export type LeaseResponse = components['schemas']['LeaseResponse'];
 export type MessageMetadataResponse = components['schemas']['MessageMetadataResponse'];
 export type Profile = components['schemas']['Profile'];
 export type ProfileEntry = components['schemas']['ProfileEntry'];
@@ -969,6 +1015,8 @@ export type ShardMap = components['schemas']['ShardMap'];
 export type MappedNode = components['schemas']['MappedNode'];
 export type StopResponse = components['schemas']['StopResponse'];
 export type TicketResponse = components['schemas']['TicketResponse'];
+export type TurnResponse = components['schemas']['TurnResponse'];
+export type TurnStatus = components['schemas']['TurnStatus'];
 export type UsageResponse = components['schemas']['UsageResponse'];
 export type UsageRow = components['schemas']['UsageRow'];
 export type VersionResponse = components['schemas']['VersionResponse'];

@@ -10,6 +10,7 @@ import type {
   PolicyPreviewResponse,
   StopResponse,
   TicketResponse,
+  TurnResponse,
   VersionResponse,
   WindowResponse,
 } from "./api.js";
@@ -21,6 +22,7 @@ import { checkOptions } from "./options.js";
 import { type SearchResults, searchQuery, toResults } from "./search.js";
 import { hashIfLarge, toApiFields, type Settings, warnOnce } from "./settings.js";
 import type { Shared } from "./shared.js";
+import type { Step, WindowRead } from "./turn-calls.js";
 import { Turn, type TurnOptions } from "./turn.js";
 import {
   type Format,
@@ -225,15 +227,6 @@ export class Context {
   ): Promise<Window<F> & { appended: AppendResponse }> {
     refuseMessageAsOptions(options);
     checkOptions(options, [...APPEND_OPTIONS, ...READ_OPTIONS]);
-    return this.postStep(format, messages, options);
-  }
-
-  /** @internal Append and return the window, without checking the names of the options. */
-  async postStep<F extends Format>(
-    format: F,
-    messages: object,
-    options: StepOptions,
-  ): Promise<Window<F> & { appended: AppendResponse }> {
     const { model, modelFamily, budget, explain, segments, cacheMarks, ...others } = options;
     const wanted = { model, modelFamily, budget, explain, segments, cacheMarks };
     const { fields, key, held } = this.prepareRead(format, wanted);
@@ -247,10 +240,21 @@ export class Context {
     return { ...window, appended };
   }
 
-  /** @internal Append messages. `asked` requests a window with these options in the response. */
-  async post(
+  /** @internal Begin a turn or write to one. `wanted` asks for the window in the response. */
+  async postTurn(path: string, request: RequestOptions, wanted?: WindowRead): Promise<Step> {
+    if (!wanted) return read(await this.postWithSettings(path, request, false));
+    const { fields, key, held } = this.prepareRead(wanted.format, wanted);
+    const body = { ...request.body, window: { ...fields, base: held?.base } };
+    const response = await this.postWithSettings(path, { ...request, body }, true);
+    const { window: patch, ...step } = read<TurnResponse>(response);
+    const whole = patch && this.shared.windows.complete(key, held, patch);
+    return { ...step, window: whole && this.warned(toWindow(wanted.format, whole)) };
+  }
+
+  /** Append messages. `asked` requests a window with these options in the response. */
+  private async post(
     messages: object,
-    options: AppendOptions & Pick<RequestOptions, "headers">,
+    options: AppendOptions,
     asked?: object,
   ): Promise<AppendResponse> {
     const found = extractMessages(messages);
@@ -277,7 +281,6 @@ export class Context {
         replaces,
       },
       key,
-      headers: options.headers,
     };
     return read(await this.postWithSettings("/messages", request, asked !== undefined));
   }
@@ -389,32 +392,35 @@ export class Context {
   }
 
   /**
-   * Begin or resume a turn: one question and its answer. If another worker is answering, this waits
-   * for its answer. See `Turn` for an example.
+   * Store a question and begin its turn (`POST /contexts/{id}/turns`). See `Turn` for an example.
+   *
+   * A chat runs one turn at a time, so this waits while another worker is answering. The next turn
+   * answers all questions that have waited. If another worker has answered this question, the
+   * result has that answer. If an earlier attempt broke off, this one goes on from there.
    *
    * @param question - One message with an `id`. The id stays the same when the question is sent
-   *   again, for instance by a browser that got no response.
-   * @param options - `answerMs` (600,000) is the time that this worker may need from one write to
-   *   the next. After that it gives up the turn. A worker that dies loses it within 15 seconds.
-   *   `replaces` is the seq or id of the question that this one edits. `regenerate` asks for a
-   *   further answer to a stored question: an id for it, the same when the request is sent again.
+   *   again, for instance by a browser that got no response. For a stored question, its seq or id
+   *   is enough, or that of its answer.
    * @throws `TypeError` if the question has no id, or `answerMs` is not positive.
    * @throws `Conflict` if the id was used for another message, or the question is erased or hidden.
+   * @throws `NotFound` if no message has this seq or id.
    */
-  turn(question: object, options: TurnOptions = {}): Promise<Turn> {
-    checkOptions(options, ["answerMs", "replaces", "regenerate", "recall"]);
-    return new Turn(this, options.answerMs ?? 600_000).begin(question, options);
+  turn(question: object | number | string, options: TurnOptions = {}): Promise<Turn> {
+    checkOptions(options, ["format", "replaces", "regenerate", "ifBusy", "recall", "answerMs"]);
+    return Turn.begin(this, question, options);
   }
 
   /**
-   * Stop the answers that any worker is writing, as for a stop button (`POST /contexts/{id}/stop`).
-   * Their text so far stays.
+   * Stop the running turn and the questions that wait, as for a stop button (`POST
+   * /contexts/{id}/stop`). The text so far is kept with the ending `stopped`.
    *
-   * @returns The number of answers stopped.
+   * @param options - `turn` is the id of a question, to stop only the turn that answers it.
+   * @returns The number of turns that were stopped.
    * @throws `NotFound` if the context does not exist.
    */
-  async stop(): Promise<number> {
-    return read<StopResponse>(await this.send("POST", "/stop")).stopped;
+  async stop(options: { turn?: string } = {}): Promise<number> {
+    checkOptions(options, ["turn"]);
+    return read<StopResponse>(await this.send("POST", "/stop", { body: options })).stopped;
   }
 
   /**
@@ -806,14 +812,14 @@ export class Context {
   private request(
     method: string,
     path: string,
-    { query = {}, body, key, headers }: RequestOptions,
+    { query = {}, body, key, timeoutMs }: RequestOptions,
   ): Request {
     return {
       method,
       path: this.path + path + buildQuery(query),
       body: body && encode(body),
       key,
-      headers,
+      timeoutMs,
       withinMs: this.withinMs,
     };
   }

@@ -131,6 +131,11 @@ const BY_CODE: Record<string, typeof ContextStoreError> = {
   storage_limit_exceeded: StorageLimitExceeded,
 };
 
+const BY_TURN_STATE: Record<string, typeof ContextStoreError> = {
+  stopped: Stopped,
+  abandoned: TurnTaken,
+};
+
 /** Replacements for server error messages, in terms of this client instead of the HTTP API. */
 const ADVICE: Record<string, string> = {
   unauthenticated:
@@ -155,9 +160,8 @@ export function parseError(status: number, body: string, requestId: string): Con
     // The body is not JSON, so the default message applies.
   }
   const code = problem.error;
-  if (problem.details?.lease === "stopped")
-    return new Stopped(problem.message, code, status, problem.details, requestId);
   let kind = BY_CODE[code] ?? BY_STATUS[status] ?? (status >= 500 ? ServerError : InvalidRequest);
+  if (code === "turn_ended") kind = BY_TURN_STATE[`${problem.details?.state}`] ?? kind;
   // The URL is wrong. The context may exist.
   if (kind === NotFound && ["", "route_not_found"].includes(code)) kind = InvalidRequest;
   if (kind === AccessDenied && problem.details?.prefix) {

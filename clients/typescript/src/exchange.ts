@@ -29,6 +29,8 @@ export interface Request {
   isBinary?: boolean;
   /** A time limit for the request including retries. It can only shorten the client's limits. */
   withinMs?: number;
+  /** The time for each attempt, in place of the client's timeout. */
+  timeoutMs?: number;
 }
 
 /** The parts of a request before they are encoded. */
@@ -36,7 +38,7 @@ export interface RequestOptions {
   query?: Record<string, string | number | boolean | undefined>;
   body?: object;
   key?: string;
-  headers?: Record<string, string>;
+  timeoutMs?: number;
 }
 
 /** A successful response. */
@@ -122,7 +124,7 @@ export class Exchange {
     if (body !== undefined) headers["Content-Type"] = "application/json";
     if (key !== undefined) headers["Idempotency-Key"] = key;
     const ownMs = this.timeoutMs + 1000 * ((body?.length ?? 0) >> 20); // Files take longer.
-    const timeoutMs = Math.min(ownMs, withinMs / 2); // A second node gets its chance.
+    const timeoutMs = Math.min(request.timeoutMs ?? ownMs, withinMs / 2); // A second node gets its chance.
     const retries = new RetryBudget(this, this.runtime.now() + withinMs);
     const contextId = contextInPath(path);
     let triesLeader = true;
@@ -147,6 +149,8 @@ export class Exchange {
         // The client discovered this node by itself, so try another at once, without using up
         // retries.
         triesLeader = false;
+        // Otherwise a frozen node would be tried twice.
+        if (!received && url === this.urls[given]) this.leave(given, 0);
         continue;
       }
       if (!error) return received!;
@@ -155,14 +159,6 @@ export class Exchange {
       const busyMs = received ? retryAfterMs(received.response) : 0;
       await this.runtime.sleep(retries.after(node ? undefined : given, error, busyMs));
     }
-  }
-
-  /** Send lines of JSON as they come, in one request without retries. */
-  async upload(path: string, body: ReadableStream<Uint8Array>): Promise<void> {
-    const url = (this.leaderUrl(path) ?? this.urls[this.current]) + path;
-    const headers = { ...this.headers, "Content-Type": "application/x-ndjson" };
-    const init = { method: "POST", headers, body, duplex: "half", cache: "no-store" } as const;
-    await (await this.runtime.fetch(url, { ...init, redirect: "manual" })).text();
   }
 
   /** The URL of the node that leads the context in `path`, if the map has it. */

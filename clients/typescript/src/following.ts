@@ -1,6 +1,6 @@
 /** A live stream of messages over server-sent events, through any number of connections. */
 
-import type { MessageMetadataResponse } from "./api.js";
+import type { MessageMetadataResponse, TurnView } from "./api.js";
 import { changed, type Delta } from "./deltas.js";
 import { Unavailable } from "./errors.js";
 import { type Exchange, lost, RetryBudget, responseError, retryAfterMs } from "./exchange.js";
@@ -41,6 +41,8 @@ export interface FollowOptions<F extends Format = "parts"> {
   onErased?: (seq: number) => void;
   /** Called with all hidden ranges once the stream has caught up, and whenever they change. */
   onHidden?: (hiding: Hiding) => void;
+  /** Gets the chat's newest turn once the stream has caught up, and whenever its state changes. */
+  onTurn?: (turn: TurnView) => void;
   /** @internal Gets the name of each event, and a function that decodes its data. */
   onEvent?: (event: string, data: () => any) => void;
 }
@@ -55,6 +57,7 @@ export const FOLLOW_OPTIONS = [
   "onMetadata",
   "onErased",
   "onHidden",
+  "onTurn",
   "onEvent",
 ] as const;
 
@@ -147,7 +150,8 @@ export async function* follow<F extends Format>(
             sealedSeq = Math.min(sealedSeq, cursor);
             report(onBranch, data);
           } else if (event === "context" || event === "compaction") {
-            const { head_seq, open_seqs, open_revision, hidden, cleared_seq } = JSON.parse(text);
+            const { head_seq, open_seqs, open_revision, hidden, cleared_seq, turn } =
+              JSON.parse(text);
             if (cursor < 0) {
               cursor = sealedSeq = head_seq;
               for (const seq of open_seqs) revisions.set(seq, seq === head_seq ? open_revision : 0);
@@ -156,6 +160,9 @@ export async function* follow<F extends Format>(
             // A purged context has no state.
             if (hidden && hiding !== reported) report(onHidden, { hidden, cleared_seq });
             reported = hiding;
+            if (turn && event === "context") report(options.onTurn, turn);
+          } else if (event === "turn") {
+            report(options.onTurn, JSON.parse(text));
           } else if (event === "metadata") {
             report(onMetadata, JSON.parse(text));
           } else if (event === "erased") {

@@ -20,6 +20,7 @@ export type {
   PolicyPreviewResponse,
   ProfileEntry,
   SearchResult,
+  TurnView,
   VersionResponse,
 } from "./api.js";
 export type {
@@ -41,5 +42,6 @@ export type { SearchOptions, SearchResults } from "./search.js";
 export type { Settings } from "./settings.js";
 export { createClient, type ListOptions, Store, type StoreOptions } from "./store.js";
 export type { Tools } from "./tools.js";
+export type { TurnState } from "./turn-calls.js";
 export type { Turn, TurnOptions } from "./turn.js";
 export type { Format, Window } from "./window.js";

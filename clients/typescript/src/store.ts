@@ -13,6 +13,7 @@ import { profileCalls, type User } from "./profiles.js";
 import { ownId, type SearchOptions, type SearchResults, searchQuery, toResults } from "./search.js";
 import type { Settings } from "./settings.js";
 import { Shared } from "./shared.js";
+import type { TurnState } from "./turn-calls.js";
 
 export interface StoreOptions {
   /**
@@ -70,6 +71,8 @@ export interface ListOptions {
   metadata?: Record<string, string | number | boolean | null>;
   /** By default `active`. Deleted contexts are `tombstoned`. */
   status?: "active" | "tombstoned" | "any";
+  /** Only contexts whose newest turn has one of these states, such as `["failed", "abandoned"]`. */
+  turn?: TurnState | readonly TurnState[];
   /** Order by the last message, not by id. */
   newestFirst?: boolean;
   /** Maximum number of contexts in a page, up to 1,000; by default 100. */
@@ -161,13 +164,22 @@ export class Store {
    *     await store.listPage({ metadata: { user: "42" }, newestFirst: true, limit: 20 });
    */
   async listPage(options: ListOptions = {}): Promise<ContextsResponse> {
-    checkOptions(options, ["prefix", "metadata", "status", "newestFirst", "limit", "cursor"]);
+    checkOptions(options, [
+      "prefix",
+      "metadata",
+      "status",
+      "turn",
+      "newestFirst",
+      "limit",
+      "cursor",
+    ]);
     const { shared } = this;
     const { status, limit, cursor } = options;
     const query = {
       ...selection(shared, options),
       order: options.newestFirst ? "-last_message_at" : "id",
       status,
+      turn: options.turn && [options.turn].flat().join(),
       limit,
       cursor: cursor || undefined,
     };

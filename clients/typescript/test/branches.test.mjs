@@ -18,7 +18,7 @@ test("a turn is regenerated once for each id, and edited", async () => {
   await chat.turn({ id: "m2", role: "user", content: "In Rome?" }, { replaces: "m1" });
 
   assert.deepEqual((await chat.page()).siblings, { 4: [1, 4] });
-  assert.deepEqual((await chat.page({ branch: "all" })).seqs, [1, 2, 3, 4]);
+  assert.deepEqual((await chat.page({ branch: "all" })).seqs, [1, 2, 3, 4, 5]); // with the draft
   assert.deepEqual(await chat.search("oslo"), []);
   const results = await chat.search("oslo", { branch: "all" });
   assert.deepEqual([results.complete, results[0].highlights], [true, [[14, 18]]]);

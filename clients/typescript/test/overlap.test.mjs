@@ -4,9 +4,9 @@ import { until } from "./browser.mjs";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { isStepCount, streamText, tool } from "ai";
+import { DefaultChatTransport, isStepCount, readUIMessageStream, streamText, tool } from "ai";
 import { Store } from "contextstore-client";
-import { load, respond, stop } from "contextstore-client/ai-sdk";
+import { load, respond, resume, stop } from "contextstore-client/ai-sdk";
 import { z } from "zod";
 
 import { mockModel } from "./models.mjs";
@@ -44,58 +44,106 @@ function watched(before) {
   return store.context(newChat().id);
 }
 
-test("two quick questions get an answer each, which names its window", async () => {
-  /** @type {any[]} */
-  const saves = [];
-  const chat = watched((body) => saves.push(body));
+test("questions that wait get their responses at once, and then one answer", async () => {
+  const chat = newChat();
   let goOn = () => {};
   const slow = mockModel([SLOW], new Promise((done) => (goOn = done)));
   const quick = mockModel(["It is paid."]);
 
   const first = await post(chat, slow, { message: said("A") });
-  await (await post(chat, quick, { message: said("B") })).text();
+  const second = await post(chat, quick, { message: said("B") });
+  const third = await post(chat, quick, { message: said("C") });
   goOn();
-  await first.text();
 
-  assert.deepEqual(await texts(chat), ["A", SLOW, "B", "It is paid."]);
-  assert.match(JSON.stringify(quick.doStreamCalls[0].prompt.at(-1)), /"user".*"B"/);
-  const { id } = (await chat.page()).messages[1];
-  const own = saves.filter((body) => (body.message ?? body).id === id);
-  assert.deepEqual([...new Set(own.map((body) => body.window_version))], [1]);
+  assert.match(await first.text(), /you\./);
+  for (const each of [second, third]) assert.match(await each.text(), /^:.*paid\..*finish/s);
+  assert.deepEqual(await texts(chat), ["A", SLOW, "B", "C", "It is paid."]);
+  assert.deepEqual([quick.doStreamCalls.length, quick.doStreamCalls[0].prompt.length], [1, 4]);
 });
 
-test("two questions before the first word get one answer to both", async () => {
-  const model = mockModel(["Both are on their way."]);
-  /** @type {Promise<string> | undefined} */
-  let second;
-  const chat = watched(async ({ message }) => {
-    if (message?.role !== "assistant" || second) return;
-    second = post(chat, model, { message: said("B") }).then((response) => response.text());
-    await second;
-  });
-  await (await post(chat, model, { message: said("A") })).text();
-  assert.deepEqual(await texts(chat), ["A", "B", "Both are on their way."]);
+test("a request that has waited reports its error in the stream, and ends its turn", async () => {
+  const chat = newChat();
+  await post(chat, mockModel([SLOW], new Promise(() => {})), { message: said("A") });
+  const second = await respond(chat, { message: said("B") }, () => assert.fail("down"));
+  await stop(chat, { turn: "A" });
+
+  assert.match(await second.text(), /"type":"error"/);
+  assert.equal((await chat.info()).turn?.state, "failed");
 });
 
-test("regenerate ends only the answer that it replaces, and stop ends all", async () => {
+test("regenerate ends the answer that it replaces, and stop ends all", async () => {
   const chat = newChat();
   const models = [1, 2, 3].map(() => mockModel([SLOW], new Promise(() => {})));
   const bodies = [
     { message: said("A") },
+    { message: said("A"), trigger: "regenerate-message" },
     { message: said("B") },
-    { message: said("B"), trigger: "regenerate-message" },
   ];
-  for (const [index, body] of bodies.entries()) await post(chat, models[index], body);
-  const unfinished = async () => {
-    const { messages } = await chat.page({ branch: "all" });
-    return messages.filter(({ metadata }) => metadata.unfinished).map(({ seq }) => seq);
-  };
-  assert.deepEqual(await unfinished(), [2, 5]);
+  const responses = [];
+  for (const [index, body] of bodies.entries()) {
+    responses.push(await post(chat, models[index], body));
+    if (index < 2) await until(() => models[index].doStreamCalls.length);
+  }
+  assert.match(await responses[0].text(), /interrupted/);
 
   await stop(chat);
 
-  assert.deepEqual(await unfinished(), []);
-  await until(() => models.every((model) => model.doStreamCalls[0]?.abortSignal?.aborted));
+  for (const each of responses.slice(1))
+    assert.match(await each.text(), /^(?!.*error).*interrupted/s);
+  const aborted = models.map((model) => model.doStreamCalls[0]?.abortSignal?.aborted);
+  assert.deepEqual(aborted, [true, true, undefined]);
+});
+
+test("the button for a retry takes no later message off the page", async () => {
+  const chat = newChat();
+  const model = mockModel(["Two.", "Three."]);
+  await assert.rejects(respond(chat, { message: said("A") }, () => assert.fail("down")));
+  await (await post(chat, model, { message: said("B") })).text();
+
+  const retry = await post(chat, model, { message: said("A"), trigger: "regenerate-message" });
+
+  assert.match(await retry.text(), /has failed/);
+  assert.deepEqual((await load(chat)).map(joinText), ["A", "", "B", "Two."]);
+});
+
+test("an answer that waits for an approval is replayed, until a stop or a question ends it", async () => {
+  const tools = { refund: tool({ inputSchema, execute: async () => "Paid." }) };
+  for (const isStopped of [true, false]) {
+    const [chat, model] = [newChat(), mockModel([{ toolName: "refund" }, "Hello."])];
+    const send = async (/** @type {any} */ message) =>
+      (await post(chat, model, { message }, tools)).text();
+    for (const _ of [1, 2]) assert.match(await send(said("A")), /tool-approval-request/);
+    assert.equal((await chat.info()).turn?.state, "paused");
+    const message = /** @type {any} */ ((await load(chat)).at(-1));
+    message.parts.at(-1).approval.approved = true;
+
+    await (isStopped ? stop(chat) : send(said("B")));
+
+    assert.doesNotMatch(await send(message), /Paid/);
+    const [, answer, ...later] = /** @type {any[]} */ (await load(chat));
+    assert.deepEqual(
+      [answer.metadata.ending, answer.parts.at(-1).state],
+      ["stopped", "output-error"],
+    );
+    assert.deepEqual(later.map(joinText), isStopped ? [] : ["B", "Hello."]);
+    assert.equal((await chat.info()).usage[model.modelId]?.output_tokens, isStopped ? 1 : 2);
+  }
+});
+
+test("a page resumes the answer of a Turn from its empty draft on", async () => {
+  const chat = newChat();
+  const turn = await chat.turn(said("A"));
+  const loaded = await load(chat);
+  const transport = new DefaultChatTransport({ fetch: () => resume(chat) });
+  const stream = /** @type {any} */ (await transport.reconnectToStream({ chatId: chat.id }));
+  turn.write("It is");
+  let shown;
+  for await (shown of readUIMessageStream({ stream, terminateOnError: true })) {
+    if (joinText(shown) === "It is" && !turn.ending)
+      await turn.append({ role: "assistant", content: "It is here." });
+  }
+  assert.deepEqual([shown?.id, joinText(shown)], [loaded[1]?.id ?? "seq-2", "It is here."]);
+  assert.doesNotMatch(JSON.stringify(loaded), /lease/);
 });
 
 test("an approval takes effect although an earlier answer grows", async () => {

@@ -336,7 +336,8 @@ test("a repeated edit is stored once, and an old tab can regenerate its question
   for (const text of [...(await Promise.all([edit(), edit()])), await edit()]) {
     assert.match(text, /Two\./);
   }
-  assert.equal((await post(chat, model, { message: first })).status, 409);
+  assert.match(await ask({ message: first }), /One\./); // A late repeat undoes no edit.
+  assert.equal((await chat.info()).head_seq, 4);
   assert.match(await ask({ message: first, trigger: "regenerate-message" }), /Three\./);
   assert.deepEqual((await chat.page()).siblings, { 1: [1, 3], 5: [2, 5] });
 });

@@ -4,8 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { Conflict, Store, TurnTaken } from "contextstore-client";
-import { answerIn } from "../dist/esm/turn.js";
-import { newChat } from "./support.mjs";
+import { newChat, store, take } from "./support.mjs";
 
 const QUESTION = { id: "m1", role: "user", content: "Is it warm in Oslo?" };
 const CALL = {
@@ -24,7 +23,7 @@ test("many tries at once ask the model once", async () => {
     const chat = new Store().context(id);
     const turn = await chat.turn(QUESTION);
     while (turn.answer === undefined) {
-      const { messages } = await chat.window("openai");
+      const { messages } = await turn.window("openai");
       asked.push(messages.length);
       await turn.append(messages.length > 1 ? ANSWER : [CALL, RESULT]);
     }
@@ -38,15 +37,19 @@ test("many tries at once ask the model once", async () => {
   assert.equal((await new Store().context(id).info()).last_seq, 4);
 });
 
-test("answers belong to their question, also when others come in between", async () => {
+test("a question waits for the running turn, whose model does not see it", async () => {
   const chat = newChat();
   const first = await chat.turn(QUESTION);
-  const second = await chat.turn({ ...QUESTION, id: "m2" });
+  const waiting = chat.turn({ ...QUESTION, id: "m2" }, { format: "openai" });
+  await take(chat.follow(), 3);
+  assert.equal((await first.window("openai")).messages.length, 1);
   await first.append(ANSWER);
-  assert.equal(second.answer, undefined);
+  const second = await waiting;
+  assert.equal((await second.window("openai")).messages.length, 3);
   await second.append({ ...ANSWER, content: "Yes." });
-  const again = await chat.turn(QUESTION);
-  assert.deepEqual([again.answer, again.messages.length], ["No.", 1]);
+
+  const [again, byId] = [await chat.turn(QUESTION), await chat.turn("m2")];
+  assert.deepEqual([again.answer, again.messages.length, byId.answer], ["No.", 1, "Yes."]);
 });
 
 test("a turn whose worker failed goes on at once", async () => {
@@ -90,32 +93,37 @@ test("a question needs an id, and keeps its words", async () => {
   await assert.rejects(chat.turn({ ...QUESTION, content: "Something else" }), Conflict);
 });
 
-test("an answer is what follows the last tool", () => {
-  const text = { type: "text", text: "Yes." };
-  const call = { type: "tool_call" };
-  const said = (/** @type {any[]} */ ...parts) => ({ role: "assistant", parts });
-  const result = { role: "tool", parts: [{ type: "tool_result" }] };
-  assert.equal(answerIn([]), undefined);
-  assert.equal(answerIn([said(text, { type: "server_tool_use" })]), undefined);
-  assert.equal(answerIn([said(text, call)]), undefined);
-  assert.equal(answerIn([said(text, call), result]), undefined);
-  assert.equal(answerIn([said(text, call), result, said(text, text)]), "Yes.Yes.");
-  assert.equal(answerIn([said({ type: "tool-search" }, text)]), "Yes.");
-  assert.equal(answerIn([said({ type: "refusal" })]), "");
-  assert.equal(answerIn([{ role: "system", parts: [text] }]), undefined);
-});
-
 test("a turn ends if its answer or its question was erased", async () => {
   const chat = newChat();
-  const first = await chat.turn(QUESTION);
-  await first.leave(); // The next try need not wait for this claim.
-  await first.append(ANSWER);
+  await (await chat.turn(QUESTION)).append(ANSWER);
   await chat.eraseMessage(2);
   const again = await chat.turn(QUESTION);
-  await assert.rejects(again.step("openai", ANSWER), /regenerate/);
+  assert.deepEqual([again.ending, again.answer], ["stopped", ""]);
 
   await chat.eraseMessage(1);
   await assert.rejects(chat.turn(QUESTION, { regenerate: "again" }), /question was erased/);
+});
+
+test("the chat, its stream and the list of chats have the state of the newest turn", async () => {
+  const chat = newChat();
+  const turn = await chat.turn(QUESTION);
+  const [end, states] = [new AbortController(), /** @type {string[]} */ ([])];
+  const onTurn = (/** @type {{ state: string }} */ { state }) => {
+    if (states.push(state) === 1) turn.fail(new Error("down")).catch(() => {});
+    else end.abort();
+  };
+  await take(chat.follow({ signal: end.signal, onTurn }));
+
+  assert.deepEqual([states, (await chat.info()).turn?.id], [["running", "failed"], "m1"]);
+  const listed = (/** @type {any} */ turn) => take(store.list({ prefix: chat.id, turn }));
+  assert.equal((await listed(["failed", "abandoned"])).length, 1);
+  assert.deepEqual(await listed("running"), []);
+});
+
+test("a node without turns gets a clear error", async () => {
+  const problem = { error: "route_not_found", message: "No such route." };
+  const old = new Store({ fetch: async () => Response.json(problem, { status: 404 }) });
+  await assert.rejects(old.context("a").turn(QUESTION), /Upgrade the nodes/);
 });
 
 test("a slow model does not undo an edit, and a stop aborts a silent one", async () => {
@@ -125,10 +133,10 @@ test("a slow model does not undo an edit, and a stop aborts a silent one", async
   const edited = await chat.turn({ id: "q2", role: "user", content: "Rome?" }, { replaces: "q1" });
   slow.write("Cold", { window });
   await slow.finish().catch((error) => slow.fail(error));
-  assert.deepEqual([slow.ending, (await chat.page()).seqs], ["stopped", [2]]);
+  assert.deepEqual([slow.ending, (await chat.page()).seqs], ["stopped", [3, 4]]);
 
   const aborted = new Promise((done) => edited.signal.addEventListener("abort", done));
-  await Promise.all([chat.stop(), aborted]);
+  await Promise.all([chat.stop({ turn: "q2" }), aborted]);
   await edited.fail(edited.signal.reason);
   assert.equal((await chat.page()).messages[1].metadata.ending, "stopped");
 });

@@ -46,7 +46,7 @@ export function MessageView(props: Props) {
   const isWritten = Boolean(message.metadata?.unfinished);
   // An answer takes no decision before its last form is stored.
   const mayDecide = isLast && !isWritten && !isSending && !hidden;
-  const isEmpty = message.parts.every(({ type }) => type === "step-start");
+  const isEmpty = message.parts.every(({ type, text }) => type === "step-start" || text === "");
   const hasFile = role === "user" && !hidden && message.parts.some(({ type }) => type === "file");
   const text = shown.parts.flatMap((part) => (part.type === "text" ? part.text : [])).join("\n\n");
   const question = role === "user" ? isLast && message : before?.role === "user" && before;

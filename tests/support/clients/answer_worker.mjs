@@ -99,7 +99,9 @@ const withTurn = {
   async follow(chat, job) {
     for await (const message of chat.follow()) {
       if (message.role === "assistant") tell(job, { text: textOf(message) });
-      if (message.metadata.ending) return tell(job, { ending: message.metadata.ending });
+      // A stopped answer keeps its `lease` until the writer has handed in its last words.
+      const { ending, lease } = message.metadata;
+      if (ending && !lease) return tell(job, { ending });
     }
   },
   stop: (chat) => chat.stop(),

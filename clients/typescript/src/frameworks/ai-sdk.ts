@@ -23,29 +23,25 @@ import {
   type UIMessageStreamOptions,
   type UIMessageStreamWriter,
 } from "ai";
-import type { Message } from "../api.js";
 import type { Context } from "../context.js";
-import { unfinished } from "../draft.js";
-import { Conflict, ContextStoreError, TooLarge } from "../errors.js";
-import { newKey } from "../exchange.js";
-import { Lease } from "../lease.js";
+import { Conflict, ContextStoreError, Deleted, NotFound, TooLarge } from "../errors.js";
 import { checkOptions } from "../options.js";
+import { type Step as TurnStep, TurnCalls } from "../turn-calls.js";
 import { BadRequest, continued, parseQuestion } from "./browser.js";
 import { withCall } from "./calls.js";
 import {
-  endAnswers,
   ENDING,
   lastCalls,
   markOf,
+  OF_TURN,
   storable,
   STORED,
   UNFINISHED,
-  unlessEnded,
   without,
-  WRITER,
 } from "./forms.js";
 import { findChat } from "./history.js";
-import { HIDDEN, isSaid, storeQuestion } from "./questions.js";
+import { LateResults } from "./late-results.js";
+import { placeQuestion } from "./questions.js";
 import { replayed } from "./resume.js";
 import { definitionsOf, type Step, type StepInput } from "./steps.js";
 import { AnswerWriter, type Begun } from "./writer.js";
@@ -56,10 +52,11 @@ export { openChat } from "./owners.js";
 export { resume } from "./resume.js";
 export { type WindowHooks, withWindow } from "./steps.js";
 
-/**
- * Maximum attempts to continue an answer while saves of another answer keep changing the version.
- */
+/** Maximum attempts to continue an answer while other writes keep changing the version. */
 const ATTEMPTS_MAX = 10;
+/** The time between two comments in a response that waits, so that no proxy takes it for dead. */
+const KEEP_ALIVE_MS = 10_000;
+const WINDOW = { format: "ai-sdk" } as const;
 
 /** The request body of `useChat`: a single `message`, or `messages`, of which the last is used. */
 export interface ChatRequest {
@@ -90,12 +87,21 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
    * for edits and branches. A tab that lacks the newest messages then starts a new branch.
    */
   branches?: boolean;
+  /** With `stop`, a new question stops the answer that is being written instead of waiting. */
+  ifBusy?: "wait" | "stop";
 };
 
 /** Adds data parts and other chunks to the answer, as in the SDK's `createUIMessageStream`. */
 export type Writer = UIMessageStreamWriter<any>;
 
-const OWN_OPTIONS = ["tools", "branches", "waitUntil", "generateMessageId", "onError"] as const;
+const OWN_OPTIONS = [
+  "tools",
+  "branches",
+  "ifBusy",
+  "waitUntil",
+  "generateMessageId",
+  "onError",
+] as const;
 /** The options that are passed on to the SDK's `toUIMessageStream`. */
 const STREAM_OPTIONS = [
   "messageMetadata",
@@ -125,8 +131,9 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
 
 /**
  * Store the question from `useChat`, call the model, and stream the answer while storing it with
- * its usage. The answer continues even if the page is closed or another question arrives. A
- * repeated request gets the same answer. An edit or `regenerate` starts a branch.
+ * its usage. The answer continues even if the page is closed. A question that arrives during it
+ * waits, and one call of the model answers all that have waited. A repeated request gets the same
+ * answer. An edit or `regenerate` starts a branch.
  *
  * The response is 400 for a message that is neither a user's nor a stored answer, 409 for a
  * question that is hidden or whose id has other words already, and 413 for one that is too large.
@@ -142,16 +149,18 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
 export async function respond<TOOLS extends ToolSet = {}>(
   chat: Context,
   request: ChatRequest,
-  ask: (input: ModelInput<TOOLS>, writer: Writer) => Asked | void | Promise<Asked | void>,
+  ask: Ask<TOOLS>,
   options: AnswerOptions<TOOLS> = {},
 ): Promise<Response> {
   checkOptions(options, [...OWN_OPTIONS, ...STREAM_OPTIONS]);
-  const { chunks, writer: parts, close } = openStream(options.onError);
-  const tools = typeof options.tools === "function" ? options.tools(parts) : options.tools;
-  chat = withCall(chat, { tools: await definitionsOf(tools) });
-  let begun: Begun | Response;
+  const own = openStream(options.onError);
+  const tools = typeof options.tools === "function" ? options.tools(own.writer) : options.tools;
+  const turn = new TurnCalls(withCall(chat, { tools: await definitionsOf(tools) }));
+  const answer = async (begun: Begun | Chunks): Promise<Answering> =>
+    "answer" in begun ? callModel(turn, begun, ask, own, { ...options, tools }) : { stream: begun };
+  let begun: Begun | Chunks | Waiting;
   try {
-    begun = await begin(chat, request, tools, options);
+    begun = await begin(turn, request, tools, options);
   } catch (error) {
     if (error instanceof BadRequest) return new Response(error.message, { status: 400 });
     if (error instanceof Conflict) return new Response(error.message, { status: 409 });
@@ -163,13 +172,49 @@ export async function respond<TOOLS extends ToolSet = {}>(
     }
     throw error;
   }
-  if (begun instanceof Response) return begun;
-  const { answer, window } = begun;
-  const writer = new AnswerWriter(chat, begun, tools);
+  if (typeof begun !== "function") {
+    const { stream, stored } = await answer(begun);
+    if (stored) options.waitUntil?.(stored);
+    return createUIMessageStreamResponse({ stream });
+  }
+  // The question is stored, so the response begins now. The wait may outlast any proxy's timeout.
+  const answering = begun().then(answer);
+  const page = openStream(options.onError);
+  page.close(answering.then(({ stream }) => page.writer.merge(stream)));
+  options.waitUntil?.(answering.then(({ stored }) => stored).catch(() => {}));
+  return createUIMessageStreamResponse({ stream: page.chunks, keepAliveMs: KEEP_ALIVE_MS });
+}
+
+type Ask<TOOLS extends ToolSet> = (
+  input: ModelInput<TOOLS>,
+  writer: Writer,
+) => Asked | void | Promise<Asked | void>;
+
+type Chunks = ReadableStream<UIMessageChunk>;
+
+/** Waits for other workers, and returns the answer to write or the replay of theirs. */
+type Waiting = () => Promise<Begun | Chunks>;
+
+/** The chunks for the page. `stored` resolves when this request has nothing more to write. */
+interface Answering {
+  stream: Chunks;
+  stored?: Promise<void>;
+}
+
+/** Call the model through `ask`, and store its answer in the background. */
+async function callModel<TOOLS extends ToolSet>(
+  turn: TurnCalls,
+  begun: Begun,
+  ask: Ask<TOOLS>,
+  { chunks, writer: parts, close }: ReturnType<typeof openStream>,
+  options: AnswerOptions<TOOLS> & { tools?: TOOLS },
+): Promise<Answering> {
+  const [{ answer, window }, { tools }, late] = [begun, options, new LateResults()];
+  const writer = new AnswerWriter(turn, begun, tools, late);
   try {
     const input: ModelInput<TOOLS> = {
       messages: await convertToModelMessages(window.messages, { tools }),
-      ...(tools && { tools }),
+      ...(tools && { tools: late.watch(tools) }),
       allowSystemInMessages: true,
       abortSignal: writer.signal,
       prepareStep: (step) => writer.stepInput(step),
@@ -183,20 +228,19 @@ export async function respond<TOOLS extends ToolSet = {}>(
         started()
       );
       const asking = Promise.resolve(ask(input, { ...parts, merge })).then((asked) => {
-        if (asked || !hasMerged) merge(toChunks(asked, writer, answer, { ...options, tools }));
+        if (asked || !hasMerged) merge(toChunks(asked, writer, answer, options));
       });
       asking.catch(failed);
       close(asking);
     });
   } catch (error) {
-    await writer.finish("failed").catch(unlessEnded); // So the next try need not wait for this one.
+    await writer.finish("failed"); // So the next try need not wait for this one.
     throw error;
   }
   // The answer goes on if the page is closed. Its stream ends when all of it is stored.
   const page = openStream();
-  const stored = writer.write(chunks, page.writer.write).finally(page.close);
-  options.waitUntil?.(stored);
-  return createUIMessageStreamResponse({ stream: page.chunks });
+  const written = writer.write(chunks, page.writer.write).finally(page.close);
+  return { stream: page.chunks, stored: written.then(() => writer.storeLateResults()) };
 }
 
 /** The result of `streamText` or of an agent's `stream`, or a stream of UI messages. */
@@ -237,79 +281,74 @@ function toChunks(
   });
 }
 
-/** Store the browser's message. Returns the answer to write, or a replay if one already exists. */
+/** Store the browser's message. Returns the answer to write, or the replay of another worker's. */
 async function begin(
-  chat: Context,
+  turn: TurnCalls,
   { messages, message = messages?.at(-1), trigger, messageId }: ChatRequest,
   tools: ToolSet | undefined,
-  { branches, generateMessageId = generateId }: AnswerOptions,
-): Promise<Begun | Response> {
+  { branches, ifBusy, generateMessageId = generateId }: AnswerOptions,
+): Promise<Begun | Chunks | Waiting> {
+  const chat = turn.context;
   if (!message) throw new TypeError("The request has no message. Give respond what useChat sent.");
   if (!message.id || typeof message.id !== "string" || !Array.isArray(message.parts)) {
     throw new BadRequest("A message needs an id and parts.");
   }
-  if (message.role === "assistant") return beginAgain(chat, message, tools);
+  if (message.role === "assistant") return beginAgain(turn, message, tools);
   const question = without(
     parseQuestion(message),
     UNFINISHED,
     ENDING,
-    ...WRITER,
+    ...OF_TURN,
     STORED,
-    "turn",
     "marker",
   );
   const isAgain = trigger === "regenerate-message";
-  const seq = await storeQuestion(chat, question, {
+  const placed = await placeQuestion(chat, question, {
     isAgain,
     isEdit: !isAgain && messageId === question.id,
     path: branches ? messages?.slice(0, -1).map((each) => each?.id) : undefined,
   });
 
-  const page = await chat.page({ afterSeq: seq - 1, media: "reference" });
-  const [stored, ...following] = page.messages;
-  if (stored?.seq !== seq || stored.erased) {
-    throw new Conflict("This question was replaced or erased. Load the messages again.");
-  }
-  const asked = following.findIndex(({ role }) => role === "user");
-  const last = following
-    .slice(0, asked < 0 ? undefined : asked)
-    .filter(({ role }) => role === "assistant")
-    .at(-1);
-  if (!isAgain && (asked >= 0 || (last && !isUseless(last)))) return replayed(chat, last);
-  if (stored.hidden) throw new Conflict(HIDDEN);
-  const { last_seq: ifSeq } = page;
-  const old = following.find(isSaid);
   const answer: UIMessage = { id: generateMessageId(), role: "assistant", parts: [] };
-  try {
-    let parent = page.head_seq;
-    if (old) {
-      await endAnswers(chat, old.seq, ifSeq);
-      parent = (await chat.switchBranch({ before: old.seq, ifSeq })).head_seq;
-    }
-    const window = await chat.window("ai-sdk");
-    // Store the empty answer before calling the model, so that a duplicate request fails here.
-    const lease = new Lease(chat, newKey());
-    const appended = await chat.append(unfinished(storable(answer), lease), {
-      window,
-      parent,
-      ifSeq,
+  const body = { answer: storable(answer), follow: true };
+  const query = { create: true, ...WINDOW };
+  const first = await turn.begin({ ...placed, ...body, if_busy: ifBusy }, query, WINDOW);
+  const outcome = async (step: TurnStep) =>
+    step.token ? { answer, window: await windowOf(turn, step) } : replayOf(chat, step);
+  if (first.state !== "waiting" && (first.state !== "running" || first.seq)) return outcome(first);
+  const again = { question: "message" in placed ? placed.message.id : placed.question, ...body };
+  return () =>
+    turn.wait(first, again, WINDOW).then(outcome, (error) => {
+      if (!(error instanceof Conflict)) throw error;
+      return replayed(chat, undefined); // The chat was cleared or deleted during the wait.
     });
-    return { answer, appended, lease, window };
+}
+
+/** Return the window of a turn that this request has begun. If that fails, so does the turn. */
+async function windowOf(turn: TurnCalls, step: TurnStep): Promise<Begun["window"]> {
+  try {
+    return step.window ?? (await turn.context.window("ai-sdk"));
   } catch (error) {
-    unlessEnded(error);
-    const [other] = (await chat.page({ afterSeq: ifSeq, limit: 1, media: "reference" })).messages;
-    if (!other) throw error;
-    return replayed(chat, other);
+    await turn.write({ ending: "failed" }).catch(() => turn.leave());
+    throw error;
   }
+}
+
+/** Stream the answer that another worker is writing, or has written. */
+async function replayOf(chat: Context, { seq, messages }: TurnStep): Promise<Chunks> {
+  const range = { limit: 1, branch: "all", media: "reference" } as const;
+  const found = seq ? (await chat.page({ ...range, afterSeq: seq - 1 })).messages : messages;
+  return replayed(chat, found.at(-1));
 }
 
 /** Continue the newest answer with the approvals and tool results that the browser has added. */
 async function beginAgain(
-  chat: Context,
+  turn: TurnCalls,
   sent: UIMessage,
   tools: ToolSet | undefined,
   attempt = 1,
-): Promise<Begun | Response> {
+): Promise<Begun | Chunks> {
+  const chat = turn.context;
   const before = await findChat(chat);
   const options = { limit: 1, media: "reference" } as const;
   const page = await chat.page({ ...options, format: "ai-sdk" });
@@ -326,12 +365,17 @@ async function beginAgain(
   };
   const next = isWritten ? undefined : continued(stored, sent, runsHere);
   if (next || (!isWritten && needsNextStep(stored, sent))) {
-    const answer = without(next ?? stored, ENDING, ...WRITER);
-    const usage = (await chat.page(options)).messages[0]?.usage;
-    try {
-      const lease = new Lease(chat, newKey());
-      const first = unfinished(answer, lease);
-      const window = await chat.step("ai-sdk", first, { ifVersion: before.version });
+    const answer = without(next ?? stored, ENDING, ...OF_TURN);
+    const { usage, token_count: tokens } = (await chat.page(options)).messages[0] ?? {};
+    const body = { question: answer.id, answer, if_version: before.version, follow: true };
+    const step = await turn.begin(body, WINDOW, WINDOW).catch((error) => {
+      if (error.code !== "version_conflict") throw error;
+      if (attempt === ATTEMPTS_MAX) throw new Conflict("The chat is busy. Try again.");
+    });
+    // If another request has continued this answer, the next attempt sees that.
+    if (!step) return beginAgain(turn, sent, tools, attempt + 1);
+    if (step.token) {
+      const window = await windowOf(turn, step);
       // The window shows denied calls as finished. Undo that, because the browser is only told if
       // the SDK finishes them itself.
       const decided = answer.parts
@@ -341,16 +385,7 @@ async function beginAgain(
         if (decided.some(({ toolCallId }) => toolCallId === part.toolCallId))
           part.state = "approval-responded";
       }
-      const hadEnding = Boolean(markOf(sent, ENDING));
-      return { answer, appended: window.appended, lease, window, usage, hadEnding };
-    } catch (error) {
-      unlessEnded(error);
-      // An earlier answer may have grown. If another request has continued this one, the next
-      // attempt sees that.
-      if (error instanceof Conflict && (await chat.info()).version !== before.version) {
-        if (attempt === ATTEMPTS_MAX) throw new Conflict("The chat is busy. Try again.");
-        return beginAgain(chat, sent, tools, attempt + 1);
-      }
+      return { answer, tokens, window, usage, hadEnding: Boolean(markOf(sent, ENDING)) };
     }
   }
   const [newest] = (await chat.page({ ...options, afterSeq: before.head_seq - 1 })).messages;
@@ -364,19 +399,16 @@ function isAboutMessage(error: unknown): error is ContextStoreError {
 }
 
 /**
- * Stop the answers that are being written, as for a stop button. Their text so far is kept, and
- * every open tab sees them end.
+ * Stop the answer that is being written and the questions that wait, as for a stop button. The text
+ * so far is kept, and every open tab sees the answer end.
+ *
+ * @param options - `turn` is the id of a question, to stop only the turn that answers it.
  */
-export async function stop(chat: Context): Promise<Response> {
-  await endAnswers(chat);
+export async function stop(chat: Context, options: { turn?: string } = {}): Promise<Response> {
+  await chat.stop(options).catch((error) => {
+    if (!(error instanceof NotFound || error instanceof Deleted)) throw error;
+  });
   return new Response(null, { status: 204 });
-}
-
-/** Whether an answer ended empty, failed or was abandoned, so that a retry needs a new answer. */
-function isUseless({ metadata, parts }: Message): boolean {
-  const isEmpty = parts.every(({ type, text }) => type === "step-start" || text === "");
-  const ending = metadata[ENDING];
-  return !metadata[UNFINISHED] && (isEmpty || ending === "failed" || ending === "abandoned");
 }
 
 /**

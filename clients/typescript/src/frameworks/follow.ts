@@ -2,6 +2,7 @@
 
 import type { Context, Page } from "../context.js";
 import { checkOptions } from "../options.js";
+import { LEASE } from "./forms.js";
 import { findChat, type LoadOptions, TIMEOUT_MS } from "./history.js";
 
 /** A page of messages, as the `follow` route returns it to the browser. */
@@ -67,6 +68,9 @@ async function readPage(
   const [info, read] = await Promise.all([findChat(chat), chat.page({ ...options, format })]);
   const isDeleted = info?.status === "tombstoned";
   const page = isDeleted ? await chat.page({ beforeSeq: 1 }) : read;
+  // A writer's token is of no use without an API key, but it has no business in a page either.
+  const ofMessages = page.messages.map(({ metadata }) => metadata);
+  for (const each of [...ofMessages, ...Object.values(page.metadata)]) delete each?.[LEASE];
   const messages = page.messages.map((message: any, index) => {
     const seq = page.seqs[index]!;
     return { seq, inserted_at: page.times[seq], hidden: page.hidden.includes(seq), ...message };

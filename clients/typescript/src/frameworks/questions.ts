@@ -1,5 +1,5 @@
 /**
- * Stores a question from the browser: a new question, an edit, or a repeat.
+ * Tells what a question from the browser is: a new question, an edit, or a repeat.
  *
  * `useChat` sends an edit under the id of the old question, but an id names one stored message. So
  * each later version is stored as `ID~edit~SEQ`, and a page may know it by the id of any version.
@@ -9,11 +9,11 @@ import type { UIMessage } from "ai";
 import type { Message, Part } from "../api.js";
 import type { Context } from "../context.js";
 import { Conflict, NotFound } from "../errors.js";
-import { toHex } from "../exchange.js";
+import { newKey, toHex } from "../exchange.js";
 import { BadRequest } from "./browser.js";
-import { endAnswers } from "./forms.js";
+import { ENDING } from "./forms.js";
 
-export const HIDDEN = "This question is hidden from the model. Show it first.";
+const HIDDEN = "This question is hidden from the model. Show it first.";
 const EDIT = "~edit~";
 /** How many of the browser's last messages may be missing from the store after failed requests. */
 const UNKNOWN_MAX = 20;
@@ -33,31 +33,37 @@ interface Position {
   replaces?: number;
 }
 
-/** Store a question unless it is there. Returns its seq. Throws `BadRequest` and `Conflict`. */
-export async function storeQuestion(
+/** The fields of a request to begin a turn that give a new `message`, or name a stored one. */
+export type Question =
+  ({ message: UIMessage } & Position) | { question: number; regenerate?: string };
+
+/** Return how to begin a question's turn. Throws `BadRequest` and `Conflict`. */
+export async function placeQuestion(
   chat: Context,
   question: UIMessage,
   { isEdit, isAgain, path }: Asking,
-): Promise<number> {
-  const append = async (message: UIMessage, position?: Position) => {
-    if (position) await endAnswers(chat, position.replaces);
-    return (await chat.append(message, { format: "ai-sdk", ...position })).seq;
+): Promise<Question> {
+  const stored = async ({ seq, hidden }: Message) => {
+    if (isAgain && hidden) throw new Conflict(HIDDEN);
+    // The requests of `regenerate` all look alike, so a repeat cannot be recognized.
+    const isNew = isAgain && !(await hasBrokenAnswer(chat, seq));
+    return { question: seq, regenerate: isNew ? newKey() : undefined };
   };
   const found = isEdit || isAgain || path ? await findVersions(chat, question.id) : undefined;
-  if (!found) return append(question, path && (await positionAfter(chat, path)));
+  if (!found) return { message: question, ...(path && (await positionAfter(chat, path))) };
   const { named, active, head_seq, last_seq } = found;
   if (named.role !== "user") throw new BadRequest("Only a user's message can be edited.");
 
   if (isEdit) {
     const isRepeated = active && active.seq !== named.seq && head_seq <= active.seq + 1;
-    if (isRepeated && (await isSame(active, question))) return active.seq;
+    if (isRepeated && (await isSame(active, question))) return stored(active);
   } else {
-    if (active && (await isSame(active, question))) return active.seq;
+    if (active && (await isSame(active, question))) return stored(active);
     if (await isSame(named, question)) {
       if (isAgain && named.hidden) throw new Conflict(HIDDEN);
-      await endAnswers(chat);
+      await chat.stop();
       await chat.switchBranch({ through: named.seq });
-      return named.seq;
+      return stored(named);
     }
     // The page still has the erased words. Only an edit may store them again.
     if (named.erased || active?.erased) {
@@ -65,7 +71,17 @@ export async function storeQuestion(
     }
   }
   const id = `${firstId(question.id)}${EDIT}${last_seq + 1}`;
-  return append({ ...question, id }, { replaces: named.seq });
+  return { message: { ...question, id }, replaces: named.seq };
+}
+
+/**
+ * Whether a question's answer has failed. `regenerate` is then the page's button for a retry, which
+ * must not take later messages off the page.
+ */
+async function hasBrokenAnswer(chat: Context, seq: number): Promise<boolean> {
+  const { messages } = await chat.page({ afterSeq: seq, media: "reference" });
+  const ending = messages.find(({ metadata }) => metadata[ENDING])?.metadata[ENDING];
+  return ending === "failed" || ending === "abandoned";
 }
 
 /** The message with this id, and the version of it that the active branch has, if any. */
@@ -110,7 +126,7 @@ async function positionAfter(chat: Context, path: string[]): Promise<Position | 
 }
 
 /** Whether a message is a question or an answer. */
-export function isSaid({ role }: Message): boolean {
+function isSaid({ role }: Message): boolean {
   return role === "user" || role === "assistant";
 }
 

@@ -4,12 +4,14 @@ import { createUIMessageStreamResponse, type UIMessage, type UIMessageChunk } fr
 import type { Message } from "../api.js";
 import type { Context } from "../context.js";
 import type { Ending } from "../endings.js";
-import { ENDING, forPage, marked, markOf, STORED, UNFINISHED, without } from "./forms.js";
+import { ENDING, forPage, LEASE, marked, markOf, STORED, UNFINISHED, without } from "./forms.js";
 import { isActive, type Stored, storedField, TIMEOUT_MS } from "./history.js";
 import { chunksBetween, isBehind, lastChunk } from "./replay.js";
 
 /** Number of the newest messages among which `resume` looks for an answer. */
 const RESUMED_MAX = 10;
+/** How long a stopped answer is followed for the words that only its writer has so far. */
+const HAND_IN_MS = 2_000;
 
 /**
  * Respond to `useChat` with `resume: true`, or to its `resumeStream`.
@@ -26,7 +28,8 @@ export async function resume(chat: Context): Promise<Response> {
     markOf(each, UNFINISHED) || markOf(each, ENDING) || each.parts[0]?.type === "step-start";
   if (!answer || !wasStreamed(answer)) return new Response(null, { status: 204 });
   // The replay replaces the loaded message, so it needs all of that message's metadata.
-  return replayed(chat, answer, undefined, storedField(page, answer.seq));
+  const stream = replayed(chat, answer, undefined, storedField(page, answer.seq));
+  return createUIMessageStreamResponse({ stream });
 }
 
 /**
@@ -38,11 +41,11 @@ export function replayed(
   answer: Message | undefined,
   shown?: UIMessage,
   field?: Stored,
-): Response {
+): ReadableStream<UIMessageChunk> {
   const end = new AbortController();
   const forms = answer?.role === "assistant" ? formsOf(chat, answer, end, field) : [];
   const chunks = replay(forms, shown);
-  const stream = new ReadableStream<UIMessageChunk>({
+  return new ReadableStream<UIMessageChunk>({
     async pull(controller) {
       const { done, value } = await chunks.next();
       if (done) controller.close();
@@ -53,7 +56,6 @@ export function replayed(
       return chunks.return().then(() => {});
     },
   });
-  return createUIMessageStreamResponse({ stream });
 }
 
 async function* replay(
@@ -94,16 +96,27 @@ async function* formsOf(
     if (isOver) end.abort();
   };
   const options = { afterSeq: parent, signal: end.signal, onEvent };
+  let timer: ReturnType<typeof setTimeout> | undefined;
   for await (const message of metadata[UNFINISHED] ? chat.follow(options) : []) {
     if (message.seq !== seq) {
       if ((message.parent ?? message.seq - 1) === parent) break; // It stands in the answer's place.
       continue;
     }
     if (message.erased) return;
-    yield savedAt(message.inserted_at, message as unknown as UIMessage);
-    if (!markOf(message, UNFINISHED)) return;
+    if (markOf(message, UNFINISHED)) yield savedAt(message.inserted_at, asStreaming(message));
+    else if (markOf(message, LEASE)) timer ??= setTimeout(() => end.abort(), HAND_IN_MS);
+    else break;
   }
+  clearTimeout(timer);
   const range = { afterSeq: seq - 1, limit: 1, branch: "all", format: "ai-sdk" } as const;
   const { messages, times } = await chat.page(range);
   yield* (messages as UIMessage[]).map((form) => savedAt(times[seq]!, form));
+}
+
+/** Return a draft as a UI message. That of a `Turn` has no id, and its text has no state. */
+function asStreaming({ seq, id = `seq-${seq}`, role, parts, metadata }: Message): UIMessage {
+  const streaming = parts.map((part) =>
+    part.type === "text" ? { state: "streaming", ...part } : part,
+  );
+  return { id, role, parts: streaming, metadata } as UIMessage;
 }

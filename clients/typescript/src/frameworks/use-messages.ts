@@ -90,11 +90,14 @@ export function useMessages(url: string, options: MessagesOptions = {}) {
       onMetadata: ({ seq, metadata }) => update((old) => withChange(old, seq, { metadata })),
       onHidden: (hiding) => update((old) => withHiding(old, hiding)),
     });
+    const drafts = new Set(page.messages.map(({ seq, metadata }) => metadata?.unfinished && seq));
     for await (const message of messages as AsyncIterable<Message>) {
       const isForeign = format !== "parts" && (message.source?.format ?? format) !== format;
       // A message that names its parent may be a new version, and only a page has the siblings.
       const needsPage = message.seq > page.head_seq && ("parent" in message || isForeign);
-      if (outdated.signal.aborted || closed.aborted || needsPage) return;
+      // A turn's draft has no format until the model's output takes its place.
+      const isFilled = isForeign && drafts.has(message.seq) && !message.metadata.unfinished;
+      if (outdated.signal.aborted || closed.aborted || needsPage || isFilled) return;
       if (!isForeign || message.parts.every(({ type }) => type === "text")) {
         update((old) => withMessage(old, message));
       }

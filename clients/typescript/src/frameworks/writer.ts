@@ -10,25 +10,16 @@ import {
   type UIMessage,
   type UIMessageChunk,
 } from "ai";
-import type { AppendResponse, MessageUsage } from "../api.js";
-import type { Context } from "../context.js";
-import { Draft } from "../draft.js";
-import { type Ending, endingFor } from "../endings.js";
+import type { MessageUsage } from "../api.js";
+import type { Ending } from "../endings.js";
 import { Conflict, Unavailable } from "../errors.js";
-import { isGone, type Lease } from "../lease.js";
 import { warnOnce } from "../settings.js";
+import type { TurnCalls, WindowRead } from "../turn-calls.js";
 import type { Window } from "../window.js";
-import { windowForCall, withCall } from "./calls.js";
-import {
-  CANCELLED,
-  cancelled,
-  ENDING,
-  isWaiting,
-  lastCalls,
-  marked,
-  storable,
-  without,
-} from "./forms.js";
+import { withCall } from "./calls.js";
+import { Draft } from "./draft.js";
+import { CANCELLED, ENDING, isWaiting, lastCalls, storable, without } from "./forms.js";
+import type { LateResults } from "./late-results.js";
 import { lastChunk } from "./replay.js";
 import type { Step, StepInput } from "./steps.js";
 import { type FinishedStep, withStep } from "./usage.js";
@@ -40,11 +31,18 @@ const ERROR_CHARACTERS_MAX = 2_000;
 /** A temporary metadata field that passes the number of finished steps to `AnswerWriter`. */
 const STEPS = "finishedSteps";
 
-/** A started answer: its first snapshot is stored, and this request holds the lease to write it. */
+/** The endings of the SDK's finish reasons, other than `completed`. */
+const ENDINGS: Record<string, Ending> = {
+  length: "length",
+  error: "failed",
+  "content-filter": "failed",
+};
+
+/** A started answer: its first form is the draft of a turn that this request holds. */
 export interface Begun {
   answer: UIMessage;
-  appended: AppendResponse;
-  lease: Lease;
+  /** The size of that form, if the window has it. */
+  tokens?: number;
   window: Window<"ai-sdk">;
   /**
    * The token usage of earlier steps, if the answer continues after an approval or a tool result.
@@ -59,7 +57,6 @@ type Send = (chunk: UIMessageChunk) => void;
 /** Stores an answer while it grows, for everybody who follows the chat. */
 export class AnswerWriter {
   private readonly draft: Draft;
-  private readonly stopping = new AbortController();
   private newest: UIMessage;
   /** The steps that the model's stream has finished. */
   private readonly streamed: FinishedStep[] = [];
@@ -76,36 +73,26 @@ export class AnswerWriter {
   private dropped = 0;
   /** Whether the SDK has refused a chunk, and reads no further ones. */
   private isInvalid = false;
+  /** Whether the answer was stopped, and its place is kept for the results of running tools. */
+  private awaitsTools = false;
   /** Called when `newest` has changed. */
   private onForm = () => {};
 
   constructor(
-    private chat: Context,
+    private readonly turn: TurnCalls,
     private readonly begun: Begun,
     private readonly tools: ToolSet | undefined,
+    private readonly late: LateResults,
   ) {
-    const { answer, appended, lease, window } = begun;
+    const { answer, tokens = 0, window } = begun;
     [this.newest, this.window] = [answer, window];
-    [this.sizes, this.lengths] = [[appended.token_estimate], [answer.parts.length]];
-    const draft = (this.draft = new Draft(chat, lease, storable(answer), (form) =>
-      this.append(form),
-    ));
-    draft.onEnd = () => {
-      // After any other error the user still gets the answer, and its last save may succeed.
-      if (lease.isStopped || this.isEndedByOthers) this.stopping.abort();
-    };
-    lease.hold();
-    draft.noteSaved(draft.form, appended);
+    [this.sizes, this.lengths] = [[tokens], [answer.parts.length]];
+    this.draft = new Draft(turn, answer, (form, read) => this.store(form, {}, read));
   }
 
   /** Aborted when the answer is stopped, replaced, erased or deleted. */
   get signal(): AbortSignal {
-    return this.stopping.signal;
-  }
-
-  private get isEndedByOthers(): boolean {
-    const { ending, error } = this.draft;
-    return ending === "stopped" || error instanceof Conflict || isGone(error);
+    return this.turn.stopping.signal;
   }
 
   /** Pass the model's stream through, recording each step's token usage for the next save. */
@@ -145,6 +132,7 @@ export class AnswerWriter {
     if (ending !== "completed" || this.begun.hadEnding) {
       show({ type: "message-metadata", messageMetadata: { [ENDING]: ending } });
     }
+    if (ending === "abandoned") return show(lastChunk(ending));
     if (ending !== "stopped") return error && show(error);
     for (const { toolCallId } of this.newest.parts.filter(isToolUIPart).filter(isWaiting)) {
       show({ type: "tool-output-error", toolCallId, errorText: CANCELLED });
@@ -163,7 +151,8 @@ export class AnswerWriter {
       // After a stop the rest is still read, so that the app's callbacks run.
       for await (const chunk of chunks) {
         if (signal.aborted) continue;
-        if (chunk.type === "finish") outcome.ending = endingFor(chunk.finishReason);
+        if (chunk.type === "finish")
+          outcome.ending = ENDINGS[`${chunk.finishReason}`] ?? "completed";
         if (chunk.type === "abort") outcome.ending = "stopped";
         if (chunk.type === "error") outcome.error ??= chunk;
         else send(chunk.type === "start" ? { ...chunk, messageId } : chunk);
@@ -190,58 +179,63 @@ export class AnswerWriter {
     for await (const form of readUIMessageStream({ message, stream: withSteps(chunks), onError })) {
       this.newest = without(form, STEPS);
       this.readSteps = (form.metadata as any)?.[STEPS] ?? 0;
-      if (form.parts.length) this.draft.update(this.newest);
+      this.draft.update(this.newest);
       this.onForm();
     }
   }
 
-  /** Store the final answer, and release the lease. Returns the ending that was stored. */
+  /** Store the final answer, and so end the turn. Returns its ending. */
   async finish(ending: Ending): Promise<Ending> {
-    const { lease } = this.begun;
-    lease.listen(false);
+    const { turn, newest } = this;
     await this.draft.close();
     try {
-      return await this.storeLast(ending);
+      if (turn.state === "running" && ending !== "stopped") {
+        // After tool calls, the browser may ask for the next step of the same message.
+        const calls = ending === "failed" ? [] : lastCalls(newest);
+        const pause = ending === "completed" && calls.some(isWaiting);
+        await this.store(
+          { ...storable(newest), open: calls.length > 0 },
+          pause ? { pause } : { ending },
+        );
+        return ending;
+      }
     } catch (error) {
-      if (isGone(error)) return "stopped";
-      if (!(error instanceof Unavailable)) await lease.release("failed");
-      throw error;
+      if (turn.state === "running") {
+        // Without an ending, the next question would have to wait until the node gives up.
+        if (!(error instanceof Unavailable)) await turn.write({ ending: "failed" }).catch(() => {});
+        throw error;
+      }
     } finally {
-      lease.drop();
+      turn.leave();
     }
+    if (turn.state === "abandoned") return "abandoned";
+    this.awaitsTools = await this.handIn(newest, this.late.areDue(newest));
+    return "stopped";
   }
 
-  private async storeLast(ending: Ending): Promise<Ending> {
-    const { draft, newest } = this;
-    if (this.isEndedByOthers) return "stopped";
-    // After tool calls, the browser may ask for the next step. The lease id makes this save differ
-    // from all earlier ones, so that the store does not treat it as a retry.
-    const { id } = this.begun.lease;
-    const open = ending !== "stopped" && lastCalls(newest).length > 0;
-    const form = storable(ending === "stopped" ? cancelled(newest) : newest);
-    const last = { ...marked(form, { [ENDING]: ending, ...(open && { lease: id }) }), open };
-    const headers = { "Context-Lease": id };
-    if (draft.ending) {
-      // The node presumed this worker dead. The full answer replaces the abandoned partial one.
-      await draft.check(); // It throws if that half was erased since.
-      const position = { replaces: draft.seq, ifSeq: draft.seq };
-      await this.append({ ...last, id: `${last.id}~late` }, { headers, ...position });
-      return ending;
-    }
+  /** After a stop, wait for the tools that were running, and store their results. Never throws. */
+  async storeLateResults(): Promise<void> {
+    if (this.awaitsTools) await this.handIn(await this.late.added(this.newest), false);
+  }
+
+  /** Store a stopped answer as its page shows it. Returns whether its place stays `open`. */
+  private async handIn(form: UIMessage, open: boolean): Promise<boolean> {
     try {
-      await this.append(last, { headers });
-      return ending;
+      await this.store({ ...storable(form), open }, { ending: "stopped" });
+      return open;
     } catch (error) {
-      if (error instanceof Conflict) await draft.check();
-      if (!draft.ending) throw error;
-      return this.storeLast(ending);
+      // After a clear or an erasure, the node takes nothing more.
+      if (!(error instanceof Conflict))
+        console.warn(`contextstore: The end of an answer was not stored. ${error}`);
+      return false;
     }
   }
 
-  private append(message: object, options?: object): Promise<AppendResponse> {
+  private store(message: object, fields: object, read?: WindowRead) {
     const steps = this.streamed.length ? this.streamed : this.listed;
-    const usage = steps.reduce(withStep, this.begun.usage);
-    return this.chat.post({ ...message, usage }, { window: this.window, ...options });
+    const messages = [{ ...message, usage: steps.reduce(withStep, this.begun.usage) }];
+    const body = { messages, window_version: this.window.version, ...fields };
+    return this.turn.write(body, "ai-sdk", read);
   }
 
   /** Wait until all output before this step has arrived in `newest`. Returns false on timeout. */
@@ -269,13 +263,15 @@ export class AnswerWriter {
     const { stepNumber, initialInstructions: instructions, responseMessages } = step;
     this.listed = step.steps;
     const hasNews = stepNumber || instructions || responseMessages.length;
-    if (!hasNews || !(await this.hasRead(step)) || !(await this.draft.flush())) return {};
+    if (!hasNews || !(await this.hasRead(step))) return {};
+    // Later saves need the same settings, or each of them would rewrite the window.
+    const chat = (this.turn.context = withCall(this.turn.context, { instructions }));
+    const saved = await this.draft.flush({ format: "ai-sdk" });
+    if (!saved) return {};
     this.sizes[stepNumber] ??= this.draft.tokens;
     this.lengths[stepNumber] ??= this.newest.parts.length;
 
-    // Later saves need the same settings, or each of them would rewrite the window.
-    this.chat = withCall(this.chat, { instructions });
-    const window = await windowForCall(this.chat, "ai-sdk", { instructions });
+    const window: Window<"ai-sdk"> = saved.window ?? (await chat.window("ai-sdk"));
     const { id } = this.newest;
     const position = window.messages.findIndex((each) => each.id === id);
     const isInWindow = position >= 0 || !stepNumber;
@@ -292,7 +288,8 @@ export class AnswerWriter {
         ...withRealErrors(earlier, responseMessages),
         ...(step.experimental_steeringMessages ?? []),
       ],
-      instructions: isInWindow ? [] : instructions,
+      // The window from before a waiting question lacks instructions that the store got later.
+      instructions: isInWindow && window.instructions_tokens ? [] : instructions,
     };
   }
 
