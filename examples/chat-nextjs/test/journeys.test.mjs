@@ -258,14 +258,15 @@ test("a hidden message and a cleared context leave the model, until that is undo
   assert.equal(await oldest("Four"), "One");
 });
 
-test("an answer goes on above the next question, until a button stops it", async () => {
+test("the next question waits for the answer above it, and a button stops both", async () => {
   const page = await open();
   await send(page, "Count");
   await countsOn(page);
-  await ask(page, "And the bill?");
+  await send(page, "And the bill?");
+  await eventually(() => questions(page), ["Count", "And the bill?"]);
   await countsOn(page);
-  assert.deepEqual(await questions(page), ["Count", "And the bill?"]);
   await stop(page);
+  await page.getByText("No answer.").waitFor();
 });
 
 test("thumbs and the used tokens stay, and the console shows the chat", async () => {

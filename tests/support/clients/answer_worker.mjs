@@ -79,6 +79,9 @@ const withTurn = {
         const call = { id: "c1", type: "function", function: { name: "wait", arguments: "{}" } };
         await turn.append({ role: "assistant", tool_calls: [call] });
         await sleep(1000 * job.tool_s);
+      }
+      // An earlier worker may have died during the call.
+      if (turn.messages.at(-1)?.parts.at(-1).type === "tool_call") {
         await turn.append({ role: "tool", tool_call_id: "c1", content: "Done." });
       }
       const window = await chat.window("openai");
