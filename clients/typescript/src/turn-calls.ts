@@ -6,9 +6,8 @@
  */
 
 import type { TurnResponse, TurnStatus, TurnView } from "./api.js";
-import type { Context } from "./context.js";
 import { InvalidRequest, NotFound, Unavailable } from "./errors.js";
-import { newKey, read, type RequestOptions } from "./exchange.js";
+import { newKey, read, type Received, type RequestOptions } from "./exchange.js";
 import type { Format, Window, WindowOptions } from "./window.js";
 
 /**
@@ -32,8 +31,15 @@ export type WindowRead = WindowOptions & { format: Format };
 /** The node's response, with the window if the request has asked for it and holds the turn. */
 export type Step = Omit<TurnResponse, "window"> & { window?: Window<any> };
 
+/** The calls that a turn makes on its context. */
+export interface TurnContext {
+  send(method: string, path: string, options: RequestOptions): Promise<Received>;
+  postTurn(path: string, request: RequestOptions, wanted?: WindowRead): Promise<Step>;
+  window<F extends Format>(format: F, options?: WindowOptions): Promise<Window<F>>;
+}
+
 /** Makes one worker's requests for one turn. Start a write only when the last one has ended. */
-export class TurnCalls {
+export class TurnCalls<Context extends TurnContext = TurnContext> {
   state: TurnState = "waiting";
   /** The draft, or 0 while tools run. It changes if the node has wrongly given the turn up. */
   seq = 0;

@@ -1,12 +1,11 @@
 /** `Turn`, with which an app answers a question once, however often it is sent. */
 
 import type { Message } from "./api.js";
-import type { Context } from "./context.js";
 import { type Ending, reasonIn } from "./endings.js";
 import { Conflict, Stopped, Unavailable } from "./errors.js";
 import { extractMessages } from "./messages.js";
 import { checkOptions } from "./options.js";
-import { type Step, TurnCalls, type WindowRead } from "./turn-calls.js";
+import { type Step, TurnCalls, type TurnContext, type WindowRead } from "./turn-calls.js";
 import type { Format, Window, WindowOptions } from "./window.js";
 
 export interface TurnOptions {
@@ -69,7 +68,7 @@ export class Turn {
   private constructor(private readonly calls: TurnCalls) {}
 
   /** @internal See `Context.turn`. */
-  static async begin(context: Context, given: unknown, options: TurnOptions): Promise<Turn> {
+  static async begin(context: TurnContext, given: unknown, options: TurnOptions): Promise<Turn> {
     const { format, replaces, regenerate, ifBusy, recall, answerMs = 600_000 } = options;
     if (!(answerMs > 0)) throw new TypeError("answerMs must be positive.");
     const isStored = typeof given === "string" || typeof given === "number";
@@ -187,7 +186,7 @@ export class Turn {
     ));
   }
 
-  private get context(): Context {
+  private get context(): TurnContext {
     return this.calls.context;
   }
 

@@ -203,7 +203,7 @@ interface Answering {
 
 /** Call the model through `ask`, and store its answer in the background. */
 async function callModel<TOOLS extends ToolSet>(
-  turn: TurnCalls,
+  turn: TurnCalls<Context>,
   begun: Begun,
   ask: Ask<TOOLS>,
   { chunks, writer: parts, close }: ReturnType<typeof openStream>,
@@ -283,7 +283,7 @@ function toChunks(
 
 /** Store the browser's message. Returns the answer to write, or the replay of another worker's. */
 async function begin(
-  turn: TurnCalls,
+  turn: TurnCalls<Context>,
   { messages, message = messages?.at(-1), trigger, messageId }: ChatRequest,
   tools: ToolSet | undefined,
   { branches, ifBusy, generateMessageId = generateId }: AnswerOptions,
@@ -325,7 +325,7 @@ async function begin(
 }
 
 /** Return the window of a turn that this request has begun. If that fails, so does the turn. */
-async function windowOf(turn: TurnCalls, step: TurnStep): Promise<Begun["window"]> {
+async function windowOf(turn: TurnCalls<Context>, step: TurnStep): Promise<Begun["window"]> {
   try {
     return step.window ?? (await turn.context.window("ai-sdk"));
   } catch (error) {
@@ -343,7 +343,7 @@ async function replayOf(chat: Context, { seq, messages }: TurnStep): Promise<Chu
 
 /** Continue the newest answer with the approvals and tool results that the browser has added. */
 async function beginAgain(
-  turn: TurnCalls,
+  turn: TurnCalls<Context>,
   sent: UIMessage,
   tools: ToolSet | undefined,
   attempt = 1,

@@ -11,6 +11,7 @@ import {
   type UIMessageChunk,
 } from "ai";
 import type { MessageUsage } from "../api.js";
+import type { Context } from "../context.js";
 import type { Ending } from "../endings.js";
 import { Conflict, Unavailable } from "../errors.js";
 import { warnOnce } from "../settings.js";
@@ -79,7 +80,7 @@ export class AnswerWriter {
   private onForm = () => {};
 
   constructor(
-    private readonly turn: TurnCalls,
+    private readonly turn: TurnCalls<Context>,
     private readonly begun: Begun,
     private readonly tools: ToolSet | undefined,
     private readonly late: LateResults,
