@@ -1,0 +1,56 @@
+"""Sends requests to a node's HTTP API without a socket, so that they also run in virtual time."""
+
+import asyncio
+from typing import Any
+
+import msgspec
+from aiohttp import web
+
+from context_node.admission.scheduler import Admission
+from context_node.http.app import build_app
+from context_node.service.service import Service
+from support.api.http_api import has_responses
+
+
+class MemoryHttp:
+    """The real routes and middlewares of one node. Each request gets a connection of its own."""
+
+    def __init__(self, service: Service) -> None:
+        admission = Admission(clock=asyncio.get_running_loop().time)
+        app = build_app(service, version="0.0.0", open_mode=True, admission=admission)
+        self._runner = web.AppRunner(app, access_log=None)
+
+    async def send(self, method: str, path: str, body: Any, key: str | None) -> tuple[int, Any]:
+        """Return the status and the JSON of the response. `key` is the idempotency key."""
+        if self._runner.server is None:
+            await self._runner.setup()
+        assert self._runner.server is not None
+        data = b"" if body is None else msgspec.json.encode(body)
+        lines = [f"{method} {path} HTTP/1.1", "Host: localhost", f"Content-Length: {len(data)}"]
+        lines += ["Connection: close", *([f"Idempotency-Key: {key}"] if key else [])]
+        handler = self._runner.server()
+        handler.connection_made(connection := _Connection())
+        handler.data_received("\r\n".join([*lines, "", ""]).encode() + data)
+        try:
+            await connection.closed.wait()
+        finally:
+            handler.connection_lost(None)
+        assert has_responses(connection.received, 1), connection.received
+        headers, _, content = connection.received.partition(b"\r\n\r\n")
+        return int(headers.split()[1]), msgspec.json.decode(content) if content else None
+
+
+class _Connection(asyncio.Transport):
+    def __init__(self) -> None:
+        super().__init__({"peername": ("127.0.0.1", 1)})
+        self.received = b""
+        self.closed = asyncio.Event()
+
+    def write(self, data: "bytes | bytearray | memoryview[Any]") -> None:
+        self.received += data
+
+    def is_closing(self) -> bool:
+        return self.closed.is_set()
+
+    def close(self) -> None:
+        self.closed.set()
