@@ -280,13 +280,17 @@ class Turns(Operations):
         """Add the window for the model's next call to a result."""
         if read is None or not result.is_own:
             return TurnStep(result, None if target.newest is None else target.turn.view)
-        meta, seq = target.meta, target.turn.draft_seq
-        draft = target.open_message(seq) if meta.last_seq > seq or seq not in meta.branch else None
+        meta, seq, view = target.meta, target.turn.draft_seq, target.turn.view
+        read_window = partial(self.appends.read_window, target.replica, target.id, append)
+        draft = target.open_message(seq) if meta.last_seq > seq and seq in meta.branch else None
         if draft is not None and not marks.has_content(draft["parts"]):
-            # The model sees exactly what precedes its draft.
-            read = replace(read, at_version=target.reserved_version(seq), base=None)
-        reading = self.appends.read_window(target.replica, target.id, append, read, timeout_s)
-        return TurnStep(result, target.turn.view, await reading)
+            # The model sees exactly what precedes its draft, unless some of that has changed since.
+            past = replace(read, at_version=(reserved := target.reserved_version(seq)), base=None)
+            is_current = target.context.window.rewritten_version <= reserved
+            if is_current and (window := await read_window(past, timeout_s)).error is None:
+                return TurnStep(result, view, window)
+        async with self.log.visiting(target, target.turn.last_seq):
+            return TurnStep(result, view, await read_window(read, timeout_s))
 
 
 async def _decided(attempt: Callable[[], Awaitable[Result]]) -> Result:

@@ -1,0 +1,106 @@
+"""Overlaps that the generated test has found, each in its shortest form."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+from context_node.state.api.answers import LEASE_S
+from support.api.memory_http import MemoryHttp
+from support.machine.tokenizers import preload
+from support.machine.virtual_time import InlineWorker, run_virtually
+from support.nodes.in_process import NodeLife, options
+from support.turns.outputs import AiSdk, Json, OpenAi
+
+MODEL = OpenAi("answer")
+READ = {"window": {"format": "openai"}}
+
+
+class Chat:
+    """A question's text is also its id and, by default, its worker's token."""
+
+    def __init__(self, http: MemoryHttp) -> None:
+        self._http = http
+
+    async def call(self, method: str, path: str, key: str | None = None, **body: Any) -> Any:
+        status, told = await self._http.send(method, f"/v1/contexts/c{path}", body or None, key)
+        assert status < 300 or status == 409, told
+        return told
+
+    async def ask(self, text: str, **fields: Any) -> Any:
+        message = {"id": text, "role": "user", "content": text}
+        return await self.call(
+            "POST", "/turns?create=true", message=message, **{"token": text} | fields
+        )
+
+    async def write(self, token: str, messages: list[Json] | None = None, **fields: Any) -> Any:
+        return await self.call("POST", f"/turns/{token}/messages", messages=messages, **fields)
+
+    async def talk(self, text: str, answer: str, **fields: Any) -> None:
+        await self.write((await self.ask(text, **fields))["token"], MODEL.answer(answer))
+
+    async def page(self) -> list[str]:
+        """Each text, and each ending other than `completed`."""
+        lines = []
+        for message in (await self.call("GET", "/messages"))["messages"]:
+            lines += [part["text"] for part in message["parts"] if part.get("text")]
+            ending = message["metadata"].get("ending", "completed")
+            lines += [f"[{ending}]"] * (ending != "completed")
+        return lines
+
+
+def in_virtual_time(story: Callable[[Chat], Awaitable[None]]) -> Callable[[Path], None]:
+    async def play(folder: Path) -> None:
+        node = await NodeLife(options(folder, shards=1), make_worker=InlineWorker).start()
+        try:
+            await story(Chat(MemoryHttp(node.service)))
+        finally:
+            await node.kill()
+
+    def test(tmp_path: Path) -> None:
+        preload()
+        run_virtually(play(tmp_path))
+
+    return test
+
+
+def texts(told: Json) -> list[str]:
+    return [each["content"] for each in told["window"]["messages"] if each.get("content")]
+
+
+async def fall_silent() -> None:
+    await asyncio.sleep(LEASE_S + 3)
+
+
+@in_virtual_time
+async def test_a_turn_gets_its_window_after_an_earlier_answer_was_handed_in(chat: Chat):
+    await chat.ask("A")
+    await chat.ask("B", if_busy="stop")
+    await chat.ask("C")
+    await chat.write("A", MODEL.answer("Half"), ending="stopped")
+
+    assert texts(await chat.write("B", **READ))[:3] == ["A", "Half", "B"]
+
+
+@in_virtual_time
+async def test_w11_a_turn_reads_nothing_that_was_cleared_since_its_beginning(chat: Chat):
+    await chat.talk("A", "One.")
+    await chat.ask("B")
+    await chat.ask("C")
+    await chat.call("PUT", "/cleared", through=2)
+
+    assert texts(await chat.write("B", **READ))[0] == "B"
+
+
+@in_virtual_time
+async def test_a_repeated_write_gets_the_window_of_its_own_branch(chat: Chat):
+    await chat.talk("A", "One.")
+    model = AiSdk("answer")
+    await chat.ask("B", replaces="A", answer=model.first_form())
+    await chat.write("B", model.calls("", ["call"]))
+    await chat.call("PUT", "/branch", through="A")
+    result = model.results({"call": "Done"})
+
+    told = [await chat.write("B", result, key="key", **READ) for _ in range(2)]
+
+    assert texts(told[0]) == texts(told[1]) == ["B", "Done"]
