@@ -104,3 +104,18 @@ async def test_a_repeated_write_gets_the_window_of_its_own_branch(chat: Chat):
     told = [await chat.write("B", result, key="key", **READ) for _ in range(2)]
 
     assert texts(told[0]) == texts(told[1]) == ["B", "Done"]
+
+
+@in_virtual_time
+async def test_a_retry_with_an_open_call_does_not_follow_the_ending_that_it_replaces(chat: Chat):
+    await chat.ask("A")
+    await chat.write("A", MODEL.calls("", ["call"]))
+    failed = await chat.write("A", ending="failed")
+    await chat.ask("A", token="retry")
+    await chat.call("PUT", "/branch", through=failed["messages"][-1]["seq"])
+
+    await chat.write("retry", MODEL.results({"call": "Done"}))
+    (answer,) = (await chat.write("retry", MODEL.answer("One.")))["messages"]
+
+    await chat.call("PUT", "/branch", through=answer["seq"])
+    assert await chat.page() == ["A", "One."]

@@ -7,11 +7,12 @@ from msgspec.structs import replace
 from context_node.cluster.replication.command_needs import id_rows
 from context_node.service.answers import marks
 from context_node.service.answers.stored_answers import Answer, Stored, StoredAnswers
-from context_node.service.answers.turn_log import Target, TurnLog
+from context_node.service.answers.turn_log import NO_MESSAGES, Target, TurnLog
 from context_node.service.history import HistoryReader
 from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import find_seq
 from context_node.state.api.answers import UNFINISHED
+from context_node.state.api.requests import Append
 from context_node.state.api.turns import Begin, TurnResult
 from context_node.state.api.views import TurnState
 from context_node.state.apply.checks import check_active, conflict
@@ -135,7 +136,12 @@ class Questions:
         last_seq = kept.newest["seq"] if kept.messages else 0
         turn = Turn(answer.first, answer.last, token=request.token, last_seq=last_seq)
         turn = replace(turn, calls=kept.calls, regenerate=request.regenerate or "")
-        await self.log.start(target, turn, answer=request.answer)
+        append = NO_MESSAGES
+        if cut and kept.calls:
+            # Without a message on a branch of its own, the turn could follow its earlier ending.
+            append = Append([marks.with_marks(marks.BLANK, marks.marks_of(turn))])
+            turn = replace(turn, last_seq=target.meta.last_seq + 1)
+        await self.log.start(target, turn, append, request.answer)
         return _started(target, seq, [body for body, _ in kept.messages])
 
     def _state(self, target: Target, answer: Answer) -> TurnState | None:
