@@ -119,3 +119,16 @@ async def test_a_retry_with_an_open_call_does_not_follow_the_ending_that_it_repl
 
     await chat.call("PUT", "/branch", through=answer["seq"])
     assert await chat.page() == ["A", "One."]
+
+
+@in_virtual_time
+async def test_a_writer_that_is_revived_leaves_another_branch_on_display(chat: Chat):
+    await chat.talk("A", "One.")
+    await chat.ask("A", regenerate="again", token="again")
+    await chat.write("again", MODEL.calls("", ["call"]) + MODEL.results({"call": "Done"}))
+    await chat.call("PUT", "/branch", through=2)
+    await fall_silent()
+
+    assert (await chat.write("again", MODEL.answer("Two.")))["state"] == "completed"
+
+    assert await chat.page() == ["A", "One."]

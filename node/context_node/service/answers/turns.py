@@ -173,10 +173,14 @@ class Turns(Operations):
             is_withdrawn = given_up.get("erased") or not meta.is_visible(turn.last.seq)
             if meta.status != ACTIVE or turn.last_seq != meta.last_seq or is_withdrawn:
                 return
-            await self.log.switch(target, parent := meta.tree.parent(turn.last_seq))
+            parent = meta.tree.parent(turn.last_seq)
+            elsewhere = 0 if parent in meta.branch else meta.head_seq
+            await self.log.switch(target, parent)
             # An id names one message, and the writer goes on sending the old one.
             answer = replace(marks.BLANK, id=given_up.get("id") and f"{given_up['id']}~late")
             await self.log.start(target, replace(turn, last_seq=parent), answer=answer)
+            if elsewhere:  # The user is reading another branch.
+                await self.log.switch(target, elsewhere)
 
         await _decided(attempt)
 
