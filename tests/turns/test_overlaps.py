@@ -132,3 +132,14 @@ async def test_a_writer_that_is_revived_leaves_another_branch_on_display(chat: C
     assert (await chat.write("again", MODEL.answer("Two.")))["state"] == "completed"
 
     assert await chat.page() == ["A", "One."]
+
+
+@in_virtual_time
+async def test_a_turn_that_pauses_is_stopped_by_a_question_that_waits_already(chat: Chat):
+    await chat.ask("A")
+    await chat.write("A", MODEL.calls("", ["call"]))
+    await chat.ask("B")
+
+    assert (await chat.write("A", pause=True))["state"] == "stopped"
+
+    assert texts(await chat.ask("B", **READ)) == ["A", "It was cancelled.", "B"]

@@ -224,6 +224,8 @@ class Turns(Operations):
         if not append.messages and (draft := self.log.draft_so_far(target)):
             # Only a step can wait for a person. To pause in mid-answer gives the answer up.
             append, ending = replace(append, messages=[draft]), ending or "abandoned"
+        if request.pause and target.turn.waiting:  # The question that stops it has come already.
+            ending = ending or "stopped"
         return await self.log.write(
             target, append, ending, pauses=request.pause, reads_window=reads_window
         )
