@@ -143,3 +143,13 @@ async def test_a_turn_that_pauses_is_stopped_by_a_question_that_waits_already(ch
     assert (await chat.write("A", pause=True))["state"] == "stopped"
 
     assert texts(await chat.ask("B", **READ)) == ["A", "It was cancelled.", "B"]
+
+
+@in_virtual_time
+async def test_h10_a_writer_that_was_taken_for_dead_is_not_revived_after_a_stop(chat: Chat):
+    await chat.ask("A")
+    await fall_silent()
+
+    await chat.call("POST", "/stop")
+
+    assert (await chat.write("A", MODEL.answer("One."))).get("error") == "turn_ended"

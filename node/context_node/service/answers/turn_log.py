@@ -213,6 +213,10 @@ class TurnLog:
         if turn.draft_seq and target.meta.open_message(turn.draft_seq) is None:
             await self._propose(target, replace(turn, draft_seq=0), NO_MESSAGES)
 
+    async def forget_writer(self, target: Target) -> None:
+        """Take an abandoned turn's token away, so that its writer cannot be revived."""
+        await self._propose(target, replace(target.turn, token=""), NO_MESSAGES)
+
     async def hand_in(self, target: Target, seq: int, message: NewMessage) -> None:
         """Replace an open message of a stopped turn for the last time. Only an `open` answer with
         a call that still runs keeps its place, for that call's result."""

@@ -123,15 +123,18 @@ class Turns(Operations):
             check_active(context)
             if (turn := context.meta.turn) is None:
                 return 0
-            is_running, has_waiting = turn.state in ("running", "paused"), bool(turn.waiting)
+            is_meant, has_waiting = True, bool(turn.waiting)
             if name is not None:
                 try:
                     seq = find_seq(replica, context, name)
                 except MessageNotFound:
                     return 0
                 has_waiting = any(seq == each.seq for each in turn.waiting)
-                is_running &= not has_waiting and turn.first.seq <= seq <= turn.last_seq
+                is_meant = not has_waiting and turn.first.seq <= seq <= turn.last_seq
             target = Target(replica, context_id)
+            is_running = is_meant and turn.state in ("running", "paused")
+            if is_meant and turn.state == "abandoned" and turn.token:
+                await _decided(partial(self.log.forget_writer, target))
             await self.end(target, "stopped", running=is_running, waiting=has_waiting)
             return is_running + has_waiting
 
