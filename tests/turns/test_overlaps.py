@@ -153,3 +153,14 @@ async def test_h10_a_writer_that_was_taken_for_dead_is_not_revived_after_a_stop(
     await chat.call("POST", "/stop")
 
     assert (await chat.write("A", MODEL.answer("One."))).get("error") == "turn_ended"
+
+
+@in_virtual_time
+async def test_a_stop_closes_the_draft_that_an_erasure_has_left(chat: Chat):
+    await chat.ask("A")
+    await chat.ask("B")
+    await chat.call("DELETE", "/messages/1")
+
+    await chat.call("POST", "/stop")
+
+    assert await chat.page() == ["[stopped]", "B", "[stopped]"]

@@ -51,7 +51,8 @@ class Endings:
         context, draft = require_context(live.replica, live.id), live.drafts.get(seq)
         if draft is None:
             return
-        if context.meta.open_message(seq):
+        # Only its turn can replace a draft without an id.
+        if (opened := context.meta.open_message(seq)) and opened.id:
             stored = msgspec.json.decode(context.recent_row(seq)[1])
             if draft.piece is not None and draft.may_store_piece:
                 stored = with_piece(stored, draft.piece) or stored
