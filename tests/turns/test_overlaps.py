@@ -164,3 +164,14 @@ async def test_a_stop_closes_the_draft_that_an_erasure_has_left(chat: Chat):
     await chat.call("POST", "/stop")
 
     assert await chat.page() == ["[stopped]", "B", "[stopped]"]
+
+
+@in_virtual_time
+async def test_h10_a_turn_does_not_go_on_after_the_whole_answer_of_a_later_one(chat: Chat):
+    await chat.ask("A")
+    await chat.write("A", MODEL.calls("", ["call"]))
+    await chat.ask("B")
+    await chat.write("A", MODEL.results({"call": "Done"}), **READ)
+    await chat.talk("C", "Three.", replaces="B")
+
+    assert (await chat.ask("A", token="retry"))["state"] == "stopped"

@@ -18,6 +18,7 @@ from context_node.service.answers.marks import (
     TURN,
     as_new,
     ending_of,
+    has_content,
     id_of,
     open_calls,
     result_ids,
@@ -201,7 +202,8 @@ class _Search:
             answer.add(body, message)
         elif name is not None:
             # A question that was stopped while it waited leaves only an ending in another turn.
-            answer.is_superseded |= ENDING not in message["metadata"]
+            is_mark = ENDING in message["metadata"] and not has_content(message["parts"])
+            answer.is_superseded |= not is_mark
 
 
 def _is_question(message: Stored) -> bool:
