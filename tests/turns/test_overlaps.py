@@ -175,3 +175,14 @@ async def test_h10_a_turn_does_not_go_on_after_the_whole_answer_of_a_later_one(c
     await chat.talk("C", "Three.", replaces="B")
 
     assert (await chat.ask("A", token="retry"))["state"] == "stopped"
+
+
+@in_virtual_time
+async def test_h10_a_regeneration_that_has_waited_is_not_carried_out_twice(chat: Chat):
+    await chat.ask("A")
+    await chat.ask("B")
+    await chat.write("A", MODEL.answer("One."))
+    await chat.talk("B", "Two.", regenerate="again")
+    await chat.talk("C", "Three.")
+
+    assert (await chat.ask("B", regenerate="again", token="late")).get("answer") == "Two."

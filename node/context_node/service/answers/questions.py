@@ -106,6 +106,7 @@ class Questions:
         async with self.log.visiting(target, target.turn.waiting[-1].seq):
             waiting = target.turn.waiting
             turn = Turn(waiting[0], waiting[-1], token=request.token)
+            turn = replace(turn, regenerate=request.regenerate or "")
             await self.log.start(target, turn, answer=request.answer)
         return _started(target, seq)
 
