@@ -186,3 +186,33 @@ async def test_h10_a_regeneration_that_has_waited_is_not_carried_out_twice(chat:
     await chat.talk("C", "Three.")
 
     assert (await chat.ask("B", regenerate="again", token="late")).get("answer") == "Two."
+
+
+@in_virtual_time
+async def test_h10_a_turn_reads_the_edit_of_a_waiting_question_that_it_answers(chat: Chat):
+    await chat.ask("A")
+    await chat.write("A", MODEL.calls("", ["call"]))
+    await chat.ask("B")
+    await chat.ask("C", replaces="B")
+    await chat.call("PUT", "/branch", through="B")
+
+    told = await chat.write("A", MODEL.results({"call": "Done"}), **READ)
+
+    assert texts(told) == ["A", "Done", "C"]
+
+
+@in_virtual_time
+async def test_h10_a_turn_does_not_take_over_a_question_of_another_branch(chat: Chat):
+    await chat.call(
+        "POST", "/messages?create=true", message={"id": "A", "role": "user", "content": "A"}
+    )
+    await chat.ask("B", replaces="A")
+    await chat.write("B", MODEL.calls("", ["call"]))
+    await chat.call("PUT", "/branch", through="A")
+    assert (await chat.ask("A"))["state"] == "waiting"
+
+    await chat.write("B", MODEL.results({"call": "Done"}), **READ)
+    (answer,) = (await chat.write("B", MODEL.answer("Two.")))["messages"]
+
+    assert "joined" not in answer["metadata"]
+    assert texts(await chat.ask("A", **READ)) == ["A"]

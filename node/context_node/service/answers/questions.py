@@ -95,8 +95,9 @@ class Questions:
             return _result(answer, seq, state or "stopped")
         if not _is_running(target):
             return await self._answer(history, request, question, answer, 0)
-        waiting = [*target.turn.waiting, Question(seq, marks.id_of(question))]
-        await self.log.add_waiting(target, sorted(waiting, key=lambda each: each.seq))
+        if target.turn.tip_seq in target.meta.branch:  # A turn answers only its own branch.
+            waiting = [*target.turn.waiting, Question(seq, marks.id_of(question))]
+            await self.log.add_waiting(target, sorted(waiting, key=lambda each: each.seq))
         return TurnResult("waiting", seq)
 
     async def _end_wait(self, target: Target, request: Begin, seq: int) -> TurnResult:

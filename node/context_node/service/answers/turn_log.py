@@ -183,7 +183,7 @@ class TurnLog:
         """End the running or paused turn without its writer, and keep the text that the node has.
         After a stop, the draft stays open for the text that only the writer has."""
         await self.forget_closed_draft(target)
-        async with self.visiting(target, 0 if target.turn.draft_seq else target.turn.last_seq):
+        async with self.visiting(target, 0 if target.turn.draft_seq else target.turn.tip_seq):
             draft = self.draft_so_far(target)
             messages = [] if draft is None else [replace(draft, open=ending == "stopped")]
             if (paused := _paused_answer(target)) is not None:

@@ -206,7 +206,7 @@ class Turns(Operations):
         # A draft can be saved on any branch.
         is_save = len(append.messages) == 1 and marks.stays_open(append.messages[0])
         is_save = is_save and read is None and bool(target.turn.draft_seq)
-        async with self.log.visiting(target, 0 if is_save else target.turn.last_seq):
+        async with self.log.visiting(target, 0 if is_save else target.turn.tip_seq):
             appended = await self._store(target, replace(request, append=append), read is not None)
             result = await self._written(target, token, appended)
             step = await self._step(target, result, append, read, timeout_s)
@@ -298,7 +298,7 @@ class Turns(Operations):
             is_current = target.context.window.rewritten_version <= reserved
             if is_current and (window := await read_window(past, timeout_s)).error is None:
                 return TurnStep(result, view, window)
-        async with self.log.visiting(target, target.turn.last_seq):
+        async with self.log.visiting(target, target.turn.tip_seq):
             return TurnStep(result, view, await read_window(read, timeout_s))
 
 

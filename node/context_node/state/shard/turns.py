@@ -89,6 +89,11 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return is_inside and self.draft_seq in (0, self.last_seq) and len(seqs) <= WAITING_MAX + 2
 
     @property
+    def tip_seq(self) -> int:
+        """The newest of the turn's messages and the waiting questions. Its branch has them all."""
+        return max([self.last_seq, *[each.seq for each in self.waiting]])
+
+    @property
     def needs_worker(self) -> bool:
         """Whether the node has to step in if the app does not go on."""
         return self.state == "running" or bool(self.waiting or self.draft_seq)
