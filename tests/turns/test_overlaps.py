@@ -10,7 +10,7 @@ from support.api.memory_http import MemoryHttp
 from support.machine.tokenizers import preload
 from support.machine.virtual_time import InlineWorker, run_virtually
 from support.nodes.in_process import NodeLife, options
-from support.turns.outputs import AiSdk, Json, OpenAi
+from support.turns.outputs import AiSdk, Json, OpenAi, Responses
 
 MODEL = OpenAi("answer")
 READ = {"window": {"format": "openai"}}
@@ -216,3 +216,13 @@ async def test_h10_a_turn_does_not_take_over_a_question_of_another_branch(chat: 
 
     assert "joined" not in answer["metadata"]
     assert texts(await chat.ask("A", **READ)) == ["A"]
+
+
+@in_virtual_time
+async def test_h10_an_answer_precedes_the_edit_of_a_question_that_waited(chat: Chat):
+    await chat.ask("A")
+    await chat.ask("B")
+    await chat.ask("C", replaces="B")
+    await chat.write("A", Responses("answer").answer("One."))
+
+    assert texts(await chat.ask("C", **READ)) == ["A", "One.", "C"]

@@ -340,5 +340,6 @@ def _ended(messages: list[NewMessage], turn: Turn, ending: Ending) -> list[NewMe
 def _first_unseen(target: Target) -> int:
     """Return the first question that came after the model had got its window, or 0."""
     meta, turn = target.meta, target.turn
-    later = [seq for seq, _ in meta.history.questions if 0 < turn.draft_seq < seq]
+    asked = [seq for seq, _ in meta.history.questions if seq in meta.branch]
+    later = [seq for seq in asked if 0 < turn.draft_seq < seq]
     return min([*later, *[each.seq for each in turn.waiting]], default=0)
