@@ -1,0 +1,131 @@
+"""Runs random chats on one node in virtual time, or on three nodes in the test's process."""
+
+import asyncio
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from context_node.service.answers import drafts
+from context_node.state.api.errors import ApiError
+from context_node.storage.databases.rows import StateDigest
+from support.api.memory_http import MemoryHttp
+from support.machine.tokenizers import preload
+from support.machine.virtual_time import InlineWorker, run_virtually
+from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
+from support.nodes.in_process import Clock, NodeLife, options
+from support.turns.workload import RandomChat
+
+
+class OneNode:
+    """A site without faults. Between rounds, its node may forget its contexts or be killed."""
+
+    has_faults = False
+
+    def __init__(self, node: NodeLife, random: Random) -> None:
+        self._node, self._random, self._http = node, random, MemoryHttp(node.service)
+
+    async def send(self, method: str, path: str, body: Any, key: str | None) -> tuple[int, Any]:
+        for _ in range(self._random.choice((0, 0, 3, 10, 30))):  # Vary the order of requests.
+            await asyncio.sleep(0)
+        return await self._http.send(method, path, body, key)
+
+    async def tick(self) -> None:
+        await asyncio.sleep(drafts.TICK_S)
+
+    async def disturb(self) -> None:
+        if (dice := self._random.random()) < 0.01:
+            await self._node.restart(hard=True)
+            self._http = MemoryHttp(self._node.service)
+        elif dice < 0.1:
+            await self._node.flush_all()
+            self._node.forget_all()
+
+
+def play_on_one_node(folder: Path, seed: int, rounds: int) -> Counter[str]:
+    """Returns what the chat has seen. A seed repeats a run exactly. Raises `Broken`."""
+    seen = Counter[str]()
+
+    async def play() -> None:
+        random = Random(seed)
+        node = NodeLife(
+            options(folder, shards=1), random_bytes=random.randbytes, make_worker=InlineWorker
+        )
+        site = OneNode(await node.start(), random)
+        chat = RandomChat(site, "chat", seed)
+        try:
+            for _ in range(rounds):
+                await chat.play_round()
+                await site.disturb()
+            await chat.finish()
+        finally:
+            await node.kill()
+        seen.update(chat.seen)
+
+    preload()  # Otherwise a thread loads them, in real time.
+    run_virtually(play())
+    return seen
+
+
+class ThreeNodes:
+    """A site whose only shard changes its leader during some rounds. Time is real here, so shorten
+    the nodes' ticks."""
+
+    has_faults = True
+
+    def __init__(self, cluster: TestCluster, random: Random) -> None:
+        self._cluster, self._random = cluster, random
+        self._serving = {id(node): MemoryHttp(node.service) for node in cluster.nodes}
+
+    async def send(self, method: str, path: str, body: Any, key: str | None) -> tuple[int, Any]:
+        return await self._random.choice([*self._serving.values()]).send(method, path, body, key)
+
+    async def tick(self) -> None:
+        await asyncio.sleep(drafts.TICK_S)
+
+    async def play_round(self, chat: RandomChat) -> None:
+        leader, dice = await self._cluster.leader(0), self._random.random()
+        if dice < 0.04:
+            del self._serving[id(leader)]
+            await asyncio.gather(chat.play_round(), self._kill_in_a_write(leader))
+            self._serving[id(leader)] = MemoryHttp((await leader.start()).service)
+        elif dice < 0.12:
+            await asyncio.gather(chat.play_round(), self._transfer(leader))
+        else:
+            await chat.play_round()
+            if dice < 0.2:
+                await leader.flush_all()
+                leader.forget_all()
+
+    async def _kill_in_a_write(self, leader: NodeLife) -> None:
+        group = leader.engine.replicas[0].group
+        awaited = group.last_index + self._random.randint(1, 2)
+        for _ in range(300):  # The round may write nothing.
+            if group.last_index < awaited:
+                await asyncio.sleep(0)
+        await leader.kill()
+
+    async def _transfer(self, leader: NodeLife) -> None:
+        other = self._random.choice([node for node in self._cluster.nodes if node is not leader])
+        with suppress(ApiError):
+            await cluster_admin(leader).transfer_leader(0, cluster_parts(other).members.number)
+
+
+async def play_on_three_nodes(folder: Path, seed: int, rounds: int) -> None:
+    """Raises `Broken`, or fails if the replicas differ at the end."""
+    cluster = await TestCluster(folder, clock=Clock(), shards=1).start(3)
+    site = ThreeNodes(cluster, Random(seed))
+    chat = RandomChat(site, "chat", seed)
+    for _ in range(rounds):
+        await site.play_round(chat)
+    await chat.finish()
+
+    async def digests() -> set[StateDigest]:
+        for node in cluster.nodes:
+            await node.flush_all()
+        found = {node.engine.replicas[0].store.digest() for node in cluster.nodes}
+        return found if len({index for index, _ in found}) == 1 else set()
+
+    assert len(await until(digests)) == 1, "W5: the replicas differ"
+    await cluster.stop()

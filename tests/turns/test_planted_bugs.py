@@ -1,0 +1,103 @@
+"""The reference of the generated test finds bugs that are planted in the rules of turns.
+
+Each bug is planted in an interpreter of its own, which runs this file as a program. It tries the
+bug's own seed, and then one seed after the other. So a change of the workload only makes the test
+slower. With `-rP`, pytest prints the seeds that have found the bugs: copy them here.
+"""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
+
+import pytest
+
+from support.contexts.planted import Mutant, edited, module_source, module_with, plant
+
+pytestmark = pytest.mark.slow
+
+SEEDS_MAX, ROUNDS = 60, 150
+
+
+class Bug(NamedTuple):
+    rule: str
+    """The rule of the reference that must report it."""
+    seed: int
+    """Is tried first."""
+    old: str
+    """Code that the node has exactly once."""
+    new: str
+
+
+BUGS = {
+    "a retry ignores the messages after the broken answer": Bug(
+        "PAGE",
+        5,
+        "return seq == meta.head_seq or (request.regenerate",
+        "return seq in meta.branch or (request.regenerate",
+    ),
+    "a writer whose turn was stopped may write to the next": Bug(
+        "FENCE",
+        0,
+        'return turn is not None and (turn.token, turn.state) == (token, "running")',
+        'return turn is not None and turn.state == "running"',
+    ),
+    "an answer is placed after a question that its model has not read": Bug(
+        "WINDOW",
+        2,
+        "return min([*later, *[each.seq for each in turn.waiting]], default=0)",
+        "return 0",
+    ),
+}
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", BUGS)
+def test_the_generated_test_finds_a_planted_bug(name: str) -> None:
+    path = [str(Path(__file__).parents[1]), *filter(None, [os.environ.get("PYTHONPATH")])]
+    planted = subprocess.run(
+        [sys.executable, __file__, name],
+        env={**os.environ, "PYTHONPATH": os.pathsep.join(path)},
+        stdout=subprocess.PIPE,
+        text=True,
+        check=True,
+    )
+    assert planted.stdout, f"none of {SEEDS_MAX} seeds breaks {BUGS[name].rule}"
+    seed = int(planted.stdout)
+    assert broken_rule(seed) is None, f"seed {seed} also fails without the bug"
+    print(f"found by seed {seed}")
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_the_source_has_the_code_that_a_planted_bug_replaces(name: str) -> None:
+    _, _, old, new = BUGS[name]
+    compile(edited(module_source(module_with(old)), [(old, new)]), name, "exec")
+
+
+def broken_rule(seed: int) -> str | None:
+    # A bug must be planted before the node's modules are imported.
+    from support.turns.reference import Broken
+    from support.turns.sites import play_on_one_node
+
+    with TemporaryDirectory() as folder:
+        try:
+            play_on_one_node(Path(folder), seed, ROUNDS)
+        except Broken as broken:
+            return str(broken).partition(":")[0]
+    return None
+
+
+def main(name: str) -> None:
+    """Plant a bug, and print the first seed with which its rule reports it."""
+    rule, first, old, new = BUGS[name]
+    plant(Mutant(name, "H10", ((module_with(old), old, new),)))
+    for seed in dict.fromkeys((first, *range(SEEDS_MAX))):
+        if broken_rule(seed) == rule:
+            print(seed)
+            return
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])
