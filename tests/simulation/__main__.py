@@ -101,7 +101,8 @@ def main() -> None:
     is_flag=True,
     help="Use two versions: nodes are upgraded and downgraded during the run.",
 )
-def run(seeds: int, first: int, events: int, once: bool, upgrade: bool) -> None:
+@click.option("--turns", is_flag=True, help="Let the clients play turns over the HTTP API.")
+def run(seeds: int, first: int, events: int, once: bool, upgrade: bool, turns: bool) -> None:
     """Run seeds. Exits with 1 if a run breaks a rule or raises an error, or if two runs of a seed
     differ."""
     begin = time.monotonic()
@@ -110,11 +111,9 @@ def run(seeds: int, first: int, events: int, once: bool, upgrade: bool) -> None:
         if not once
         else [(first, seeds // 2), (first + seeds // 2, seeds - seeds // 2)]
     )
+    flags = ["--upgrade"] * upgrade + ["--turns"] * turns
     processes = [
-        worker(
-            ["work", str(start), str(count), str(events), *(["--upgrade"] if upgrade else [])],
-            hash_seed,
-        )
+        worker(["work", str(start), str(count), str(events), *flags], hash_seed)
         for (start, count), hash_seed in zip(halves, HASH_SEEDS, strict=True)
     ]
     totals, marks, bad = Counter[str](), Counter[str](), list[str]()
@@ -149,7 +148,7 @@ def run(seeds: int, first: int, events: int, once: bool, upgrade: bool) -> None:
         f" {len(bad)} violations, {time.monotonic() - begin:.0f} s"
     )
     for each in sorted(set(bad)):
-        again = f"{each.split()[1].rstrip(':')} --events {events}{' --upgrade' if upgrade else ''}"
+        again = " ".join([each.split()[1].rstrip(":"), "--events", str(events), *flags])
         click.echo(f"VIOLATION {each}\n  to replay: python -m simulation replay {again}")
     sys.exit(1 if bad else 0)
 
@@ -159,7 +158,8 @@ def run(seeds: int, first: int, events: int, once: bool, upgrade: bool) -> None:
 @click.argument("count", type=int)
 @click.argument("events", type=int)
 @click.option("--upgrade", is_flag=True)
-def work(first: int, count: int, events: int, upgrade: bool) -> None:
+@click.option("--turns", is_flag=True)
+def work(first: int, count: int, events: int, upgrade: bool, turns: bool) -> None:
     """One process's share of `run`. Prints a JSON line for each seed."""
     plant_next_version(upgrade)
     from simulation.run import simulate
@@ -171,7 +171,7 @@ def work(first: int, count: int, events: int, upgrade: bool) -> None:
             "failure": "",
         }
         try:
-            seen = simulate(seed, events)
+            seen = simulate(seed, events, turns=turns)
         except Exception as error:
             line.update(
                 events=0,
@@ -197,12 +197,13 @@ def work(first: int, count: int, events: int, upgrade: bool) -> None:
 @click.argument("seed", type=int)
 @click.option("--events", default=EVENTS, show_default=True)
 @click.option("--upgrade", is_flag=True, help="Use two versions, as `run --upgrade` does.")
-def replay(seed: int, events: int, upgrade: bool) -> None:
+@click.option("--turns", is_flag=True, help="Play turns, as `run --turns` does.")
+def replay(seed: int, events: int, upgrade: bool, turns: bool) -> None:
     """Run one seed again, and log its faults and rare situations in order."""
     plant_next_version(upgrade)
     from simulation.run import simulate
 
-    seen = simulate(seed, events, log=click.echo)
+    seen = simulate(seed, events, log=click.echo, turns=turns)
     click.echo(
         f"{seen.events:,} events, {seen.simulated_s:.1f} simulated s, {seen.operations:,}"
         f" operations, trace {seen.trace:08x}"

@@ -12,6 +12,7 @@ import sys
 import warnings
 from collections import Counter
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -24,6 +25,7 @@ from simulation.archive_end import validate_archive
 from simulation.clients import RESPONSE_S, Clients
 from simulation.faults import Faults
 from simulation.loop import BEGIN_S, SimulatedLoop, run_simulated
+from simulation.turns import TurnClients, quick_ticks
 from simulation.validator import Validator, Violation
 from simulation.watching import watching
 from simulation.world import ELECTION_TICKS, SHARDS, TICK_S, Life, World
@@ -48,15 +50,18 @@ class Seen:
     simulated_s: float = 0.0
 
 
-def simulate(seed: int, events: int = EVENTS, log: Callable[[str], None] | None = None) -> Seen:
+def simulate(
+    seed: int, events: int = EVENTS, log: Callable[[str], None] | None = None, turns: bool = False
+) -> Seen:
     """Run one seed. A broken rule is returned in `violation`; every other error is raised. `log`
-    gets a line for each fault and each rare situation."""
+    gets a line for each fault and each rare situation. With `turns`, the clients play turns."""
     # Otherwise the first run loads it in a thread, and differs from the others.
     preload()
     gc.disable()
     hook, sys.unraisablehook = sys.unraisablehook, _unraisable
     try:
-        return _simulate(seed, events, log)
+        with quick_ticks() if turns else nullcontext():
+            return _simulate(seed, events, log, turns)
     finally:
         # Collect the remains of dead processes while their errors are ignored.
         with warnings.catch_warnings():
@@ -66,7 +71,7 @@ def simulate(seed: int, events: int = EVENTS, log: Callable[[str], None] | None 
         gc.enable()
 
 
-def _simulate(seed: int, events: int, log: Callable[[str], None] | None) -> Seen:
+def _simulate(seed: int, events: int, log: Callable[[str], None] | None, turns: bool) -> Seen:
     loop = SimulatedLoop(seed)
     validator = Validator(loop)
     validator.log = log
@@ -78,7 +83,7 @@ def _simulate(seed: int, events: int, log: Callable[[str], None] | None) -> Seen
         world.give_archive(random.Random(seed))
     try:
         with watching(validator):
-            clients = run_simulated(loop, _run(world, validator, events))
+            clients = run_simulated(loop, _run(world, validator, events, turns))
         seen.operations, seen.acknowledged = clients.asked, clients.acknowledged
     except Violation as violation:
         violation.add_note(f"seed {seed}")
@@ -109,10 +114,11 @@ def _unraisable(raised: "sys.UnraisableHookArgs") -> None:
         sys.__unraisablehook__(raised)
 
 
-async def _run(world: World, validator: Validator, events: int) -> Clients:
+async def _run(world: World, validator: Validator, events: int, turns: bool) -> Clients:
     loop = world.loop
     await form(world, loop.random.choice((3, 3, 4, 5)))
-    clients, faults = Clients(world, validator), Faults(world, validator)
+    clients = TurnClients(world, validator) if turns else Clients(world, validator)
+    faults = Faults(world, validator)
     # These tasks are awaited only at the end, so a callback reports their errors at once.
     tasks = [
         loop.create_task(clients.run(), name="clients"),

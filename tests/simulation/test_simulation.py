@@ -14,6 +14,7 @@ from support.machine.effort import EFFORT
 SEEDS = 150 if EFFORT == 1 else 20
 UPGRADES = 60 if EFFORT == 1 else 10
 UPGRADES_MAX = 150
+TURN_SEEDS = 20 if EFFORT == 1 else 2
 CHUNK = 30 if EFFORT == 1 else 20
 REPEATED = CHUNK if EFFORT == 1 else 2
 """The seeds of a chunk that run twice."""
@@ -66,6 +67,19 @@ def test_s4_no_rule_is_violated_while_nodes_are_upgraded_and_downgraded() -> Non
             missing -= Counter(line["marks"])
             if line["seed"] >= UPGRADES and not missing:
                 break
+
+
+@pytest.mark.slow
+@pytest.mark.full
+def test_h10_turns_keep_their_rules_among_faults() -> None:
+    playing = worker(["work", "1", str(TURN_SEEDS), str(EVENTS), "--turns"], HASH_SEEDS[0])
+    lines = [line for _, line in read_lines([playing]) if line is not None]
+    for line in lines:
+        assert not line["failure"], (
+            f"{line['failure']}\nto replay: make faults NAME=sim-replay"
+            f" SEED={line['seed']} ARGS=--turns"
+        )
+    assert len(lines) == TURN_SEEDS, "the simulation ended early"
 
 
 @pytest.mark.slow
