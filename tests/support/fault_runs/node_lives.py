@@ -26,6 +26,7 @@ import apsw
 from context_node.base.config.settings import MaintenanceLimits
 from context_node.cluster.replication.engine import Engine
 from context_node.server.options import NodeOptions
+from context_node.service.answers.turns import TurnStep
 from context_node.service.service import Service
 from context_node.state.api.errors import ApiError, ContextNotFound, Overloaded
 from context_node.state.api.requests import (
@@ -39,6 +40,7 @@ from context_node.state.api.requests import (
     ReadWindow,
     Usage,
 )
+from context_node.state.api.turns import Begin, Write
 from context_node.storage.errors import StorageError
 from context_node.storage.sqlite import Synchronous
 from support.api.service_calls import history, message
@@ -350,6 +352,9 @@ async def random_write(
             "p", PutPolicy("last_n", {"limit": rng.randint(1, 6)}, instructions=prompt)
         ),
         lambda: service.writes.put_context(context_id, PutContext(instructions=prompt)),
+        lambda: _take_turn(service, rng, context_id),
+        lambda: _take_turn(service, rng, context_id),
+        lambda: service.turns.stop_turns(context_id, rng.choice((None, seq))),
     ]
     appends: list[Callable[[], Awaitable[Any]]] = [
         lambda: service.appends.append(
@@ -374,6 +379,19 @@ async def random_write(
         if error.code in expected:
             raise
         return error.code
+
+
+async def _take_turn(service: Service, rng: random.Random, context_id: str) -> TurnStep:
+    """Ask a new question or repeat one. Its turn may wait, be answered, fail or keep running."""
+    id, token = f"q{rng.randint(0, 9)}", f"t{rng.getrandbits(32)}"
+    question = Append([message(f"question {id}", id=id)], create=True)
+    begin = Begin(token, question, stops_running=rng.random() < 0.5)
+    step = await service.turns.begin_turn(context_id, begin, None, 10)
+    if step.turn.is_own and (dice := rng.random()) < 0.7:
+        answer = Append([message("an answer", "assistant")])
+        write = Write(token, answer, "failed" if dice < 0.2 else None)
+        step = await service.turns.write_turn(context_id, write, None, 10)
+    return step
 
 
 def seeds_that_break(seeds: range, *, log: Synchronous, state: Synchronous) -> int:

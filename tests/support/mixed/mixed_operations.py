@@ -61,7 +61,9 @@ COMPACTION = {"anthropic": {"type": "compaction"}}
 THINKER = "claude-opus-5-5"
 FOR_CLAUDE = f"/context?format=anthropic&model={THINKER}"
 MARKER = re.compile(r"zq\d{4}x")
-REFUSALS = frozenset({"version_conflict", "version_gone", "unprocessable", "message_not_found"})
+REFUSALS = frozenset(
+    {"version_conflict", "version_gone", "unprocessable", "message_not_found", "turn_ended"}
+)
 """Errors that a random request may deserve."""
 
 
@@ -177,6 +179,34 @@ class Chats:
         if not ended.get("erased"):
             assert ended["parts"][0]["text"] == saved + live, "H9"
             assert ended["metadata"] == {"ending": "failed"}, "H9"
+
+    async def take_turn(self) -> None:
+        """Let a turn pass, with other operations between its steps. They may stop it."""
+        question, token = await self._begin_turn()
+        for _ in range(self._random.randint(0, 2)):
+            call = {"type": "tool_call", "tool_call_id": f"c{next(self._numbers)}", "name": "f"}
+            result = {"role": "tool", "tool_call_id": call["tool_call_id"], "content": self._text()}
+            await self._write(token, {"role": "assistant", "parts": [{**call, "input": {}}]})
+            await self._interrupt_turn()
+            await self._write(token, result, window={})
+        await self._ask("POST", f"/turns/{token}/live", {"text": self._random.choice(TOPICS)})
+        await self._interrupt_turn()
+        if self._random.random() < 0.7:
+            await self._write(token, {"role": "assistant", "content": self._text()})
+        await self._end_turns(question, token)
+
+    async def think_in_turn(self) -> None:
+        """Claude thinks, perhaps while another question arrives."""
+        question, token = await self._begin_turn()
+        read = {"format": "anthropic", "model": THINKER}
+        window, signature = (await self._write(token, window=read))["window"], token
+        self._requests[signature] = _as_read(window, len(window["messages"]))
+        await self._interrupt_turn()
+        thinking = {"type": "thinking", "thinking": "Let me see.", "signature": signature}
+        parts = [thinking, {"type": "text", "text": self._text()}]
+        answer = {"role": "assistant", "content": parts, "metadata": {"model": THINKER}}
+        await self._write(token, answer)
+        await self._end_turns(question, token)
 
     async def ask_twice(self) -> None:
         """The answer to the first question comes after the second."""
@@ -438,6 +468,39 @@ class Chats:
     async def _append(self, message: Message, **more: Any) -> Any:
         return await self._ask("POST", "/messages", {"message": message, **more})
 
+    async def _begin_turn(self) -> tuple[str, str]:
+        """Return the id of a new question, and the token for its turn."""
+        id, token = self._marker()[2:], self._marker()[2:]
+        body = {"message": {"id": id, "role": "user", "content": self._text()}, "token": token}
+        told = await self._ask("POST", "/turns", {**body, "window": {}})
+        if "token" in told:
+            assert told["window"]["messages"][-1]["role"] == "user", "H10"
+        return id, token
+
+    async def _write(self, token: str, *messages: Message, **more: Any) -> Any:
+        body = {"messages": messages or None, **more}
+        told = await self._ask("POST", f"/turns/{token}/messages", body)
+        assert not told or "window_error" not in told, told
+        return told
+
+    async def _interrupt_turn(self) -> None:
+        others = [Chats.change_model, Chats.change_policy, Chats.summarize, Chats.rebuild]
+        others += [Chats.hide, Chats.clear, Chats.erase, Chats.switch, Chats.pin, Chats.pause]
+        others += [Chats.send_picture, Chats.step_as_worker, Chats.answer_late]
+        if (dice := self._random.random()) < 0.3:
+            await self._begin_turn()
+        elif dice < 0.8:
+            await self._random.choice(others)(self)
+
+    async def _end_turns(self, question: str, token: str) -> None:
+        """Leave nothing that the node would end by itself, between two reads of a later check."""
+        await self._ask("POST", "/stop", {})
+        await self._write(token, ending="stopped")
+        told = await self._ask("POST", "/turns", {"question": question})
+        if told and "token" in told:  # After a switch, the question may have no answer.
+            await self._write(told["token"], {"role": "assistant", "content": self._text()})
+        assert (await self._ask("GET", ""))["turn"]["state"] not in ("running", "waiting"), "H10"
+
     async def _work(self, store: AsyncStore, settings: Message) -> None:
         """W12: a step gets the window for its own settings."""
         question, chat = (
@@ -477,6 +540,8 @@ OPERATIONS: dict[Operation, int] = {
     Chats.stream: 3,
     Chats.go_on: 3,
     Chats.stream_live: 2,
+    Chats.take_turn: 4,
+    Chats.think_in_turn: 2,
     Chats.ask_twice: 1,
     Chats.think: 4,
     Chats.report_usage: 2,
