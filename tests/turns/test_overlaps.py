@@ -226,3 +226,13 @@ async def test_h10_an_answer_precedes_the_edit_of_a_question_that_waited(chat: C
     await chat.write("A", Responses("answer").answer("One."))
 
     assert texts(await chat.ask("C", **READ)) == ["A", "One.", "C"]
+
+
+@in_virtual_time
+async def test_a_question_that_was_cleared_while_it_waited_gets_no_later_answer(chat: Chat):
+    await chat.ask("A")
+    await chat.ask("B")
+    await chat.call("PUT", "/cleared", through=3)
+    await chat.talk("C", "Three.")
+
+    assert (await chat.ask("B"))["state"] == "stopped"

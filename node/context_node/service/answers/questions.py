@@ -75,6 +75,8 @@ class Questions:
             return await self._end_wait(target, request, seq)
         named = find_seq(target.replica, target.context, request.question or seq)
         answer = await history.answer(question, named)
+        if answer.first.seq > seq and _is_hidden(target, seq):  # The later turn has not read it.
+            return TurnResult("stopped", seq, answer="")
         if request.regenerate is not None and answer.messages:
             if not (variant := await history.regenerated(answer.start_seq, request.regenerate)):
                 return await self._answer(history, request, question, answer, answer.start_seq)
@@ -121,7 +123,7 @@ class Questions:
         if question.get("erased"):
             advice = "This question was erased. Send another one, with a new id."
             raise conflict(target.context, advice)
-        if any(each.first <= seq <= each.last for each in target.meta.hidden()):
+        if _is_hidden(target, seq):
             raise conflict(
                 target.context,
                 "This question is hidden from the model, or cleared. Call unhide or unclear first,"
@@ -139,7 +141,7 @@ class Questions:
         turn = Turn(answer.first, answer.last, token=request.token, last_seq=last_seq)
         turn = replace(turn, calls=kept.calls, regenerate=request.regenerate or "")
         append = NO_MESSAGES
-        if cut and kept.calls:
+        if kept.calls and (cut or not _is_newest(target, answer)):
             # Without a message on a branch of its own, the turn could follow its earlier ending.
             append = Append([marks.with_marks(marks.BLANK, marks.marks_of(turn))])
             turn = replace(turn, last_seq=target.meta.last_seq + 1)
@@ -163,6 +165,10 @@ class Questions:
 
 def _is_running(target: Target) -> bool:
     return target.newest is not None and target.turn.state == "running"
+
+
+def _is_hidden(target: Target, seq: int) -> bool:
+    return any(each.first <= seq <= each.last for each in target.meta.hidden())
 
 
 def _is_newest(target: Target, answer: Answer) -> bool:
