@@ -106,6 +106,15 @@ def test_a_turn_whose_worker_failed_goes_on_at_once(chat: Context) -> None:
     assert chat.turn(QUESTION).answer == "No."
 
 
+def test_a_retry_ends_if_the_model_answers_without_the_result_of_its_call(chat: Context) -> None:
+    with pytest.raises(ZeroDivisionError), chat.turn(QUESTION) as turn:
+        turn.append(CALL)
+        raise ZeroDivisionError
+    with chat.turn(QUESTION) as turn:
+        turn.append(ANSWER)
+    assert (turn.ending, turn.answer) == ("completed", "No.")
+
+
 def test_a_question_needs_an_id_and_keeps_its_words(chat: Context) -> None:
     with pytest.raises(ValueError, match="needs an id"):
         chat.turn({"role": "user", "content": "Hello"})

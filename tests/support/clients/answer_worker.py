@@ -49,7 +49,8 @@ async def follow(chat: AsyncContext, job: Job) -> None:
         async for message in messages:
             if message["role"] == "assistant":
                 tell(job, text="".join(part.get("text", "") for part in message["parts"]))
-                if "ending" in message["metadata"]:
+                # A stopped answer has `lease` until its writer has handed in its text.
+                if "ending" in message["metadata"] and "lease" not in message["metadata"]:
                     return tell(job, ending=message["metadata"]["ending"])
 
 

@@ -108,6 +108,8 @@ class TurnCalls:
     def window(self, read: WindowRead) -> Steps[Window]:
         """Return the input of the model's next call."""
         early, self._window = self._window, None
+        if self.answer is not None:
+            return (yield from self._context.window(read))
         return early[1] if early and early[0] == read else (yield from self.step((), read))
 
     def append(

@@ -217,7 +217,8 @@ class Turns(Operations):
     async def _store(self, target: Target, request: Write, reads_window: bool) -> Appended | None:
         append, ending = request.append, request.ending
         parts = [part for message in append.messages for part in message.parts]
-        if ending is None and append.messages and not marks.open_calls(target.turn.calls, parts):
+        # Earlier calls do not count: after a retry, the model may answer without their results.
+        if ending is None and append.messages and not marks.open_calls((), parts):
             ending = marks.ending_of(append.messages[-1], request.finish_reason)
         if not (append.messages or ending or request.pause):
             if reads_window:
