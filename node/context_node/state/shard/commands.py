@@ -833,6 +833,8 @@ def encode_command(command: Command) -> bytes:
         name, encode = grown
         raw = msgspec.Raw(encode(getattr(command, name)))
         command = msgspec.structs.replace(command, **{name: raw})
+    if type(command) is AppendMessages and command.turn is None:
+        return _encode([command.__struct_config__.tag, *msgspec.structs.astuple(command)[:-1]])
     return _encode(command)
 
 
