@@ -146,7 +146,7 @@ class Questions:
             append = Append([marks.with_marks(marks.BLANK, marks.marks_of(turn))])
             turn = replace(turn, last_seq=target.meta.last_seq + 1)
         await self.log.start(target, turn, append, request.answer)
-        return _started(target, seq, [body for body, _ in kept.messages])
+        return _started(target, seq, kept.steps)
 
     def _state(self, target: Target, answer: Answer) -> TurnState | None:
         """Return the state of the turn that wrote `answer`. None if it has not begun, or is of 0.3
@@ -223,8 +223,7 @@ def _started(target: Target, question_seq: int, steps: list[bytes] | None = None
 def _result(
     answer: Answer, question_seq: int, state: TurnState, is_own: bool = False
 ) -> TurnResult:
-    steps = [body for body, each in answer.messages if not each["metadata"].get(UNFINISHED)]
     draft_seq = answer.newest["seq"] if answer.is_unfinished else 0
     has_ended = state not in ("running", "paused")
     text = marks.answer_text(each for _, each in answer.messages) if has_ended else None
-    return TurnResult(state, question_seq, is_own, draft_seq, steps, text)
+    return TurnResult(state, question_seq, is_own, draft_seq, answer.steps, text)

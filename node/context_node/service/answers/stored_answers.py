@@ -70,6 +70,16 @@ class Answer:
     def is_unfinished(self) -> bool:
         return bool(self.messages) and self.newest["metadata"].get(UNFINISHED) is True
 
+    @property
+    def steps(self) -> list[bytes]:
+        """Its finished messages, without the empty one that marks the start of a retry."""
+        return [
+            body
+            for body, each in self.messages
+            if not each["metadata"].get(UNFINISHED)
+            and (ENDING in each["metadata"] or has_content(each["parts"]) or each.get("erased"))
+        ]
+
     def add(self, body: bytes, message: Stored) -> None:
         self.messages.append((body, message))
         while len(self.messages) > MESSAGES_MAX or (
