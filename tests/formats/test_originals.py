@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from context_node.service.answers import marks
 from context_node.state.messages.histories import write_history
 from context_windows.formats import FormatError, write_window
-from contextstore.core.turns import answer_in
 from formats.replays.chat import Chat, Policy, prepare_messages
 from support.contexts.rendered_windows import window_as
 from support.formats.stored_messages import stored
@@ -437,8 +437,8 @@ def test_a_turn_has_no_answer_while_a_search_waits() -> None:
     paused = {"role": "assistant", "parts": [text("I search. "), SEARCH]}
     rest = {"role": "assistant", "parts": [FOUND, text("Yes.")]}
 
-    assert answer_in([paused]) is None
-    assert answer_in([paused, rest]) == "I search. Yes."
+    assert marks.ending_of(marks.as_new({**paused, "metadata": {}}), None) is None
+    assert marks.answer_text([paused, rest]) == "I search. Yes."
 
 
 def test_a_search_that_the_user_interrupts_is_left_out() -> None:

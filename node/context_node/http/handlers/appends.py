@@ -40,7 +40,6 @@ from context_node.state.api.errors import (
 )
 from context_node.state.api.requests import Append, ReadWindow
 from context_node.state.api.results import Appended, ErrorResult
-from context_node.state.api.views import WindowJson
 from context_node.state.messages.file_references import find_references, put_stub
 from context_node.state.messages.inline_files import (
     MEDIA_CHARS_MIN,
@@ -196,10 +195,10 @@ async def respond_with_window(
     call: Call, context_id: str, response: Written, step: Stepped
 ) -> Written | web.Response:
     error: ApiError | ErrorResult | None = step.error
-    window: WindowJson | None = step.window
-    if window is not None:
+    if (window := step.window) is not None:
+        assert window.pieces is not None  # The read has sent no ETag.
         # The window may be large, so its pieces are not copied into the struct.
-        pieces = [_encode(response)[:-1], b',"window":', *(window.pieces or ()), b"}"]
+        pieces = [_encode(response)[:-1], b',"window":', *window.pieces, b"}"]
         if not window.file_keys:
             return call.respond_in_pieces(pieces)
         try:

@@ -67,8 +67,8 @@ class TurnEnded(ApiError):
 
 
 class TurnOutdated(ApiError):
-    """The context has changed since the leader decided about its turn. The leader decides again, so
-    no client gets this error."""
+    """The context has changed since the leader decided about its turn. Nothing was stored, and the
+    leader usually decides again by itself."""
 
     code = "turn_outdated"
 
