@@ -38,18 +38,24 @@ from contextstore.core.responses import (
     KeyInfo,
     Page,
     PolicyPreview,
+    ToolCall,
     TurnInfo,
     Window,
 )
 from contextstore.core.searches import SearchResult, SearchResults
 from contextstore.core.windows import WindowCache
+from contextstore.events import SSE_HEADERS, Message
 from contextstore.policies import Policy
+from contextstore.responding import Answer, AsyncReply, Reply
 from contextstore.store import Context, Store, Turn
 
 __all__ = [
+    "SSE_HEADERS",
     "AccessDenied",
+    "Answer",
     "Appended",
     "AsyncContext",
+    "AsyncReply",
     "AsyncStore",
     "AsyncTurn",
     "AuditEvent",
@@ -63,6 +69,7 @@ __all__ = [
     "File",
     "InvalidRequest",
     "KeyInfo",
+    "Message",
     "NotFound",
     "Page",
     "Policy",
@@ -70,6 +77,7 @@ __all__ = [
     "ProfileEntry",
     "RateLimited",
     "Receipt",
+    "Reply",
     "SearchResult",
     "SearchResults",
     "ServerError",
@@ -77,6 +85,7 @@ __all__ = [
     "StorageLimitExceeded",
     "Store",
     "TooLarge",
+    "ToolCall",
     "Turn",
     "TurnInfo",
     "TurnTaken",

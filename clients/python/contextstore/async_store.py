@@ -2,7 +2,11 @@
 from this file."""
 
 import asyncio
+import inspect
+import math
+import warnings
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing
 from functools import partial
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
@@ -23,7 +27,8 @@ from contextstore.core.contexts import (
     warn_if_shadowed,
 )
 from contextstore.core.endings import Ending, TurnState
-from contextstore.core.errors import Stopped
+from contextstore.core.entering import Entering
+from contextstore.core.errors import InvalidRequest, Stopped
 from contextstore.core.exchange import (
     Lost,
     Probe,
@@ -35,11 +40,11 @@ from contextstore.core.exchange import (
     Steps,
     Wait,
 )
-from contextstore.core.following import Follower
+from contextstore.core.following import Follower, Frame, call_back
 from contextstore.core.keywords import checked_methods
 from contextstore.core.messages import Branch, Media, encode
 from contextstore.core.options import shared, timeout_for
-from contextstore.core.overloads import StepOptions, TurnStepOptions, WindowOptions
+from contextstore.core.overloads import ChatSettings, StepOptions, TurnStepOptions, WindowOptions
 from contextstore.core.privacy import (
     AuditEvent,
     Export,
@@ -58,20 +63,24 @@ from contextstore.core.responses import (
     KeyInfo,
     Page,
     PolicyPreview,
+    ToolCall,
     Window,
 )
 from contextstore.core.searches import SearchResults
 from contextstore.core.transports import AsyncHttpClient, async_transport
 from contextstore.core.turns import IfBusy, TurnCalls
 from contextstore.core.windows import CACHE_BYTES, WindowCache
+from contextstore.events import DeletedEvent, Event, EventReader, Message, as_sse, parse_message
 from contextstore.formats import (
     AnthropicRequest,
     BedrockRequest,
+    Format,
     GeminiRequest,
     OpenAIRequest,
     OpenAIResponsesRequest,
 )
 from contextstore.policies import Policy
+from contextstore.responding import AsyncReply, AsyncResponder, Job
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -105,6 +114,7 @@ class AsyncStore:
         prefix: str | None = None,
         timeout_s: float = 10.0,
         retry_s: float = 60.0,
+        shutdown_s: float = 20.0,
         window_cache_bytes: int | WindowCache = CACHE_BYTES,
         discover: bool = True,
         http: AsyncHttpClient | None = None,
@@ -120,6 +130,7 @@ class AsyncStore:
                 removes it from those that it returns.
             timeout_s: Seconds that a node has to respond, and one more for each MiB of a request.
             retry_s: Seconds for which a call is retried after its first failure.
+            shutdown_s: Seconds for which `close` waits for the answers that `respond` has begun.
             window_cache_bytes: Memory for caching windows, so that nodes need to send only what has
                 changed. 0 turns the cache off. Pass a `WindowCache` to share one between clients.
             discover: Whether to find the nodes of a cluster, and send requests straight to the
@@ -137,6 +148,7 @@ class AsyncStore:
             url, api_key, prefix, timeout_s, retry_s, window_cache_bytes, discover
         )
         self._background = AsyncBackground()
+        self._responder = AsyncResponder(shutdown_s)
         self._transport = async_transport(http)
 
     def context(
@@ -204,6 +216,33 @@ class AsyncStore:
             retention=retention,
         )
         return AsyncContext(self, id, settings)
+
+    async def open_chat(
+        self,
+        id: str,
+        user: str | None,
+        access: Literal["read", "write", "create"] = "write",
+        **settings: "Unpack[ChatSettings]",
+    ) -> "AsyncContext":
+        """Return a chat if this user may use it. The store does not know your users, so the owner
+        is the `user` in the chat's metadata.
+
+            chat = await store.open_chat(chat_id, user.id, "create", model="gpt-5.2")
+
+        Args:
+            user: None for a visitor who is not signed in.
+            access: `read` is also granted to everybody if the metadata has `visibility: "public"`.
+                `create` is like `write`, but also begins a missing chat, which the user then owns.
+            settings: As for `context`.
+
+        Raises:
+            NotFound: The chat is missing, deleted or somebody else's. The error does not say which.
+        """
+        # This metadata only fills missing fields, so of two users who begin one id, the first wins.
+        settings["metadata"] = {**(settings.get("metadata") or {}), "user": user}
+        chat = self.context(id, **settings)
+        await self._run(chat._calls.check_owner(user, access))
+        return chat
 
     async def list(
         self,
@@ -487,7 +526,9 @@ class AsyncStore:
             await asyncio.sleep(retries.after_stream(node, outcome))
 
     async def close(self) -> None:
-        """Close the connections."""
+        """Wait up to `shutdown_s` for running answers, mark the rest as `abandoned`, and close the
+        connections."""
+        await self._responder.close()
         self._background.cancel()
         await self._transport.close()
 
@@ -799,17 +840,60 @@ class AsyncContext:
         """
         await self._store._run(self._calls.report_usage(usage, window))
 
-    async def turn(
+    async def respond(
+        self,
+        question: Any,
+        ask: Callable[[Window[Any]], Any],
+        *,
+        format: Format = "openai",
+        run_tool: Callable[[ToolCall], Any] | None = None,
+        replaces: MessageName | None = None,
+        regenerate: str | None = None,
+        if_busy: IfBusy = "wait",
+        recall: bool | None = None,
+        steps_max: int = 25,
+    ) -> AsyncReply:
+        """Store a question, and answer it in the background. This returns once the question is
+        stored. The answer goes on if the request ends, and pages get it from `sse` or `events`.
+
+            def ask(window):
+                return client.chat.completions.create(model=MODEL, stream=True, **window.request)
+
+            await chat.respond({"id": "m-1", "role": "user", "content": "Hello"}, ask)
+
+        A stop ends the model's call. If `ask` or `run_tool` raises, the error is logged, and the
+        answer is `failed`. Sending the question again then goes on after the last finished step.
+
+        Args:
+            question: As for `turn`. So are `replaces`, `regenerate`, `if_busy` and `recall`.
+            ask: Calls the model with a window. It returns a stream of OpenAI's or Anthropic's SDK,
+                a stream of strings, or a whole response of any SDK.
+            format: The format of the window that `ask` gets.
+            run_tool: Runs one of the model's tool calls, and returns its output as text or JSON.
+                Calls run one after the other. Without it, the turn pauses at a call.
+            steps_max: How often the model may be called for one answer.
+
+        Raises:
+            Conflict: The id was used for another message, or the question is erased or hidden.
+            NotFound: No message has this seq or id.
+        """
+        turn = TurnCalls(self._calls, math.inf, self._store._background.new_signal())
+        options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
+        read = WindowRead(format, None, None, None)
+        job = Job(turn, question, {**options, "recall": recall}, read, ask, run_tool, steps_max)
+        return await self._store._responder.start(self._store._run, job)
+
+    def turn(
         self,
         question: Any,
         *,
-        format: str | None = None,
+        format: Format | None = None,
         replaces: MessageName | None = None,
         regenerate: str | None = None,
         if_busy: IfBusy = "wait",
         recall: bool | None = None,
         answer_s: float = 600.0,
-    ) -> "AsyncTurn":
+    ) -> Entering["AsyncTurn"]:
         """Store a question and begin its turn. See `AsyncTurn` for an example.
 
         A chat runs one turn at a time, so this waits while another worker is answering. The next
@@ -836,16 +920,10 @@ class AsyncContext:
             NotFound: No message has this seq or id.
         """
         calls = TurnCalls(self._calls, answer_s, self._store._background.new_signal())
-        turn = AsyncTurn(self._store, calls)
         options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
         read = None if format is None else WindowRead(format, None, None, None)
-        try:
-            await self._store._run(calls.begin(question, read, {**options, "recall": recall}))
-        except BaseException as error:
-            if not isinstance(error, Exception):  # The turn may have begun before the cancellation.
-                await turn._leave(error)
-            raise
-        return turn
+        turn = AsyncTurn(self._store, calls)
+        return Entering(turn._begin(question, read, {**options, "recall": recall}))
 
     async def stop(self, turn: str | None = None) -> int:
         """Stop the running turn and the questions that wait, as for a stop button. The text so far
@@ -972,6 +1050,75 @@ class AsyncContext:
         history = history_tools.History(self._calls, search, profile, common.prefix, self.id)
         return await self._store._run(history_tools.run(history, name, input, chars_max))
 
+    async def message(self, name: MessageName, *, media: Media = "inline") -> Message:
+        """Return the message with this id or seq, from any branch. Raises `NotFound`."""
+        return parse_message(await self._store._run(self._calls.message(name, media)))
+
+    async def events(
+        self, after_seq: int = 0, *, media: Media = "inline"
+    ) -> AsyncGenerator[Event, None]:
+        """Yield the messages after `after_seq`, and then everything that happens in the chat.
+
+            async for event in chat.events():
+                if isinstance(event, TextEvent):
+                    print(event.text, end="")
+
+        `contextstore.events` has the types. The stream reconnects by itself, and ends only when the
+        chat is deleted.
+
+        Args:
+            after_seq: The last message that you have. Pass 0 for all, or -1 for new ones only.
+            media: How attached files are returned, as in `history`.
+        """
+        follower, reader = self._follower(after_seq, "parts", media), EventReader()
+        async with aclosing(self._frames(follower)) as frames:
+            async for frame in frames:
+                for event in reader.events(frame.name, frame.data):
+                    yield event
+                    if isinstance(event, DeletedEvent):
+                        return
+        yield DeletedEvent()
+
+    def sse(
+        self,
+        last_event_id: str | None = None,
+        *,
+        after_seq: int = 0,
+        duration_s: float = 60.0,
+        media: Media = "inline",
+    ) -> AsyncGenerator[bytes, None]:
+        """Return `events` as the body of a response for a browser's `EventSource`, with heartbeats.
+
+            StreamingResponse(chat.sse(last_event_id), headers=contextstore.SSE_HEADERS)
+
+        Args:
+            last_event_id: The request's header `Last-Event-ID`, with which a browser resumes.
+            after_seq: Where to begin without that header, as in `events`.
+            duration_s: The body ends at the first event or heartbeat after this time. The browser
+                then asks again, so that your app checks again whether its user may read.
+            media: How attached files are returned, as in `history`.
+
+        Raises:
+            InvalidRequest: `last_event_id` is not one of this stream's ids.
+        """
+        if last_event_id and not (last_event_id.isdecimal() and len(last_event_id) < 16):
+            raise InvalidRequest("Last-Event-ID must be the id of an event of this stream.")
+        follower = self._follower(int(last_event_id or after_seq), "parts", media)
+        return self._sse(follower, duration_s)
+
+    async def _sse(self, follower: Follower, duration_s: float) -> AsyncGenerator[bytes, None]:
+        reader, clock = EventReader(), self._store._shared.exchange.nodes.clock
+        ends_at = clock() + duration_s
+        yield b"retry: 250\n\n"  # Milliseconds until the browser asks again.
+        async with aclosing(self._frames(follower)) as frames:
+            async for frame in frames:
+                events = list(reader.events(frame.name, frame.data))
+                if events or frame.name == "heartbeat":
+                    yield b"".join([as_sse(each, follower.cursor) for each in events]) or b":\n\n"
+                if DeletedEvent() in events or clock() >= ends_at:
+                    return
+        yield as_sse(DeletedEvent(), follower.cursor)
+
     async def follow(
         self,
         after_seq: int = 0,
@@ -984,47 +1131,31 @@ class AsyncContext:
         on_erased: Callable[[int], object] | None = None,
         on_hidden: Callable[[dict[str, Any]], object] | None = None,
     ) -> AsyncGenerator[dict[str, Any], None]:
-        """Yield the messages after `after_seq`, and then each new message as it arrives (`GET
-        /contexts/{id}/stream`).
+        """Yield the messages after `after_seq` as dicts, and then each new or changed one.
 
-            async for message in chat.follow(after_seq=page.head_seq):
-                print(message["seq"], message["parts"])
-
-        A streaming answer is yielded again whenever it grows, with the same `seq`, even after later
-        messages. Its `revision` field increases each time the server saves it. Its `live` field
-        marks text that is not saved yet.
-
-        The stream reconnects by itself, and ends only if the context is permanently deleted.
-
-        Args:
-            after_seq: The last message that you have. Pass 0 for all messages, or -1 for
-                new ones only.
-            format: The format of the messages, as in `history`.
-            media: How attached files are returned, as in `history`.
-            on_delta: Gets `{"seq", "revision", "changes"}` just before an updated message
-                is yielded. Not called if the server sent the whole message again.
-            on_branch: Gets `{"head_seq", "keep_seq", "version"}` when the chat switches
-                branches, as after an edit. Drop your messages after `keep_seq`. Their
-                replacements are yielded next.
-            on_metadata: Gets `{"seq", "metadata"}` when a message's metadata changes while
-                the stream is connected.
-            on_erased: Gets the seq of each erased message, possibly again after a reconnect.
-            on_hidden: Gets `{"hidden", "cleared_seq"}`, which says what `hide` or `clear`
-                has hidden from the model. `hidden` lists ranges as first and last seq.
-                Called once the stream has caught up, and after each change.
+        `events` replaces this method, and tells more. The callbacks, and any `format` but the
+        default, are deprecated.
         """
-        follower = Follower(
-            self._store._shared.exchange,
-            self._calls.path,
-            after_seq,
-            format,
-            on_delta,
-            on_branch,
-            media,
-            on_metadata,
-            on_erased,
-            on_hidden,
-        )
+        given = {"delta": on_delta, "branch": on_branch, "metadata": on_metadata}
+        given |= {"erased": on_erased, "hidden": on_hidden}  # type: ignore[dict-item]
+        callbacks = {name: each for name, each in given.items() if each is not None}
+        if any(map(inspect.iscoroutinefunction, callbacks.values())):
+            raise TypeError("follow() cannot call a coroutine function. Use events() instead.")
+        if callbacks or format != "parts":
+            text = "The callbacks and formats of follow() are deprecated. Use events() instead."
+            warnings.warn(text, DeprecationWarning, stacklevel=2)
+        hiding: dict[str, Any] = {}
+        async with aclosing(self._frames(self._follower(after_seq, format, media))) as frames:
+            async for frame in frames:
+                call_back(frame, callbacks, hiding)
+                if frame.name in ("message", "delta"):
+                    for message in [frame.data] if format == "parts" else frame.data["messages"]:
+                        yield message
+
+    def _follower(self, after_seq: int, format: str, media: Media) -> Follower:
+        return Follower(self._store._shared.exchange, self._calls.path, after_seq, format, media)
+
+    async def _frames(self, follower: Follower) -> AsyncGenerator[Frame, None]:
         timeout = self._store._shared.stream_timeout
         while not follower.is_over:
             step = follower.request()
@@ -1035,8 +1166,8 @@ class AsyncContext:
                         outcome = body
                     else:
                         async for chunk in body:
-                            for message in follower.messages(chunk):
-                                yield message
+                            for frame in follower.frames(chunk):
+                                yield frame
                             if follower.is_behind or follower.is_over:
                                 break
             except self._store._transport.error as error:
@@ -1309,7 +1440,7 @@ class AsyncTurn:
     """A question and its answer, which only one worker of your app writes at a time. Get one from
     `AsyncContext.turn`.
 
-        async with await chat.turn(question) as turn:
+        async with chat.turn(question) as turn:
             while turn.answer is None:
                 await turn.append(await ask_the_model(await turn.window("openai")))
 
@@ -1332,6 +1463,11 @@ class AsyncTurn:
         """How the answer ended: `completed`, `stopped`, `length`, `failed` or `abandoned`, or None
         while it is in progress. The value is also stored in the answer's metadata."""
         return self._calls.ending
+
+    @property
+    def calls(self) -> list[ToolCall]:
+        """The model's tool calls that have no result yet. Run them before you ask it again."""
+        return self._calls.calls
 
     @property
     def messages(self) -> list[dict[str, Any]]:
@@ -1450,6 +1586,16 @@ class AsyncTurn:
         person's approval. Text that was streamed stays in the history, marked as `stopped`.
         """
         await self._leave(None)
+
+    async def _begin(self, question: Any, read: WindowRead | None, options: Any) -> "AsyncTurn":
+        try:
+            await self._store._run(self._calls.ask(question, read, options))
+            await self._store._run(self._calls.wait())
+        except BaseException as error:
+            if not isinstance(error, Exception):  # The turn may have begun before the cancellation.
+                await self._leave(error)
+            raise
+        return self
 
     async def _leave(self, error: object) -> None:
         with anyio.CancelScope(shield=True):  # Starlette cancels every await after a disconnect.

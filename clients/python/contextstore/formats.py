@@ -7,12 +7,25 @@ Fields such as `messages` are lists of `Any`, so that this module need not impor
 """
 
 import sys
-from typing import Any
+from typing import Any, Literal
 
 if sys.version_info >= (3, 11):
     from typing import NotRequired, TypedDict
 else:
     from typing_extensions import NotRequired, TypedDict
+
+Format = Literal[
+    "parts",
+    "openai",
+    "openai-responses",
+    "anthropic",
+    "gemini",
+    "bedrock",
+    "ai-sdk",
+    "ai-sdk-model",
+    "langchain",
+]
+"""The formats of messages and windows. `parts` is the store's own."""
 
 
 class OpenAIRequest(TypedDict):

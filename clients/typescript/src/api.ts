@@ -894,6 +894,8 @@ export interface components {
             state: "abandoned" | "completed" | "failed" | "length" | "paused" | "running" | "stopped" | "waiting";
             /** @description The answer's finished messages: after a begin those so far (the newest 200), and after a write the new ones. Empty without the scope `read`. */
             messages: components["schemas"]["Message"][];
+            /** @description For the writer: the tool calls to run before the model is asked again. */
+            calls?: components["schemas"]["ToolCall"][];
             /** @description Present while you are the turn's writer. */
             token?: string;
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -908,6 +910,15 @@ export interface components {
             /** @description The input of the model's next call, if you have asked for it and have the token. */
             window?: components["schemas"]["FormattedWindow"] | components["schemas"]["WindowResponse"];
             window_error?: components["schemas"]["Problem"];
+        };
+        /**
+         * ToolCall
+         * @description A call of the model that has no result yet.
+         */
+        ToolCall: {
+            id: string;
+            name: string;
+            arguments: unknown;
         };
         /**
          * TurnStatus
@@ -1016,6 +1027,7 @@ export type MappedNode = components['schemas']['MappedNode'];
 export type StopResponse = components['schemas']['StopResponse'];
 export type TicketResponse = components['schemas']['TicketResponse'];
 export type TurnResponse = components['schemas']['TurnResponse'];
+export type ToolCall = components['schemas']['ToolCall'];
 export type TurnStatus = components['schemas']['TurnStatus'];
 export type UsageResponse = components['schemas']['UsageResponse'];
 export type UsageRow = components['schemas']['UsageRow'];

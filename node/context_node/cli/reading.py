@@ -275,9 +275,10 @@ def safe(text: str) -> str:
     return _CONTROLS.sub(lambda found: f"\\x{ord(found[0]):02x}", text.replace("\r\n", "\n"))
 
 
-def local_time(time: str) -> str:
+def local_time(time: str | datetime) -> str:
     """Format an API timestamp in the local time zone, to the minute."""
-    return datetime.fromisoformat(time).astimezone().strftime("%Y-%m-%d %H:%M")
+    moment = datetime.fromisoformat(time) if isinstance(time, str) else time
+    return moment.astimezone().strftime("%Y-%m-%d %H:%M")
 
 
 def counted(count: int, noun: str) -> str:

@@ -3,6 +3,7 @@
 import json
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache, partial
 from hashlib import blake2b
 from types import EllipsisType
@@ -12,6 +13,7 @@ from urllib.parse import quote, urlencode
 from contextstore.core.errors import (
     Conflict,
     ContextStoreError,
+    Deleted,
     NotFound,
     WindowNotRead,
 )
@@ -45,6 +47,12 @@ INLINE_BYTES_MAX = 2048
 """The size above which the client sends a hash of a context's settings, unless the node asks for
 the settings themselves. This avoids resending a long system prompt with every request. Settings
 with tools are hashed at any size."""
+
+NO_CONTEXT_TO_UPDATE = (
+    "There is no such context yet, and update(metadata=…) creates none. For a new chat, call"
+    " store.open_chat(id, user, access='create'), or pass metadata to store.context(…), which"
+    " stores it with the first message."
+)
 
 
 class WindowRead(NamedTuple):
@@ -377,9 +385,9 @@ class ContextCalls:
         first = {}
         try:  # A PUT would restore a deleted context, and a patch never does.
             response = yield from self._merge(settings.get("metadata", {}))
-        except NotFound:
-            if "metadata" in settings:
-                raise
+        except NotFound as error:
+            if "metadata" in settings:  # It must not bring back a chat that was erased.
+                raise NotFound(NO_CONTEXT_TO_UPDATE, code=error.code, status=error.status) from None
             first = _given({"default_metadata": self.settings.get("metadata")})
         if others or "metadata" not in settings:
             response = yield from self.send("PUT", body=first | others, key=new_key())
@@ -387,6 +395,22 @@ class ContextCalls:
         stale = {*others, *(["model_family"] if "model" in others else [])}
         self._use({name: each for name, each in self.settings.items() if name not in stale})
         return parse_info(response.json(), self._prefix)
+
+    def check_owner(self, user: str | None, access: str) -> Steps[None]:
+        """See `Store.open_chat`."""
+        if access not in ("read", "write", "create"):
+            raise ValueError('access must be "read", "write" or "create".')
+        info = None
+        with suppress(NotFound):
+            info = yield from self.info()
+        if info is None and user and access == "create":
+            with suppress(Deleted):
+                info = yield from self.update({})
+        if info is not None and info.status == "active":
+            is_shared = access == "read" and info.metadata.get("visibility") == "public"
+            if is_shared or (user and info.metadata.get("user") == user):
+                return
+        raise NotFound("There is no such chat.", code="context_not_found", status=404)
 
     def restore(self) -> Steps[ContextInfo]:
         yield from self.info()  # A PUT would create a purged context again.

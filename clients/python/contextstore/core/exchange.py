@@ -50,7 +50,7 @@ class Request:
     content_type: str = "application/json"
     headers: Mapping[str, str] | None = None
     timeout_s: float | None = None
-    """Seconds for each attempt, in place of the store's timeout."""
+    """Seconds for each attempt, and for all retries, in place of the store's times."""
     """Headers to send in addition to the client's own."""
 
 
@@ -209,7 +209,7 @@ class Exchange:
             headers = {**headers, "Content-Type": request.content_type}
         if request.key is not None:
             headers = {**headers, "Idempotency-Key": request.key}
-        retries = RetryBudget(self.nodes, self.retry_s)
+        retries = RetryBudget(self.nodes, min(self.retry_s, request.timeout_s or self.retry_s))
         context_id = _context_in_path(request.path)
         tries_leader = True
         while True:

@@ -2,9 +2,9 @@
 The caller does the I/O."""
 
 import json
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from copy import deepcopy
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from contextstore.core.errors import Unavailable, parse_error
@@ -16,6 +16,28 @@ REVISIONS_MAX = 256
 twice. Must be at least 100, because a node may resend that many answers."""
 
 
+class Frame(NamedTuple):
+    """An event of a node's stream, as docs/api/streams.md lists them."""
+
+    name: str
+    data: Any
+    delta: Any = None
+    """For `delta`, the changes as the node has sent them."""
+
+
+def call_back(
+    frame: Frame, callbacks: Mapping[str, Callable[[Any], object]], seen: JsonObject
+) -> None:
+    """Pass a frame to the callback of `follow` that wants it. `seen` has the last hidden ranges."""
+    name, data, delta = frame
+    if name in ("context", "compaction") and "hidden" in data:  # A purged context has no state.
+        hiding = {field: data[field] for field in ("hidden", "cleared_seq")}
+        name, data = "hidden" if hiding != seen else "", deepcopy(hiding)
+        seen.update(hiding)
+    if name in callbacks:
+        callbacks[name](delta if name == "delta" else data["seq"] if name == "erased" else data)
+
+
 class Follower:
     """Tracks the position in a context's live stream across reconnects, so that no message is lost
     or repeated.
@@ -25,20 +47,8 @@ class Follower:
     """
 
     def __init__(
-        self,
-        exchange: Exchange,
-        path: str,
-        after_seq: int,
-        format: str,
-        on_delta: Callable[[dict[str, Any]], object] | None = None,
-        on_branch: Callable[[dict[str, Any]], object] | None = None,
-        media: str = "inline",
-        on_metadata: Callable[[dict[str, Any]], object] | None = None,
-        on_erased: Callable[[int], object] | None = None,
-        on_hidden: Callable[[dict[str, Any]], object] | None = None,
+        self, exchange: Exchange, path: str, after_seq: int, format: str, media: str
     ) -> None:
-        """Prepare to stream the messages after `after_seq` from the context at the URL `path`. Pass
-        `after_seq=-1` to get only new messages. See `Context.follow` for the callbacks."""
         self.is_over = False
         """Whether the stream has ended for good, because its context was permanently deleted."""
         self.is_behind = False
@@ -49,7 +59,7 @@ class Follower:
         self._node = 0
         self._is_first, self._is_direct = True, False
         self._retries = RetryBudget(exchange.nodes, exchange.retry_s)
-        self._cursor = after_seq
+        self.cursor = after_seq
         """The highest seq delivered to the app. After a reconnect, the stream resumes from
         there."""
         self._revisions: dict[int, int] = {}
@@ -62,15 +72,8 @@ class Follower:
         self._newest: dict[str, Any] = {}
         """The last message received on the stream. While a message grows, the server may send only
         its changes, which are applied to this copy."""
-        self._on_delta = on_delta
-        self._on_branch = on_branch
-        self._on_metadata = on_metadata
-        self._on_erased = on_erased
-        self._on_hidden = on_hidden
-        self._hiding: dict[str, Any] = {}
         """Which messages are hidden from the model, as last reported to the app's `on_hidden`
         callback. It is kept so that only changes are reported."""
-        self._is_formatted = format != "parts"
         self._format = format
         self._media = media
         self._lines = Lines()
@@ -81,7 +84,7 @@ class Follower:
         self.is_behind = False
         self._lines = Lines()
         self._node = self._exchange.nodes.current
-        query = f"cursor={self._cursor}&format={quote(self._format)}&media={quote(self._media)}"
+        query = f"cursor={self.cursor}&format={quote(self._format)}&media={quote(self._media)}"
         # The leader has live text first. If that connection fails, any node will do.
         leader = self._exchange.leader_url(self._path) if self._is_first else None
         self._is_first, self._is_direct = False, leader is not None
@@ -89,13 +92,17 @@ class Follower:
         headers = {**self._exchange.headers, "Accept": "text/event-stream"}
         return Send("GET", url, headers, None)
 
-    def messages(self, chunk: bytes) -> Iterator[dict[str, Any]]:
-        """Parse the next bytes of a chat's event stream, and yield the new or updated messages in
-        them. Other events, such as an erasure, are passed to the app's callbacks."""
+    def frames(self, chunk: bytes) -> Iterator[Frame]:
+        """Yield the events in a piece of the stream, without those that a reconnection repeats.
+
+        A `delta` comes with the whole message that it gives. A piece without events is a heartbeat.
+        """
         self._retries.renew()
+        if chunk.startswith(b":"):
+            yield Frame("heartbeat", None)
         for event, text in self._lines.events(chunk):
+            data = json.loads(text)
             if event in ("message", "delta"):
-                data = json.loads(text)
                 if event == "delta":
                     _apply_changes(self._newest, deepcopy(data["changes"]))
                 else:
@@ -103,36 +110,27 @@ class Follower:
                 # Live text is not saved yet, so it comes without a new revision.
                 is_live = "live" in self._newest and data.get("changes") != []
                 if self._advance(data["seq"], data.get("revision", 0)) or is_live:
-                    if event == "delta" and self._on_delta is not None:
-                        self._on_delta(data)
                     # The app gets a copy, because later deltas change `_newest` in place.
-                    message = with_bytes(deepcopy(self._newest), self._format)
-                    yield from message["messages"] if self._is_formatted else [message]
-            elif event == "branch":
-                data = json.loads(text)
-                self._cursor = data["keep_seq"]
-                self._sealed_seq = min(self._sealed_seq, self._cursor)
-                if self._on_branch is not None:
-                    self._on_branch(data)
-            elif event in ("context", "compaction"):
-                self._note_state(json.loads(text))
-            elif event == "metadata" and self._on_metadata is not None:
-                self._on_metadata(json.loads(text))
-            elif event == "erased" and self._on_erased is not None:
-                self._on_erased(json.loads(text)["seq"])
-            elif event == "gap":
+                    yield Frame(event, with_bytes(deepcopy(self._newest), self._format), data)
+                continue
+            if event == "gap":
                 self.is_behind = True
                 return
-            elif event == "purged":
-                self.is_over = True
+            if event == "branch":
+                self.cursor = data["keep_seq"]
+                self._sealed_seq = min(self._sealed_seq, self.cursor)
+            elif event in ("context", "compaction"):
+                self._note_state(data)
+            self.is_over |= event == "purged"
+            yield Frame(event, data)
 
     def _advance(self, seq: int, revision: int) -> bool:
         """Record that a message has arrived on the stream, and return False if it is a duplicate.
         `revision` tells apart the successive saves of an answer that is still growing."""
         known = self._revisions.get(seq, revision if seq <= self._sealed_seq else 0)
-        if seq <= self._cursor and revision <= known:
+        if seq <= self.cursor and revision <= known:
             return False
-        self._cursor = max(self._cursor, seq)
+        self.cursor = max(self.cursor, seq)
         if revision:
             self._revisions[seq] = revision
             if len(self._revisions) > REVISIONS_MAX:
@@ -141,15 +139,10 @@ class Follower:
 
     def _note_state(self, state: dict[str, Any]) -> None:
         # Replace -1 by a real seq, so that a reconnection skips no messages.
-        if self._cursor < 0:
-            self._cursor = self._sealed_seq = head = state["head_seq"]
+        if self.cursor < 0:
+            self.cursor = self._sealed_seq = head = state["head_seq"]
             for seq in state["open_seqs"]:
                 self._revisions[seq] = state["open_revision"] if seq == head else 0
-        if self._on_hidden is not None and "hidden" in state:  # A purged context has no state.
-            hiding = {name: state[name] for name in ("hidden", "cleared_seq")}
-            if hiding != self._hiding:
-                self._hiding = hiding
-                self._on_hidden(deepcopy(hiding))
 
     def pause_s(self, outcome: Response | Lost) -> float:
         """Return the seconds to wait before reconnecting. Raises a `ContextStoreError` if

@@ -6,7 +6,13 @@ from typing import Any
 from urllib.parse import urlencode
 
 from contextstore.core.exchange import Exchange, Request, Steps
-from contextstore.core.responses import ContextInfo, ContextList, TurnInfo, parse_response
+from contextstore.core.responses import (
+    ContextInfo,
+    ContextList,
+    TurnInfo,
+    parse_response,
+    parse_time,
+)
 
 
 def list_page(
@@ -42,6 +48,6 @@ def parse_info(body: Mapping[str, Any], prefix: str) -> ContextInfo:
     """Parse a context's description from a response, and remove the tenant's `prefix` from its
     id."""
     turn = parse_response(TurnInfo, body["turn"]) if "turn" in body else None
-    return parse_response(
-        ContextInfo, {**body, "id": body["id"].removeprefix(prefix), "turn": turn}
-    )
+    times = {name: parse_time(at) for name, at in body.items() if name.endswith("_at") and at}
+    own = {"id": body["id"].removeprefix(prefix), "turn": turn}
+    return parse_response(ContextInfo, {**body, **times, **own})

@@ -1,10 +1,13 @@
 """`TypedDict`s for the keyword arguments of `window` and `step`. Those methods have a typing
 overload for each SDK format, and these types save repeating the arguments in each."""
 
-from typing import TypedDict
+from collections.abc import Mapping
+from types import EllipsisType
+from typing import Any, TypedDict
 
-from contextstore.core.contexts import MessageName
+from contextstore.core.contexts import Instructions, MessageName, Tools
 from contextstore.core.responses import Window
+from contextstore.policies import Policy
 
 
 class _ReadOptions(TypedDict, total=False):
@@ -43,3 +46,19 @@ class StepOptions(TurnStepOptions, total=False):
     replaces: MessageName | None
     recall: bool | None
     create: bool | None
+
+
+class ChatSettings(TypedDict, total=False):
+    """The options of `Store.context`."""
+
+    model: str | None
+    model_family: str | None
+    budget: int | None
+    tokenizer: str | None
+    trigger_ratio: float | None
+    target_ratio: float | None
+    policy: str | Policy | None
+    metadata: Mapping[str, Any] | None
+    instructions: Instructions | EllipsisType | None
+    tools: Tools | EllipsisType | None
+    retention: str | EllipsisType | None

@@ -3,6 +3,7 @@
 import dataclasses
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from contextstore.core.endings import TurnState
@@ -97,8 +98,8 @@ class ContextInfo:
     has switched back to an earlier branch, such as the version before an edit."""
     used_tokens: int
     """The size of the window in tokens."""
-    created_at: str
-    updated_at: str
+    created_at: datetime
+    updated_at: datetime
     instructions: Any = None
     """The system prompt set on the context itself, not one inherited from its policy. It is None in
     the results of `list`; call `info` to get it."""
@@ -110,7 +111,7 @@ class ContextInfo:
     `input_tokens` includes `cache_read_tokens` and `cache_write_tokens`. `output_tokens` includes
     `reasoning_tokens`.
     """
-    last_message_at: str | None = None
+    last_message_at: datetime | None = None
     """The time of the newest message, or None if there is none. Changes to the metadata or the
     window do not affect it."""
     preview: str | None = None
@@ -118,7 +119,7 @@ class ContextInfo:
     retention: str | None = None
     """How long the context is kept after its last write, such as `30d`. None if it inherits this
     setting from its policy or the cluster."""
-    expires_at: str | None = None
+    expires_at: datetime | None = None
     """The time at which the context will be purged, unless it is written to before then."""
     cleared_seq: int = 0
     """The seq up to which `Context.clear` has hidden the messages from the model, or 0."""
@@ -143,6 +144,16 @@ class TurnInfo:
     """Its newest message."""
     waiting: int
     """How many questions no turn has begun to answer yet."""
+
+
+@dataclass(frozen=True)
+class ToolCall:
+    """A model's call of one of your tools."""
+
+    id: str
+    name: str
+    arguments: Any
+    """Usually a dict. It is the model's own text if that was not JSON."""
 
 
 @dataclass(frozen=True)
@@ -236,6 +247,11 @@ def parse_page(body: Mapping[str, Any]) -> Page:
     for flag in ("erased", "hidden"):
         body[flag] = [each["seq"] for each in body["messages"] if each.get(flag)]
     return parse_response(Page, {**body, "seqs": seqs, "metadata": metadata})
+
+
+def parse_time(text: str) -> datetime:
+    """Parse a time of the API, which is in UTC."""
+    return datetime.fromisoformat(text.replace("Z", "+00:00"))  # Python 3.10 knows no Z.
 
 
 def parse_response(kind: type[A], body: Mapping[str, Any]) -> A:

@@ -1,6 +1,7 @@
 """Adapters that send the client's requests with an HTTP library. The default is httpx2, but an app
 can supply its own httpx, httpx2 or aiohttp client."""
 
+import _thread
 import asyncio
 import os
 import ssl
@@ -115,6 +116,7 @@ class HttpxTransport:
     def __init__(self, http: object) -> None:
         self.error = _transport_error(http, httpx2.Client)
         self._http = cast(httpx2.Client, http)
+        self._streams: dict[httpx2.Response, Iterator[bytes]] = {}
 
     def send(self, step: Send, timeout: Timeout) -> Response:
         response = self._http.request(
@@ -137,13 +139,35 @@ class HttpxTransport:
 
     @contextmanager
     def stream(self, step: Send, timeout: Timeout) -> Iterator[Iterator[bytes] | Response]:
-        with self._http.stream(
+        request = self._http.build_request(
             step.method, step.url, headers=step.headers, timeout=timeout
-        ) as response:
-            if response.status_code == 200:
-                yield response.iter_bytes()
-            else:
-                yield Response(response.status_code, response.headers, response.read())
+        )
+        response = self._http.send(request, stream=True)
+        # The garbage collector may close an app's generator in a thread that holds the lock of the
+        # connection pool. So it must find none of httpx's generators, and another thread closes.
+        self._streams[response] = chunks = response.iter_bytes()
+        try:
+            is_open = response.status_code == 200
+            yield (
+                chunks
+                if is_open
+                else Response(response.status_code, response.headers, response.read())
+            )
+        except GeneratorExit:
+            with suppress(RuntimeError):  # The interpreter is ending.
+                _thread.start_new_thread(
+                    self._end_stream, (response,)
+                )  # `Thread` would take locks.
+            raise
+        except BaseException:
+            self._end_stream(response)
+            raise
+        self._end_stream(response)
+
+    def _end_stream(self, response: httpx2.Response) -> None:
+        with suppress(self.error):
+            response.close()
+        del self._streams[response]
 
     def close(self) -> None:
         self._http.close()

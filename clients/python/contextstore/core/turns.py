@@ -5,7 +5,6 @@ turn, writes to it, and reports in the background that the worker is alive, with
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from typing import Any, Literal
 
 from contextstore.core.contexts import ContextCalls, MessageName, WindowRead, new_key
@@ -20,7 +19,7 @@ from contextstore.core.errors import (
 )
 from contextstore.core.exchange import Pause, Signal, Spawn, Steps, Wait, logger
 from contextstore.core.messages import JsonObject, extract_messages
-from contextstore.core.responses import Window
+from contextstore.core.responses import ToolCall, Window, parse_response
 
 IfBusy = Literal["wait", "stop"]
 
@@ -45,6 +44,7 @@ class TurnCalls:
         self.state = "waiting"
         self.answer: str | None = None
         self.messages: list[dict[str, Any]] = []
+        self.calls: list[ToolCall] = []
         self.question_seq = self.seq = 0
         """The stored question, and the draft."""
         self.text = ""
@@ -60,7 +60,9 @@ class TurnCalls:
         self._finish_reason: object = None
         self._active_at = 0.0
         self._is_writing = self._is_reporting = self._has_left = False
-        self._is_dropped = False
+        self._is_own = self._is_dropped = False
+        self._repeat: tuple[JsonObject, WindowRead | None] = {}, None
+        """The request with which a worker asks whether its turn has come."""
         self._error: ContextStoreError | None = None
 
     @property
@@ -68,41 +70,56 @@ class TurnCalls:
         has_ended = self.state not in ("waiting", "running", "paused")
         return self.state if has_ended else None  # type: ignore[return-value]
 
-    def begin(
+    def ask(
         self, question: Any, read: WindowRead | None, options: Mapping[str, Any]
-    ) -> Steps[bool]:
-        """Store the question, and wait while other workers are busy. Returns whether this worker is
-        to answer. `options` are fields of the request, and `recall`."""
+    ) -> Steps[None]:
+        """Store the question, and begin its turn if that is possible now. Call `wait` next.
+        `options` are fields of the request, and `recall`."""
         body = {name: value for name, value in options.items() if value is not None}
         query = {"create": "true", "recall": str(body.pop("recall", "")).lower() or None}
-        body |= {"token": self._token, "wait_s": WAIT_S, **_named(question)}
-        awaited = ("waiting",) if body.get("follow") else ("waiting", "running")
+        body |= {"token": self._token, **_named(question)}
         try:
-            response, window = yield from self._context.post_turn("/turns", body, read, query)
+            yield from self._begin(body, read, query)
         except InvalidRequest as error:
             raise InvalidRequest(OLD_NODE) if error.code == "route_not_found" else error from None
-        while "token" not in response and response["state"] in awaited:
-            if "message" in body:
-                body["question"] = body.pop("message")["id"]
+        if "message" in body:
+            body["question"] = body.pop("message")["id"]
+        self._repeat = {**body, "wait_s": WAIT_S}, read
+
+    def wait(self) -> Steps[bool]:
+        """Wait while other workers are busy. Returns whether this worker is to answer."""
+        while not self._is_own and self.state in ("waiting", "running") and not self._has_left:
             try:
-                response, window = yield from self._context.post_turn("/turns", body, read)
+                yield from self._begin(*self._repeat)
             except NotFound:  # The chat was purged during the wait.
-                response = {**response, "state": "stopped", "messages": []}
-        self._note(response)
-        self.question_seq, self._has_left = response["question_seq"], "token" not in response
-        self._window = (read, window) if read and window else None
+                self._note({"state": "stopped", "messages": []})
+        self._has_left |= not self._is_own
         yield from self._keep_alive()
         return not self._has_left
 
+    def _begin(
+        self, body: JsonObject, read: WindowRead | None, query: JsonObject | None = None
+    ) -> Steps[None]:
+        response, window = yield from self._context.post_turn("/turns", body, read, query)
+        self.messages = []
+        self._note(response)
+        self.question_seq, self._is_own = response["question_seq"], "token" in response
+        self._window = (read, window) if read and window else None
+
+    def check_running(self) -> None:
+        """Raise `Stopped` if the node has reported a stop, or this worker has given the turn up."""
+        if self.state == "stopped" or (self._has_left and self.state == "abandoned"):
+            raise Stopped("The answer was stopped.")
+
     def write(self, text: str, finish_reason: object) -> Steps[None]:
         """Add streamed text to the draft, without waiting for the network."""
-        if self.state == "stopped":
-            raise Stopped("The answer was stopped.")
+        self.check_running()
         if self._error is not None:
             raise self._error
         self.text += text
         self._finish_reason = finish_reason or self._finish_reason
-        self._signal.set()
+        if text:
+            self._signal.set()
         yield from self._keep_alive()
 
     def window(self, read: WindowRead) -> Steps[Window]:
@@ -148,7 +165,7 @@ class TurnCalls:
         if self.text:
             yield from self.append([{"role": "assistant", "content": self.text}])
 
-    def leave(self, error: object = None) -> Steps[None]:
+    def leave(self, error: object = None, timeout_s: float | None = None) -> Steps[None]:
         """Give the turn up, unless it has ended. `error` has interrupted it, or is None."""
         has_left, self._has_left = self._has_left, True
         self._signal.set()
@@ -161,7 +178,10 @@ class TurnCalls:
         if self.text and not self._is_writing:
             body["messages"] = [{"role": "assistant", "content": self.text}]
         try:
-            self._note((yield from self._context.post_turn(self._path + "/messages", body))[0])
+            path = self._path + "/messages"
+            self._note(
+                (yield from self._context.send("POST", path, body=body, timeout_s=timeout_s)).json()
+            )
         except Conflict as refusal:
             self.state = refusal.details.get("state", self.state)
         except ContextStoreError as failure:
@@ -188,6 +208,7 @@ class TurnCalls:
     def _note(self, response: JsonObject) -> None:
         self.state, self.seq = response["state"], response.get("seq", 0)
         self.messages += response["messages"]
+        self.calls = [parse_response(ToolCall, each) for each in response.get("calls", ())]
         self.answer = response.get("answer", "") if self.ending else None
 
     def _keep_alive(self) -> Steps[None]:
@@ -204,8 +225,10 @@ class TurnCalls:
             while not (self._has_left or self.ending or self._is_dropped):
                 if self._clock() > self._active_at + self._answer_s:
                     return
-                with suppress(Unavailable):  # The user's answer goes on while the store is down.
+                try:
                     sent, is_followed = yield from self._report(sent, is_followed)
+                except Unavailable:  # The user's answer goes on while the store is down.
+                    yield Pause(UNFOLLOWED_INTERVAL_S / 2)
                 if is_followed:
                     yield Pause(FOLLOWED_INTERVAL_S)
                     if len(self.text) <= sent[1]:

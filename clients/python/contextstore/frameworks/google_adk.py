@@ -9,7 +9,6 @@ import uuid
 import weakref
 from collections import defaultdict
 from collections.abc import Mapping
-from datetime import datetime
 from hashlib import blake2b
 from types import EllipsisType
 from typing import Any, NamedTuple
@@ -668,9 +667,7 @@ def _to_session(info: ContextInfo) -> Session:
         app_name=info.metadata["adk_app"],
         user_id=info.metadata["adk_user"],
         id=info.metadata["adk_session"],
-        last_update_time=datetime.fromisoformat(
-            (info.last_message_at or info.created_at).replace("Z", "+00:00")
-        ).timestamp(),
+        last_update_time=(info.last_message_at or info.created_at).timestamp(),
     )
 
 

@@ -209,6 +209,7 @@ async def _respond(
     response = TurnResponse(
         state=turn.state,
         messages=pre_encoded(messages),
+        calls=turn.calls if turn.calls and call.may_read else UNSET,
         token=token if turn.is_own else UNSET,
         question_seq=turn.question_seq or UNSET,
         seq=turn.draft_seq or UNSET,

@@ -24,6 +24,7 @@ from context_node.state.api.fields import (
     Version,
 )
 from context_node.state.api.searches import RecallResult
+from context_node.state.api.turns import ToolCall
 from context_node.state.api.views import (
     ContextView,
     NamedPolicyView,
@@ -94,6 +95,8 @@ class TurnResponse(msgspec.Struct, frozen=True):
     messages: list["Message"]
     """The answer's finished messages: after a begin those so far (the newest 200), and after a
     write the new ones. Empty without the scope `read`."""
+    calls: list[ToolCall] | UnsetType = UNSET
+    """For the writer: the tool calls to run before the model is asked again."""
     token: str | UnsetType = UNSET
     """Present while you are the turn's writer."""
     question_seq: Seq | UnsetType = UNSET

@@ -1,11 +1,12 @@
 """Reads and writes what a message says about its turn: its metadata, and its tool calls."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from context_node.state.api.answers import ENDING, LEASE, UNFINISHED, Ending
+from context_node.state.api.turns import ToolCall
 from context_node.state.messages.interrupted import CANCELLED, ended_part
 from context_node.state.shard.turns import Turn
 from context_windows import formats
@@ -107,6 +108,14 @@ def open_calls(calls: Iterable[str], parts: Iterable[Part]) -> tuple[str, ...]:
         elif info.kind == kinds.RESULT and info.ended and info.call_id in waiting:
             waiting.remove(info.call_id)
     return tuple(waiting)
+
+
+def tool_calls(parts: Sequence[Part]) -> Iterator[ToolCall]:
+    """Yield the calls among these parts."""
+    for part in parts:
+        if part_kind(part) == kinds.CALL:
+            info = describe_part(part, 0)
+            yield ToolCall(info.call_id, info.name, part.get("input"))
 
 
 def result_ids(parts: Sequence[Part]) -> list[str]:

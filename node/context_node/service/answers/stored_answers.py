@@ -22,6 +22,7 @@ from context_node.service.answers.marks import (
     id_of,
     open_calls,
     result_ids,
+    tool_calls,
 )
 from context_node.service.answers.turn_log import Target
 from context_node.service.history import HistoryReader, with_patches
@@ -29,9 +30,10 @@ from context_node.service.lookups import find_seq, pause
 from context_node.state.api.answers import ENDING, UNFINISHED, Ending
 from context_node.state.api.errors import IdempotencyConflict, MessageNotFound
 from context_node.state.api.requests import MessageName
+from context_node.state.api.turns import ToolCall
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.shard_state import not_found
-from context_node.state.shard.turns import Question
+from context_node.state.shard.turns import Question, Turn
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.window.ranges import Range
 
@@ -111,6 +113,17 @@ class StoredAnswers:
         branch = Branch(self.target.meta.tree.branch(last).between(first, last))
         found = [each async for each in self._after(branch, first - 1)]
         return [at for at in found if _turn_of(at[1]) and UNFINISHED not in at[1]["metadata"]]
+
+    async def calls(self, turn: Turn) -> list[ToolCall]:
+        """Return the tool calls of a turn that have no result yet, in the model's order."""
+        found: dict[str, ToolCall] = {}
+        seq = turn.last_seq
+        while len(found) < len(set(turn.calls)) and seq > turn.first.seq:
+            for call in tool_calls((await self.message(seq))["parts"]):
+                if call.id in turn.calls:
+                    found.setdefault(call.id, call)
+            seq = self.target.meta.tree.parent(seq)
+        return [found[id] for id in turn.calls if id in found]
 
     async def question(self, name: MessageName) -> Stored:
         """Return the question with this seq or id, or else the one that this message answers.

@@ -287,7 +287,10 @@ class Turns(Operations):
         read: ReadWindow | None,
         timeout_s: float,
     ) -> TurnStep:
-        """Add the window for the model's next call to a result."""
+        """Add what the writer needs next to a result: the calls to run, and the window."""
+        if result.is_own and target.turn.calls:
+            calls = await StoredAnswers(self.histories, target).calls(target.turn)
+            result = replace(result, calls=calls)
         if read is None or not result.is_own:
             return TurnStep(result, None if target.newest is None else target.turn.view)
         meta, seq, view = target.meta, target.turn.draft_seq, target.turn.view

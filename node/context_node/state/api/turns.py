@@ -5,7 +5,7 @@ The worker that writes the answer proves its right to do so with a *token*. The 
 model is about to write is the turn's *draft*. See docs/design/answers.md.
 """
 
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -80,6 +80,14 @@ class TurnStatus(msgspec.Struct, frozen=True, gc=False):
     """Whether somebody is reading along. If not, send text only about once a second."""
 
 
+class ToolCall(msgspec.Struct, frozen=True):
+    """A call of the model that has no result yet."""
+
+    id: str
+    name: str
+    arguments: Any
+
+
 class TurnResult(msgspec.Struct, frozen=True):
     """The turn that answers a question, as one worker may know it."""
 
@@ -93,3 +101,4 @@ class TurnResult(msgspec.Struct, frozen=True):
     answer: str | None = None
     """The text after the last tool call, once the turn has ended."""
     token_estimate: int = 0
+    calls: list[ToolCall] = []
