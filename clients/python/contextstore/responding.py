@@ -329,7 +329,8 @@ def _result(call: ToolCall, output: Any) -> JsonObject:
 def _hang_up(stream: Iterable[Any]) -> None:
     """Wake a thread that waits for a silent model. Closing its stream would not, so this shuts the
     socket down that httpx exposes. HTTP/2 shares that socket with other calls, so it is left."""
-    response = getattr(stream, "response", None)
+    # OpenAI's `stream()` helpers keep their response private.
+    response = getattr(stream, "response", None) or getattr(stream, "_response", None)
     extensions = getattr(response, "extensions", {})
     if "network_stream" in extensions and extensions.get("http_version") == b"HTTP/1.1":
         with suppress(OSError):
