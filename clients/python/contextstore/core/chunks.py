@@ -92,6 +92,9 @@ class Chunks:
             self._completion = {"choices": [{"message": {"content": None}, "finish_reason": None}]}
         self._completion |= {name: chunk[name] for name in ("model", "usage") if chunk.get(name)}
         (whole,) = self._completion["choices"]
+        if chunk.get("usage") and not chunk["choices"] and "role" in whole["message"]:
+            # Such a chunk is the last. Snowflake's endpoint sends no finish reason before it.
+            whole["finish_reason"] = whole["finish_reason"] or "stop"
         # Azure's first chunk and the one with the usage have no choice.
         for choice in (each for each in chunk["choices"] if not each.get("index")):
             whole["finish_reason"] = choice.get("finish_reason") or whole["finish_reason"]
