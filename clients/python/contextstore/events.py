@@ -47,8 +47,11 @@ class Message:
     created_at: datetime
     ending: Ending | None = None
     """How the answer has ended, if this is its last message."""
+    usage: dict[str, Any] | None = None
+    """The `model` that wrote it, and the tokens that its provider has reported."""
     is_unfinished: bool = False
     """Whether a model is still writing it. It is empty while the model thinks."""
+    is_pinned: bool = False
     is_hidden: bool = False
     is_erased: bool = False
 
@@ -147,7 +150,9 @@ def parse_message(stored: Mapping[str, Any]) -> Message:
         metadata=_public(metadata),
         created_at=parse_time(stored["inserted_at"]),
         ending=metadata.get("ending"),
+        usage=stored.get("usage"),
         is_unfinished=metadata.get("unfinished") is True,
+        is_pinned=bool(stored.get("pinned")),
         is_hidden=bool(stored.get("hidden")),
         is_erased=bool(stored.get("erased")),
     )
