@@ -186,6 +186,8 @@ class TurnCalls:
             self.state = refusal.details.get("state", self.state)
         except ContextStoreError as failure:
             logger.warning("The end of an answer was not stored: %s", failure.message)
+        if self.state == "stopped" and not self._is_own:  # The node says so of any unknown token.
+            self.state = "abandoned"
         if self.state == "stopped":
             self.answer = self.text
         elif self.state in ("failed", "abandoned"):
