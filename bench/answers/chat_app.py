@@ -13,6 +13,7 @@ from typing import Any
 import aiohttp
 
 from contextstore import AsyncStore
+from contextstore.events import TextEvent
 
 plan = json.load(sys.stdin)
 measured: dict[str, list[float]] = {"window_s": [], "lag_s": [], "updates": []}
@@ -56,7 +57,7 @@ class WithStore:
 
     async def answer(self, id: str, question: dict[str, str], model: Model) -> None:
         chat = self._store.context(id, model=plan["model"], budget=plan["budget"])
-        async with await chat.turn({**question, "id": "new"}) as turn:
+        async with chat.turn({**question, "id": "new"}) as turn:
             began = time.monotonic()
             window = await chat.window("openai")
             measured["window_s"].append(time.monotonic() - began)
@@ -67,10 +68,13 @@ class WithStore:
                 await turn.write(piece, window=window)
 
     async def follow(self, id: str, last_seq: int, model: Model) -> None:
-        async with aclosing(self._store.context(id).follow(last_seq, "openai")) as messages:
-            async for message in messages:
-                if message["role"] == "assistant" and model.is_shown_whole(message["content"]):
-                    return
+        async with aclosing(self._store.context(id).events(last_seq)) as events:
+            text = ""
+            async for event in events:
+                if isinstance(event, TextEvent):
+                    text = text[: event.offset] + event.text
+                    if model.is_shown_whole(text):
+                        return
 
     async def page(self, id: str) -> None:
         await self._store.context(id).page(limit=20)

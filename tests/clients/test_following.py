@@ -14,13 +14,14 @@ import contextstore
 from contextstore import Context, Store
 from contextstore.core.exchange import Exchange, Lost, Nodes, Response
 from contextstore.core.following import Follower
+from contextstore.events import BranchEvent, MessageEvent
 from support.machine.ports import free_port
 from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode, running_node
 
 
 def follower(after_seq: int = 0, format: str = "parts") -> Follower:
-    return Follower(Exchange(Nodes(["http://n"]), {}, 60.0), "/c", after_seq, format)
+    return Follower(Exchange(Nodes(["http://n"]), {}, 60.0), "/c", after_seq, format, "inline")
 
 
 def event(name: str, **data: Any) -> bytes:
@@ -28,7 +29,7 @@ def event(name: str, **data: Any) -> bytes:
 
 
 def seqs(follower: Follower, chunk: bytes) -> list[int]:
-    return [message["seq"] for message in follower.messages(chunk)]
+    return [frame.data["seq"] for frame in follower.frames(chunk) if frame.name == "message"]
 
 
 def test_events_may_be_cut_anywhere() -> None:
@@ -113,7 +114,8 @@ def test_a_stream_ends_with_its_context() -> None:
 def test_a_real_stream_has_the_format_of_an_sdk(chat: Context, store: Store) -> None:
     chat.append({"role": "user", "content": "Hello"}, {"role": "assistant", "content": "Hi"})
     following = chat.follow(format="anthropic")
-    assert [next(following)["content"] for _ in range(2)] == ["Hello", "Hi"]
+    with pytest.deprecated_call():
+        assert [next(following)["content"] for _ in range(2)] == ["Hello", "Hi"]
     chat.delete(purge=True)
     assert list(following) == []
 
@@ -179,10 +181,8 @@ def test_after_a_switch_older_messages_come_again(chat: Context) -> None:
     chat.append(*[{"role": "user", "content": text} for text in ("a", "b")])
     chat.append({"role": "user", "content": "c"}, replaces=2)
     chat.switch_branch(through=2)
-    switches: list[dict[str, Any]] = []
 
-    stream = chat.follow(after_seq=3, on_branch=switches.append)
+    stream = chat.events(after_seq=3)
 
-    assert next(stream)["seq"] == 2
-    assert [(each["keep_seq"], each["head_seq"]) for each in switches] == [(1, 2)]
+    assert [next(stream), next(stream)] == [BranchEvent(1), MessageEvent(chat.message(2))]
     stream.close()

@@ -1,10 +1,9 @@
 """The client hides messages from the model, and clears a context."""
 
-from typing import Any
-
 import pytest
 
 from contextstore import Conflict, Context, NotFound
+from contextstore.events import HiddenEvent
 
 
 @pytest.fixture
@@ -58,19 +57,8 @@ def test_a_hidden_question_gets_no_further_answer(chat: Context, is_cleared: boo
 
 def test_a_stream_reports_what_is_hidden(told: Context) -> None:
     told.hide(3)
-    events: list[dict[str, Any]] = []
+    hidings = (each for each in told.events(after_seq=3) if isinstance(each, HiddenEvent))
 
-    def go_on(event: dict[str, Any]) -> None:
-        events.append(event)
-        if len(events) == 1:
-            told.clear(through=1)
-        else:
-            told.append({"role": "user", "content": "Bye."})
-
-    stream = told.follow(after_seq=3, on_hidden=go_on, on_branch=events.append)
-    assert next(stream)["seq"] == 4
-    stream.close()
-    assert events == [
-        {"hidden": [[3, 3]], "cleared_seq": 0},
-        {"hidden": [[1, 1], [3, 3]], "cleared_seq": 1},
-    ]
+    assert next(hidings) == HiddenEvent([[3, 3]], 0)
+    told.clear(through=1)
+    assert next(hidings) == HiddenEvent([[1, 1], [3, 3]], 1)

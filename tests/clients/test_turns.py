@@ -170,7 +170,7 @@ def test_a_turn_that_is_cancelled_anywhere_goes_on_at_once(
         transport = Cancelling(requests, scope.cancel if by_scope else task.cancel)
         async with AsyncStore(node.url, http=httpx.AsyncClient(transport=transport)) as store:
             with scope, suppress(asyncio.CancelledError):
-                async with await store.context(chat.id).turn(QUESTION) as turn:
+                async with store.context(chat.id).turn(QUESTION) as turn:
                     await turn.append(CALL, RESULT)
                     await store.context(chat.id).window("openai")
                     pytest.fail("the turn was not cancelled")
@@ -298,7 +298,7 @@ def test_half_an_answer_stays_when_the_connection_drops(
     async def dropped() -> None:
         async with AsyncStore(node.url) as store:
             with anyio.CancelScope() as scope:
-                async with await store.context(chat.id).turn(QUESTION) as turn:
+                async with store.context(chat.id).turn(QUESTION) as turn:
                     await turn.write("It is")
                     await turn.write(" co")
                     scope.cancel()

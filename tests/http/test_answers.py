@@ -53,6 +53,7 @@ async def stored(api: Api) -> Any:
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("format", ["parts", "openai", "gemini", "ai-sdk"])
+@pytest.mark.filterwarnings("ignore:The callbacks and formats of follow")  # `events` has no formats
 async def test_live_text_reaches_followers_but_not_the_log(tmp_path: Path, format: str) -> None:
     async with running(tmp_path) as (api, one), AsyncStore(api.server.url) as store:
         await save(api, "It")

@@ -17,7 +17,8 @@ from context_node.cli.remote.client import context_path, with_client
 from context_node.cli.remote.options import json_option, limit_option, metadata_query, where_option
 from context_node.state.messages.texts import ALL_KINDS, Passage, passages, waits_for_approval
 from context_windows.messages.parts import CALL, RESULT, TEXT, UNSEEN
-from contextstore import AsyncStore, ContextInfo, NotFound
+from contextstore import AsyncStore, ContextInfo, Message, NotFound
+from contextstore.events import BranchEvent, ErasedEvent, Event, MessageEvent, TextEvent
 
 PAGE = 500
 
@@ -228,13 +229,9 @@ async def tail_command(client: AsyncStore, context_id: str, last: int, full: boo
     except NotFound:
         before = []
     printer = Printer(full)
-    async for message in client.context(context_id).follow(
-        before[0]["seq"] if before else 0,
-        media="reference",
-        on_branch=printer.switch,
-        on_erased=printer.erased,
-    ):
-        printer.show(message)
+    after_seq = before[0]["seq"] if before else 0
+    async for event in client.context(context_id).events(after_seq, media="reference"):
+        printer.show(event)
 
 
 @click.command("window")
@@ -452,22 +449,35 @@ class Printer:
         self._is_unfolded = is_unfolded
         self._seq = 0
         self._shown = ""
+        self._text_length = 0
+        """How many characters of the text of message `_seq` are printed."""
 
-    def switch(self, event: dict[str, Any]) -> None:
-        """Print a divider when the followed chat switches to another branch, for example because
-        its user edited an earlier message."""
-        keep_seq = event["keep_seq"]
-        text = "── another branch, " + (f"after #{keep_seq}" if keep_seq else "from the beginning")
-        click.echo(("\n\n" if self._shown else "") + click.style(text, dim=True), nl=False)
-        self._seq, self._shown = 0, text
+    def show(self, event: Event) -> None:
+        match event:
+            case MessageEvent(message):
+                self._show_message(message)
+            case TextEvent(seq, offset, text) if (seq, offset) == (self._seq, self._text_length):
+                click.echo(safe(text), nl=False)
+                self._shown += safe(text)
+                self._text_length += len(text)
+            case BranchEvent(keep_seq):
+                self._switch(keep_seq)
+            case ErasedEvent(seq):
+                click.echo(f"\n\nMessage #{seq} is erased.", err=True)
 
-    def erased(self, seq: int) -> None:
-        click.echo(f"\n\nMessage #{seq} is erased.", err=True)
-
-    def show(self, message: dict[str, Any]) -> None:
-        text = message_text(message, self._is_unfolded)
-        if message["seq"] == self._seq and text.startswith(self._shown):
+    def _show_message(self, message: Message) -> None:
+        flags = {"pinned": message.is_pinned, "erased": message.is_erased}
+        stored = {**vars(message), **flags, "inserted_at": message.created_at}
+        text = message_text(stored, self._is_unfolded)
+        if message.seq == self._seq and text.startswith(self._shown):
             click.echo(text[len(self._shown) :], nl=False)
         else:
             click.echo(("\n\n" if self._shown else "") + text, nl=False)
-        self._seq, self._shown = message["seq"], text
+        self._seq, self._shown, self._text_length = message.seq, text, len(message.text)
+
+    def _switch(self, keep_seq: int) -> None:
+        """Print a divider when the followed chat switches to another branch, for example because
+        its user edited an earlier message."""
+        text = "── another branch, " + (f"after #{keep_seq}" if keep_seq else "from the beginning")
+        click.echo(("\n\n" if self._shown else "") + click.style(text, dim=True), nl=False)
+        self._seq, self._shown = 0, text

@@ -1,11 +1,11 @@
 """Kills leaders and writers in the middle of answers, and erases some of those answers."""
 
 import asyncio
-import json
 from collections import Counter
 from pathlib import Path
 
 from contextstore import AsyncStore
+from contextstore.events import ErasedEvent, MessageEvent, TextEvent
 from support.clients.answer_workers import ENDLESS, WAYS, Job, running_worker, said
 from support.fault_runs.chaos_run import ChaosRun
 
@@ -73,16 +73,21 @@ class AnswerRun(ChaosRun):
 
     async def _erase(self, store: AsyncStore, id: str, asked: Job) -> None:
         """Follow on any node, erase the draft, and read on until its writer has given up."""
-        erasures: list[int] = []
+        is_erased = False
         async with AsyncStore(self._urls(), discover=False) as other:
-            stream = other.context(id).follow(1, on_erased=erasures.append)
-            while "live" not in await anext(stream):
+            stream = other.context(id).events(1)
+            while not isinstance(await anext(stream), TextEvent):
                 pass
             await store.context(id).erase_message(2)
             await asked.done()
             await store.context(id).append({"id": "end", "role": "user", "content": "Well?"})
-            while (message := await anext(stream)).get("id") != "end":
-                assert not (erasures and message["parts"]), json.dumps(message)
+            async for event in stream:
+                if isinstance(event, MessageEvent):
+                    if event.message.id == "end":
+                        break
+                    assert not (is_erased and event.message.parts), event
+                assert not (is_erased and isinstance(event, TextEvent) and event.text), event
+                is_erased |= isinstance(event, ErasedEvent)
             await stream.aclose()
-        assert erasures and (await store.context(id).page()).erased == [2]
+        assert is_erased and (await store.context(id).page()).erased == [2]
         self.outcomes["erased"] += 1
