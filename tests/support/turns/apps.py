@@ -19,6 +19,7 @@ from contextstore import Conflict, Store
 from support.clients.typescript_client import build_client
 from support.machine.missing import skip_outside_ci
 from support.turns.puppet import Json
+from support.turns.respond_app import respond_app
 
 App = Callable[[Json], Json]
 OPTIONS = "replaces", "regenerate", "if_busy"
@@ -155,6 +156,7 @@ def node_app(way: str, store_url: str, model_url: str) -> Iterator[App]:
 APPS = {
     "http": http_app,
     "python": python_app,
+    "python-respond": respond_app,
     "typescript": partial(node_app, "turn"),
     "respond": partial(node_app, "respond"),
 }

@@ -6,7 +6,7 @@
     call.finish(".")
 
 The model speaks OpenAI's Chat Completions, with and without `stream`. An app names its chat in the
-header `X-Chat`, and runs the tool with `POST /tool`.
+header `X-Chat`, and runs the tool with `POST /tool`. Without the header, the chat is "".
 """
 
 import json
@@ -85,7 +85,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         call = Call(json.loads(self.rfile.read(int(self.headers["Content-Length"])) or "{}"))
         kind = "tool" if self.path == "/tool" else "model"
-        self.puppet.calls[self.headers["X-Chat"], kind].put(call)
+        self.puppet.calls[self.headers.get("X-Chat", ""), kind].put(call)
         self.close_connection = True
         with suppress(ConnectionError):
             return self._stream(call) if call.body.get("stream") else self._whole(call)

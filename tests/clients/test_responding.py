@@ -1,0 +1,255 @@
+"""`respond` answers in the background, in a thread of `Store` or a task of `AsyncStore`."""
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
+
+import pytest
+
+from contextstore import Answer, AsyncStore, Conflict, Context, NotFound, Store, ToolCall, Window
+from contextstore.core.chunks import BrokenStream
+from support.machine.waiting import wait_until
+from support.nodes.processes import RunningNode
+
+QUESTION = {"id": "q", "role": "user", "content": "Where is A-17?"}
+TRACK = ToolCall("c-1", "track", {"order": "A-17"})
+
+
+def chunk(reason: str | None = None, **delta: Any) -> dict[str, Any]:
+    return {"model": "gpt-5.2", "choices": [{"index": 0, "delta": delta, "finish_reason": reason}]}
+
+
+def model(window: Window[Any]) -> Iterator[dict[str, Any]]:
+    """Calls a tool, and then says its result."""
+    if (last := window.messages[-1])["role"] == "tool":
+        yield from (chunk(content="It is "), chunk(content=last["content"]), chunk("stop"))
+        return
+    function = {"name": "track", "arguments": '{"order":'}
+    yield chunk(tool_calls=[{"index": 0, "id": "c-1", "type": "function", "function": function}])
+    yield chunk("tool_calls", tool_calls=[{"index": 0, "function": {"arguments": '"A-17"}'}}])
+
+
+async def async_model(window: Window[Any]) -> AsyncIterator[dict[str, Any]]:
+    for each in model(window):
+        yield each
+
+
+def last_answer(chat: Context) -> tuple[str, str | None]:
+    message = chat.message(chat.info().head_seq)
+    return message.text, message.ending
+
+
+def test_a_question_is_answered_once_with_its_tools(chat: Context) -> None:
+    calls: list[ToolCall] = []
+
+    def track(call: ToolCall) -> dict[str, str]:
+        calls.append(call)
+        return {"at": "Oslo"}
+
+    first, again = (chat.respond(QUESTION, model, run_tool=track).result() for _ in range(2))
+
+    assert first == Answer('It is {"at":"Oslo"}', "completed", is_new=True)
+    assert again == Answer(first.text, "completed", is_new=False)
+    assert calls == [TRACK]
+    assert [each["role"] for each in chat.history()] == ["user", "assistant", "tool", "assistant"]
+
+
+async def test_an_async_answer_outlives_its_request(node: RunningNode, chat: Context) -> None:
+    is_called, may_return = asyncio.Event(), asyncio.Event()
+
+    async def track(call: ToolCall) -> str:
+        is_called.set()
+        await may_return.wait()
+        return "in Oslo."
+
+    async def handle() -> None:
+        await (await store.context(chat.id).respond(QUESTION, async_model, run_tool=track)).result()
+
+    async with AsyncStore(node.url) as store:
+        request = asyncio.create_task(handle())
+        await is_called.wait()
+        request.cancel()
+        may_return.set()
+
+    assert last_answer(chat) == ("It is in Oslo.", "completed")
+
+
+def test_without_run_tool_the_turn_pauses_at_a_call(chat: Context) -> None:
+    assert chat.respond(QUESTION, model).result() == Answer("", None, is_new=True)
+    assert chat.respond("q", model, run_tool=lambda call: "here.").result().text == "It is here."
+
+
+def test_a_retry_goes_on_after_the_last_finished_step(chat: Context, caplog: Any) -> None:
+    def breaking(window: Window[Any]) -> Iterator[dict[str, Any]]:
+        chunks = list(model(window))
+        yield from chunks[:1] if window.messages[-1]["role"] == "tool" else chunks
+
+    results = iter(["here."])
+    failed = chat.respond(QUESTION, breaking, run_tool=lambda call: next(results)).result()
+    assert (failed.text, failed.ending) == last_answer(chat) == ("It is ", "failed")
+    assert isinstance(failed.error, BrokenStream) and "An answer has failed" in caplog.text
+
+    retried = chat.respond(QUESTION, model, run_tool=lambda call: next(results)).result()
+
+    assert retried == Answer("It is here.", "completed", is_new=True)
+
+
+async def test_an_async_failure_is_stored_and_can_be_retried(node: RunningNode, chat: Context):
+    async def broken(call: ToolCall) -> str:
+        raise KeyError(call.name)
+
+    async with AsyncStore(node.url) as store:
+        own = store.context(chat.id)
+        failed = await (await own.respond(QUESTION, async_model, run_tool=broken)).result()
+        retry = await own.respond(QUESTION, async_model, run_tool=lambda call: "here.")
+
+        assert (failed.ending, type(failed.error)) == ("failed", KeyError)
+        assert await retry.result() == Answer("It is here.", "completed", is_new=True)
+        with pytest.raises(Conflict):
+            await own.respond({**QUESTION, "content": "Another text"}, async_model)
+
+
+def test_a_last_chunk_with_the_usage_ends_a_stream_without_a_finish_reason(chat: Context) -> None:
+    last = {"choices": [], "usage": {"prompt_tokens": 22, "completion_tokens": 5}}
+    chunks = [chunk(role="assistant", content="Here."), last]
+
+    answer = chat.respond(QUESTION, lambda window: iter(chunks)).result()
+
+    assert answer == Answer("Here.", "completed", is_new=True)
+    assert (chat.message(2).usage or {})["output_tokens"] == 5
+
+
+def test_a_model_that_never_ends_its_turn_fails(chat: Context) -> None:
+    answer = chat.respond(QUESTION, model, run_tool=lambda call: "here.", steps_max=1).result()
+
+    assert answer.ending == "failed" and "steps_max" in str(answer.error)
+
+
+def test_the_sync_client_refuses_an_async_model(chat: Context) -> None:
+    assert "use `AsyncStore`" in str(chat.respond(QUESTION, async_model).result().error)
+
+
+def test_a_stop_closes_the_stream_and_keeps_its_text(chat: Context) -> None:
+    has_spoken, is_closed = threading.Event(), threading.Event()
+
+    def endless(window: Window[Any]) -> Iterator[str]:
+        try:
+            yield "Cold"
+            has_spoken.set()
+            while not is_closed.wait(0.01):
+                yield ""
+        finally:
+            is_closed.set()
+
+    reply = chat.respond(QUESTION, endless)
+    assert has_spoken.wait(30)
+
+    assert chat.stop() == 1
+
+    assert reply.result() == Answer("Cold", "stopped", is_new=True)
+    assert is_closed.is_set() and last_answer(chat) == ("Cold", "stopped")
+
+
+@pytest.mark.parametrize("ending", ["stopped", "abandoned"])
+async def test_a_stop_and_a_shutdown_cancel_a_silent_model(
+    node: RunningNode, chat: Context, ending: str
+) -> None:
+    has_spoken, tasks = asyncio.Event(), asyncio.all_tasks()
+
+    async def silent(window: Window[Any]) -> AsyncIterator[str]:
+        yield "Cold"
+        has_spoken.set()
+        await asyncio.Event().wait()
+
+    async with AsyncStore(node.url, shutdown_s=0.01) as store:
+        reply = await store.context(chat.id).respond(QUESTION, silent)
+        await has_spoken.wait()
+        if ending == "stopped":
+            await store.context(chat.id).stop()
+            await reply.result()
+
+    assert asyncio.all_tasks() == tasks
+    assert await reply.result() == Answer("Cold", ending, is_new=True)
+    assert last_answer(chat) == ("Cold", ending)
+    with pytest.raises(RuntimeError, match="closed"):
+        await store.context(chat.id).respond(QUESTION, silent)
+
+
+async def test_a_shutdown_abandons_a_question_that_waits(node: RunningNode, chat: Context) -> None:
+    with chat.turn({**QUESTION, "id": "first"}):
+        async with AsyncStore(node.url, shutdown_s=0.01) as store:
+            reply = await store.context(chat.id).respond(QUESTION, async_model)
+
+    assert await reply.result() == Answer("", "abandoned", is_new=False)
+
+
+def test_closing_waits_for_a_running_answer(node: RunningNode, chat: Context) -> None:
+    def slow(window: Window[Any]) -> str:
+        wait_until(lambda: store._responder._is_closed, "the shutdown")
+        return "Done."
+
+    with Store(node.url) as store:
+        store.context(chat.id).respond(QUESTION, slow)
+
+    assert last_answer(chat) == ("Done.", "completed")
+
+
+def test_closing_gives_up_an_answer_that_takes_too_long(node: RunningNode, chat: Context) -> None:
+    has_spoken = threading.Event()
+
+    def endless(window: Window[Any]) -> Iterator[str]:
+        yield "Cold"
+        has_spoken.set()
+        while not threading.Event().wait(0.01):
+            yield ""
+
+    with Store(node.url, shutdown_s=0.01) as store:
+        reply = store.context(chat.id).respond(QUESTION, endless)
+        assert has_spoken.wait(30)
+
+    assert reply.result() == Answer("Cold", "abandoned", is_new=True)
+    assert last_answer(chat) == ("Cold", "abandoned")
+
+
+async def test_a_turn_needs_no_await_before_its_block(node: RunningNode, chat: Context) -> None:
+    async with AsyncStore(node.url) as store:
+        async with store.context(chat.id).turn(QUESTION) as turn:
+            await turn.write("Here.")
+        async with await store.context(chat.id).turn(QUESTION) as repeated:
+            assert repeated.answer == "Here."
+
+
+def test_only_its_owner_opens_a_chat(store: Store, chat: Context) -> None:
+    def opens(user: str | None, access: Any) -> bool:
+        try:
+            return store.open_chat(chat.id, user, access).id == chat.id
+        except NotFound:
+            return False
+
+    assert not (opens("ada", "read") or opens("ada", "write") or opens(None, "create"))
+    assert opens("ada", "create") and opens("ada", "write")
+    assert not (opens("bob", "create") or opens("bob", "read") or opens(None, "read"))
+    chat.update(metadata={"visibility": "public"})
+    assert opens("bob", "read") and opens(None, "read") and not opens("bob", "write")
+    chat.delete()
+    assert not (opens("ada", "create") or opens("ada", "read") or opens("bob", "read"))
+
+
+def test_a_message_is_read_by_its_id_or_seq_on_any_branch(chat: Context) -> None:
+    chat.append({**QUESTION, "id": "a/b?", "metadata": {"page": "orders"}})
+    chat.append({**QUESTION, "id": "1"}, replaces=1)
+
+    message = chat.message("a/b?")
+
+    assert message == chat.message(1) and chat.message("1").seq == 2
+    assert (message.text, message.metadata) == ("Where is A-17?", {"page": "orders"})
+    assert chat.info().created_at <= message.created_at <= chat.info().updated_at
+    for missing in "other", 3:
+        with pytest.raises(NotFound):
+            chat.message(missing)
+
+
+def test_an_update_of_a_new_chat_says_what_to_do(chat: Context) -> None:
+    with pytest.raises(NotFound, match="open_chat"):
+        chat.update(metadata={"title": "Orders"})

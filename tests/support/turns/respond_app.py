@@ -1,0 +1,56 @@
+"""The chat app of `apps.py`, written with `respond` of Python's async client."""
+
+import json
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import httpx
+from anyio.from_thread import start_blocking_portal
+
+from contextstore import AsyncStore, Conflict, ToolCall, Window
+from support.turns.puppet import Json
+
+
+@contextmanager
+def respond_app(store_url: str, model_url: str) -> Iterator[Callable[[Json], Json]]:
+    completions = f"{model_url}/v1/chat/completions"
+
+    async def answer(request: Json) -> Json:
+        headers = {"X-Chat": request["chat"]}
+
+        async def ask_whole(window: Window[Any]) -> Any:
+            response = await http.post(completions, json=window.request, headers=headers)
+            return response.raise_for_status().json()
+
+        async def ask_stream(window: Window[Any]) -> AsyncIterator[Json]:
+            body = {**window.request, "stream": True}
+            async with http.stream("POST", completions, json=body, headers=headers) as response:
+                async for line in response.aiter_lines():
+                    if line.startswith("data: {"):
+                        yield json.loads(line[6:])
+
+        async def run_tool(call: ToolCall) -> Any:
+            response = await http.post(f"{model_url}/tool", headers=headers)
+            return response.raise_for_status().json()["choices"][0]["message"]["content"]
+
+        try:
+            reply = await store.context(request["chat"]).respond(
+                request.get("question") or request["message"],
+                ask_stream if request["stream"] else ask_whole,
+                run_tool=run_tool,
+                replaces=request.get("replaces"),
+                regenerate=request.get("regenerate"),
+                if_busy=request.get("if_busy", "wait"),
+            )
+        except Conflict as error:
+            return {"status": error.status}
+        result = await reply.result()
+        return {"ending": result.ending, "answer": "" if result.error else result.text}
+
+    with (
+        start_blocking_portal() as portal,
+        portal.wrap_async_context_manager(httpx.AsyncClient(timeout=60, verify=False)) as http,
+        portal.wrap_async_context_manager(AsyncStore(store_url)) as store,
+    ):
+        yield lambda request: portal.call(answer, request)
