@@ -245,4 +245,5 @@ chat-nextjs:
 
 chat-python: setup-node
 	$(BIN)/contextstore dev $(ARGS) & trap "kill $$! 2>/dev/null || true" EXIT; \
-	$(BIN)/uv run --no-project --with ./clients/python --with aiohttp --with openai examples/chat-python/chat.py
+	$(BIN)/uv run --no-project --with ./clients/python --with fastapi --with uvicorn --with openai \
+		uvicorn chat:app --app-dir examples/chat-python --port 3000 --timeout-graceful-shutdown 1

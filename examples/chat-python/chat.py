@@ -1,114 +1,61 @@
-"""The backend of a chat: it answers with a model, and every open page follows the conversation."""
+"""The backend of a chat. Answers go on in the background, and every open page follows them."""
 
-import asyncio
-import json
-import os
-from contextlib import suppress
-from pathlib import Path
+from contextlib import asynccontextmanager
+from typing import Annotated
 
-from aiohttp import web
 from fake_model import fake_model
+from fastapi import Body, FastAPI, Header, Response
+from fastapi.responses import StreamingResponse
+from login import User, pages
 from openai import AsyncOpenAI
-from openai.types.chat import ParsedChatCompletion
+from tools import TOOLS, run_tool
 
-from contextstore import AsyncContext, AsyncStore, Window
+from contextstore import SSE_HEADERS, AsyncStore, NotFound
 
-MODEL = os.environ.get("MODEL", "gpt-5.5")
-PAGE = Path(__file__).with_name("page.html")
-ORDER = {"type": "object", "properties": {"order": {"type": "string"}}, "required": ["order"]}
-TRACK = {"name": "track", "description": "Say where an order is.", "parameters": ORDER}
-TOOLS = [{"type": "function", "function": TRACK}]
-
-model = AsyncOpenAI() if "OPENAI_API_KEY" in os.environ else fake_model()
-store = AsyncStore()
+MODEL = "gpt-5.2"
+store, model = AsyncStore(), fake_model() or AsyncOpenAI()
 
 
-def track(order: str) -> str:
-    return f"{order} arrives tomorrow."
+@asynccontextmanager
+async def lifespan(app: FastAPI):
+    async with model, store:  # At a shutdown, the store waits for running answers.
+        yield
 
 
-def open_chat(request: web.Request) -> AsyncContext:
-    """The chat of a request. Check here who may use it.
-
-    Its window is so small that you can watch it. Leave out the budget for a real model."""
-    return store.context(request.match_info["id"], model=MODEL, budget=550, tools=TOOLS)
+app = FastAPI(lifespan=lifespan, exception_handlers={NotFound: lambda *_: Response(None, 404)})
+app.include_router(pages)
 
 
-async def ask(request: web.Request) -> web.StreamResponse:
-    """Stream the answer to a message such as {"id": "m-1", "role": "user", "content": "Hello"}."""
-    question = await request.json()
-    response = web.StreamResponse(headers={"Content-Type": "text/plain; charset=utf-8"})
-    await response.prepare(request)
-    # A closed page cancels this handler, but not the answer.
-    await asyncio.shield(answer(open_chat(request), question, response))
-    return response
+def ask(window):
+    return model.chat.completions.create(model=MODEL, stream=True, **window.request)
 
 
-async def answer(chat: AsyncContext, question: dict, response: web.StreamResponse) -> None:
-    async with await chat.turn(question) as turn:
-        if turn.answer is not None:  # The question was repeated.
-            await write(response, turn.answer)
-        window = await chat.window("openai")
-        while turn.answer is None:
-            results = [
-                {"role": "tool", "tool_call_id": call["id"], "content": track(**call["input"])}
-                for call in window.waiting_calls
-            ]
-            said = results or [await speak(window, response)]
-            window = await turn.step("openai", *said, window=window)
+@app.get("/chats")
+async def chats(user: User):
+    page = await store.list_page(metadata={"user": user}, newest_first=True)
+    return [{"id": chat.id, "title": chat.preview} for chat in page.contexts]
 
 
-async def speak(window: Window, response: web.StreamResponse) -> ParsedChatCompletion:
-    """Let the model go on, and send its words to the page."""
-    async with model.chat.completions.stream(model=MODEL, **window.request) as stream:
-        async for event in stream:
-            if event.type == "content.delta":
-                await write(response, event.delta)
-        return await stream.get_final_completion()
+@app.put("/chats/{chat_id}/questions/{id}")
+async def send(
+    chat_id: str,
+    id: str,
+    user: User,
+    text: Annotated[str, Body(min_length=1)],
+    replaces: Annotated[str | None, Body()] = None,
+    regenerate: Annotated[str | None, Body()] = None,
+):
+    chat = await store.open_chat(chat_id, user, "create", model=MODEL, budget=32_000, tools=TOOLS)
+    question = {"id": id, "role": "user", "content": text}
+    await chat.respond(question, ask, run_tool=run_tool, replaces=replaces, regenerate=regenerate)
 
 
-async def write(response: web.StreamResponse, text: str) -> None:
-    with suppress(ConnectionResetError):  # The page was closed.
-        await response.write(text.encode())
+@app.get("/chats/{chat_id}/events")
+async def events(chat_id: str, user: User, last_event_id: Annotated[str | None, Header()] = None):
+    chat = await store.open_chat(chat_id, user, "read")
+    return StreamingResponse(chat.sse(last_event_id), headers=SSE_HEADERS)
 
 
-async def history(request: web.Request) -> web.Response:
-    """The newest messages, or those before a seq."""
-    before_seq = request.query.get("before_seq")
-    page = await open_chat(request).page(before_seq=before_seq and int(before_seq), limit=20)
-    return web.json_response(vars(page))
-
-
-async def follow(request: web.Request) -> web.StreamResponse:
-    """Send each new message, as events for the browser's `EventSource`."""
-    response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
-    await response.prepare(request)
-    after_seq = request.headers.get("Last-Event-ID") or request.query["after_seq"]
-    async for message in open_chat(request).follow(int(after_seq)):
-        await response.write(f"id: {message['seq']}\ndata: {json.dumps(message)}\n\n".encode())
-    return response
-
-
-async def look(request: web.Request) -> web.Response:
-    """What the model sees now."""
-    return web.json_response((await open_chat(request).window("parts")).body)
-
-
-async def page(request: web.Request) -> web.FileResponse:
-    return web.FileResponse(PAGE)
-
-
-app = web.Application()
-app.add_routes(
-    [
-        web.get("/", page),
-        web.get("/chats/{id}/messages", history),
-        web.post("/chats/{id}/messages", ask),
-        web.get("/chats/{id}/live", follow),
-        web.get("/chats/{id}/window", look),
-    ]
-)
-
-if __name__ == "__main__":
-    port = int(os.environ.get("PORT", "3000"))
-    web.run_app(app, host="localhost", port=port, handler_cancellation=True, shutdown_timeout=1)
+@app.post("/chats/{chat_id}/stop")
+async def stop(chat_id: str, user: User):
+    await (await store.open_chat(chat_id, user)).stop()

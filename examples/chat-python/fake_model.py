@@ -2,16 +2,20 @@
 
 import asyncio
 import json
+import os
 import re
 from collections.abc import AsyncIterator
 
 import httpx2
 from openai import AsyncOpenAI
 
-WORD_S = 0.04
+WORD_S = 0.06
 
 
-def fake_model() -> AsyncOpenAI:
+def fake_model() -> AsyncOpenAI | None:
+    """Return None if there is a key for a real model."""
+    if os.environ.get("OPENAI_API_KEY"):
+        return None
     transport = httpx2.MockTransport(respond)
     return AsyncOpenAI(api_key="none", http_client=httpx2.AsyncClient(transport=transport))
 
@@ -24,9 +28,8 @@ async def respond(request: httpx2.Request) -> httpx2.Response:
 
 
 async def events(messages: list[dict]) -> AsyncIterator[bytes]:
-    """It says what it sees, and tracks an order when it is asked for one."""
+    """Repeat the question, or track an order if the question names one."""
     last = messages[-1]
-    questions = [each["content"] for each in messages if each["role"] == "user"]
     order = re.search(r"\b[A-Z]+-\d+\b", last["content"])
     if last["role"] == "tool":
         text = f"Good news: {last['content']}"
@@ -38,10 +41,10 @@ async def events(messages: list[dict]) -> AsyncIterator[bytes]:
         return
     else:
         text = (
-            f"You asked: “{last['content']}” I see {len(messages)} messages of our chat. The first "
-            f"question that I still know is “{questions[0]}” Older ones are in the history, where "
-            "you can scroll to them, but no longer in my window. Ask me for the order A-17 to see "
-            "a tool."
+            f"You asked: “{last['content']}” I am a fake model, and I write slowly, so that you "
+            "have time to try things. Reload this page or open it in a second tab, and the answer "
+            "goes on. You can also stop me, edit your question, or ask for another answer. To see "
+            "a tool, ask where the order A-17 is."
         )
     yield event({"role": "assistant", "content": ""})
     for word in re.findall(r"\S+\s*", text):

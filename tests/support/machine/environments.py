@@ -65,6 +65,9 @@ PYTHON_SDKS = Environment(
 )
 """Real SDKs and frameworks for the Python client (400 MB)."""
 
+WEB_APPS = Environment("web", "tests/examples/web/requirements.lock", sources=("clients/python",))
+"""Web frameworks with their servers, for apps that use the Python client."""
+
 OTHER_PYTHONS = [
     Environment(name, "requirements/dev.lock", name) for name in ("oldest-python", "newest-python")
 ]

@@ -1,0 +1,48 @@
+"""A login that believes any name, and the two pages. Replace it with your own before you deploy."""
+
+from pathlib import Path
+from typing import Annotated
+from urllib.parse import quote, unquote
+
+from fastapi import APIRouter, Body, Cookie, Depends, HTTPException, Response
+from fastapi.responses import FileResponse
+
+PAGES = Path(__file__).with_name("pages")
+pages = APIRouter()
+
+
+async def current_user(user: Annotated[str, Cookie()] = "") -> str:
+    if not user:
+        raise HTTPException(401, "Please sign in.")
+    return unquote(user)
+
+
+User = Annotated[str, Depends(current_user)]
+
+
+@pages.get("/")
+async def home(user: Annotated[str, Cookie()] = ""):
+    page = PAGES / ("chat.html" if user else "login.html")
+    return FileResponse(page, headers={"Cache-Control": "no-store"})
+
+
+@pages.get("/style.css")
+async def style():
+    return FileResponse(PAGES / "style.css")
+
+
+@pages.get("/login")
+async def who(user: User):
+    return {"name": user}
+
+
+@pages.post("/login")
+async def sign_in(
+    name: Annotated[str, Body(embed=True, min_length=1, max_length=40)], to: Response
+):
+    to.set_cookie("user", quote(name), httponly=True)
+
+
+@pages.delete("/login")
+async def sign_out(to: Response):
+    to.delete_cookie("user")
