@@ -1,15 +1,18 @@
-"""The Python examples for app developers run as they stand there, with the real SDKs."""
+"""The Python examples for app developers run as they stand there, with the real SDKs.
+
+test_web_recipes.py runs those that need a web server.
+"""
 
 from collections.abc import Callable
 
 import pytest
 
-from contextstore import Store
 from formats.provider import Provider
 from support.machine.environments import PYTHON_SDKS
-from support.machine.manual import blocks
+from support.machine.manual import block_with
 from support.nodes.processes import RunningNode
 
+PAGE = "docs/clients/python.md"
 ANSWER = "It is 21 degrees and sunny."
 
 pytestmark = pytest.mark.slow
@@ -22,7 +25,11 @@ def run(node: RunningNode, provider: Provider) -> Callable[[str], str]:
     return lambda code: PYTHON_SDKS.run("-c", code, environment=environment)
 
 
-TURNS = """
+TURN = """
+from contextstore import Store
+from openai import OpenAI
+
+store, model = Store(), OpenAI()
 function = {"name": "track", "parameters": {"type": "object", "properties": {}}}
 instructions, tools = "Be brief.", [{"type": "function", "function": function}]
 
@@ -36,23 +43,64 @@ question = {"id": "m-7", "role": "user", "content": "And the bill?"}
 print([reply("chat-42", question) for _ in range(2)])
 """
 
+BOT = """
+import asyncio
+from contextstore import AsyncStore
+from openai import AsyncOpenAI
+
+MODEL, store, model, are_stored = "gpt-5.2", AsyncStore(), AsyncOpenAI(), asyncio.Event()
+
+
+async def ask(window):
+    await are_stored.wait()
+    return await model.chat.completions.create(model=MODEL, stream=True, **window.request)
+
+
+async def send_message(room, text):
+    print(room, text)
+
+
+async def main():
+    async with store, model, asyncio.TaskGroup() as webhooks:
+        for id in "1", "1", "2", "3", "3":
+            webhooks.create_task(on_message("7", id, "Hello"))
+            while id not in [each.get("id") async for each in store.context("room-7").history()]:
+                pass
+        are_stored.set()
+
+
+asyncio.run(main())
+"""
+
+OWN_TABLES = """
+import asyncio
+from openai import AsyncOpenAI
+
+
+async def main():
+    async with model:
+        async for chunk in await ask_with([{"role": "user", "content": "Hello"}]):
+            print(*(choice.delta.content or "" for choice in chunk.choices), end="")
+
+
+model = AsyncOpenAI()
+asyncio.run(main())
+"""
+
 
 @pytest.mark.full
-def test_the_examples_of_the_client_run(
-    run: Callable[[str], str], provider: Provider, store: Store
-) -> None:
-    first, turn, streaming, reading, growing = blocks("docs/clients/python.md", "python")
-    first = first.replace('"http://127.0.0.1:4000"', "")
-    # This example follows the conversation until someone stops it.
-    reading = reading.replace("page.head_seq", "5") + "    break\n"
-    said = run(first + turn + TURNS + reading + growing + streaming)
+def test_a_turn_asks_the_model_once(run: Callable[[str], str], provider: Provider) -> None:
+    assert run(block_with("def reply(", PAGE, "python") + TURN) == f"{[ANSWER] * 2}\n"
+    assert len(provider.answered) == 2  # with the tool's result once more
 
-    assert said.startswith(f"{[ANSWER] * 2}\nuser Where is my order?\nassistant {ANSWER}\n")
-    assert "\n6 [{" in said
-    assert len(provider.answered) == 5
-    assert store.context("chat-43").page().siblings == {3: [2, 3]}
-    *messages, grown = store.context("chat-42").history()
-    assert grown["parts"] == [{"type": "text", "text": "It is on its way."}]
-    assert not grown.get("open")
-    roles = [message["role"] for message in messages]
-    assert roles == ["user", "assistant", "user", "assistant", "tool", "assistant"]
+
+@pytest.mark.full
+def test_a_bot_sends_each_answer_once(run: Callable[[str], str], provider: Provider) -> None:
+    """The second answer is for the two messages that have waited."""
+    assert run(block_with("def on_message(", PAGE, "python") + BOT) == f"7 {ANSWER}\n" * 2
+    assert len(provider.answered) == 2
+
+
+@pytest.mark.full
+def test_an_app_with_its_own_tables_uses_fit(run: Callable[[str], str]) -> None:
+    assert run(block_with("fit(", "docs/using/moving.md", "python") + OWN_TABLES) == ANSWER

@@ -83,7 +83,7 @@ def example(language: str, page: str) -> str:
 
 
 def with_python(folder: Path, environment: dict[str, str]) -> None:
-    code = example("python", "docs/clients/python.md").replace('"http://127.0.0.1:4000"', "")
+    code = example("python", "README.md")
     (folder / "chat.py").write_text(f"{code}{SAY['python']}\n")
     url = f"http://127.0.0.1:{free_port()}"
     environment["CONTEXTSTORE_URL"] = url

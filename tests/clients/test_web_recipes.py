@@ -1,0 +1,133 @@
+"""The manual's recipes for web frameworks run as they stand there, in servers of two workers."""
+
+import signal
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+
+from contextstore import Context
+from formats.provider import Provider
+from support.clients.web_apps import browser, open_tab, serving
+from support.machine.manual import block_with
+from support.machine.ports import free_port
+from support.machine.waiting import wait_until
+from support.nodes.processes import RunningNode
+from support.turns.puppet import running_puppet
+
+pytestmark = [pytest.mark.slow, pytest.mark.full]
+
+
+def recipe(words: str) -> str:
+    return block_with(words, "docs/clients/python.md", "python")
+
+
+FASTAPI = """
+from fastapi import Request
+
+TOOLS = [{"name": "track", "parameters": {"type": "object", "properties": {}}}]
+run_tool = lambda call: "Shipped."
+
+def current_user(request: Request):
+    return request.cookies["user"]
+""" + recipe("FastAPI(")
+
+FOR_CLAUDE = {
+    "from openai": "from anthropic",
+    "AsyncOpenAI": "AsyncAnthropic",
+    "gpt-5.2": "claude-opus-5-5",
+    "model.chat.completions.create(": "model.messages.create(max_tokens=4096, ",
+    'format="openai"': 'format="anthropic"',
+}
+
+SYNC = f"""
+from contextstore import SSE_HEADERS, NotFound, Store
+from openai import OpenAI
+
+MODEL, store, model = "gpt-5.2", Store(), OpenAI()
+{FASTAPI[FASTAPI.index("def ask(") : FASTAPI.index("@app.post")]}
+"""
+
+DJANGO = f"""{SYNC}
+from django.conf import settings
+from django.core.wsgi import get_wsgi_application
+from django.http import HttpResponse, StreamingHttpResponse
+from django.urls import path
+from django.utils.deprecation import MiddlewareMixin
+
+current_user = lambda request: request.COOKIES["user"]
+{recipe("StreamingHttpResponse(")}
+
+class Missing(MiddlewareMixin):
+    def process_exception(self, request, error):
+        return HttpResponse(status=404) if isinstance(error, NotFound) else None
+
+urlpatterns = [path("chats/<chat_id>", chat_view)]
+settings.configure(ROOT_URLCONF="recipe", ALLOWED_HOSTS=["*"], MIDDLEWARE=["recipe.Missing"])
+app = get_wsgi_application()
+"""
+
+FLASK = f"""{SYNC}
+from flask import Flask, Response, request
+
+app = Flask("recipe")
+app.register_error_handler(NotFound, lambda error: ("", 404))
+current_user = lambda request: request.cookies["user"]
+{recipe("@app.route(")}
+"""
+
+
+@pytest.mark.parametrize("changes", [{}, FOR_CLAUDE], ids=["openai", "anthropic"])
+def test_the_recipe_for_fastapi_runs_a_tool_with_either_sdk(
+    node: RunningNode, provider: Provider, tmp_path: Path, changes: dict[str, str]
+) -> None:
+    code, port, path = FASTAPI, free_port(), f"/chats/{uuid4().hex}"
+    for old, new in changes.items():
+        assert old in code
+        code = code.replace(old, new)
+    (tmp_path / "recipe.py").write_text(code)
+    environment = {"CONTEXTSTORE_URL": node.url, **provider.environment}
+    with serving("uvicorn", "recipe:app", port, tmp_path, **environment), browser(port) as http:
+        http.post(path, json={"id": "q", "text": "Warm?"}).raise_for_status()
+
+        with open_tab(http, path) as tab:
+            assert tab.read_ending(4) == ("It is 21 degrees and sunny.", "completed")
+        assert http.post(f"{path}/stop").is_success
+        with browser(port, "bob") as other:
+            assert other.get(path).status_code == other.post(f"{path}/stop").status_code == 404
+
+
+@pytest.mark.parametrize("code", [DJANGO, FLASK], ids=["django", "flask"])
+def test_an_answer_outlives_its_tab_and_a_shutdown_of_gunicorn(
+    node: RunningNode, chat: Context, tmp_path: Path, code: str
+) -> None:
+    port, path = free_port(), f"/chats/{chat.id}"
+    (tmp_path / "recipe.py").write_text(code)
+    with running_puppet() as puppet, browser(port) as http, browser(port, "bob") as other:
+        model = {"OPENAI_BASE_URL": f"{puppet.url}/v1", "OPENAI_API_KEY": "none"}
+        environment = {"CONTEXTSTORE_URL": node.url, **model}
+        with serving("gunicorn", "recipe:app", port, tmp_path, **environment) as server:
+            http.post(path, data={"id": "q", "text": "Oslo?"}).raise_for_status()
+            call = puppet.calls["", "model"].get(timeout=60)
+            with open_tab(http, path) as closed:
+                call.say("Cold")
+                closed.read_text("Cold")
+            with open_tab(http, path, closed.last_event_id) as tab:
+                call.say(" and")
+                tab.read_text("Cold and")
+            assert 1 not in tab.messages and other.get(path).status_code == 404
+            http.close()
+            other.close()
+
+            def have_left() -> bool:
+                call.say(" ")  # A thread notices a closed tab only when it sends something.
+                return "".join(server.errors).count("Worker exiting") == 2
+
+            server.send(signal.SIGTERM)
+            wait_until(have_left, "the workers to begin their exit", 60, every_s=0.1)
+            call.finish("wet.")
+            assert server.wait_end() == 0
+
+    answer = chat.message(2)
+    assert (answer.text.split(), answer.ending) == (["Cold", "and", "wet."], "completed")
+    assert "Traceback" not in (log := "".join(server.errors)), log
