@@ -76,7 +76,7 @@ PAGE_MAX = 200
 """Maximum number of stored messages that an append sends back if the client asks for them with
 `Prefer: return=representation`."""
 
-Written = TypeVar("Written", AppendResponse, TurnResponse)
+Written = TypeVar("Written", bound=AppendResponse | TurnResponse)
 _NO_UPLOAD = nullcontext()
 _APPEND = msgspec.json.Decoder(AppendBody)
 _ANY = msgspec.json.Decoder()
