@@ -72,7 +72,8 @@ class PrivateChats:
                 await self._check(chat, context_id, life, is_erased=context_id == chat.id)
             elif len(chat.forks) < FORKS_MAX:
                 await ask(life, lambda service: service.forks.fork_context(chat.id, Fork(), name))
-                chat.forks.append(name)
+                if not chat.is_asked:  # Otherwise another client's erasure may have come first.
+                    chat.forks.append(name)
             else:
                 chat.is_asked = True
                 await ask(life, lambda service: service.erasures.erase_message(chat.id, 1))
