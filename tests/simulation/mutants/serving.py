@@ -166,8 +166,8 @@ MUTANTS = (
         (
             (
                 COMMAND_NEEDS,
-                "        ids = [message.id for message in command.messages if message.id is not None]\n",
-                "        ids = []\n",
+                "ids = [message.id for message in with_draft(command) if message.id is not None]",
+                "ids = []",
             ),
         ),
     ),
