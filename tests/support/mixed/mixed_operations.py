@@ -17,6 +17,7 @@ from typing import Any
 
 from yarl import URL
 
+from context_node.state.shard.sharing import is_profile
 from context_windows import tokens
 from context_windows.formats.writing.cache_breakpoints import count_breakpoints, without_breakpoints
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS
@@ -390,13 +391,16 @@ class Chats:
 
     def _check_hidden(self, context_id: str, active: list[Message], window: Message) -> None:
         """W11. Unasked, only results and the summaries of a provider may be hidden."""
+        # An entry of the user's profile is a message of its own, whichever words it repeats.
+        items = [at for at in window["messages"] if not any(map(is_profile, quoted_contexts(at)))]
+        shown = str({**window, "messages": items})
         for message in active:
             seq, cleared = message["seq"], self.cleared[context_id]
             is_cleared = seq <= cleared and message["role"] != "system" and message["parts"]
             if seq in self.hidden[context_id] or is_cleared:
                 assert message.get("hidden"), f"W11: {seq}"
                 own = MARKER.findall(str(message))[-1:]
-                assert not own or own[0] not in str(window), f"W11: the window has {seq}"
+                assert not own or own[0] not in shown, f"W11: the window has {seq}"
             elif message["parts"] and message.get("hidden"):
                 is_derived = "'compaction'" in str(message) or message["role"] == "tool"
                 assert is_derived or seq <= cleared, f"W11: {seq}"
