@@ -148,9 +148,8 @@ async def test_a_writer_that_was_taken_for_dead_stores_no_erased_text(in_each_wa
         asked = await scene.writer.ask(scene.id, words=150).shown(20)
         scene.writer.process.send_signal(signal.SIGSTOP)
         await scene.other.follow(scene.id).done()
-        scene.writer.process.send_signal(signal.SIGCONT)
-        await asked.shown(70)  # By now it knows that its draft was abandoned.
         await scene.chat.erase_message(2)
+        scene.writer.process.send_signal(signal.SIGCONT)
 
         await asked.done()
         assert not any(text for text, _ in await scene.answers("all"))

@@ -401,6 +401,8 @@ class Worker:
         await self._write({"ending": "failed"})
 
     async def _pause(self) -> None:
+        assert self.writer is not None
+        self.writer.may_be_stopped = True  # by a question that is waiting
         await self._write({"pause": True})
 
     async def _hand_in(self) -> None:
