@@ -7,6 +7,7 @@ as etcd does with leases, and the writer sends the text that it lacks.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -77,7 +78,10 @@ class Drafts(Operations):
             return live.status(token)
         live.idle_ticks = 0
         status = live.status(token)
-        length = await self._add_text(live, progress, message_bytes_max) if status.seq else 0
+        # While a stop is being stored, followers must not see text that its entry lacks.
+        async with self.settings.lock(context_id) if progress.text else nullcontext():
+            is_open = status.seq and live.status(token).seq == status.seq
+            length = await self._add_text(live, progress, message_bytes_max) if is_open else 0
 
         def has_news() -> bool:
             now = live.status(token)
@@ -133,8 +137,7 @@ class Drafts(Operations):
             draft.unsaved = piece
             live.show(piece)
             return offset + len(progress.text)
-        async with self.settings.lock(live.id):
-            return offset + len(progress.text) if await self._save(live, piece) else length
+        return offset + len(progress.text) if await self._save(live, piece) else length
 
     def _due(self, live: LiveContext) -> Callable[[], Awaitable[object]] | None:
         """Count a second for a context's turn, and return what has to be done now, if anything."""
