@@ -1,5 +1,6 @@
 """A writer that is healthy is never taken for dead, and one that is dead always is (H9)."""
 
+import asyncio
 import re
 import signal
 from collections.abc import AsyncIterator
@@ -13,6 +14,7 @@ import pytest
 
 from context_node.base.security.api_keys import create_key
 from context_node.service.answers import drafts
+from context_node.state.api.turns import Progress
 from context_node.state.shard.turns import TRANSITIONS
 from contextstore import RateLimited, Store
 from support.machine.manual import ROOT
@@ -91,6 +93,29 @@ async def test_text_is_added_once_and_sent_again_after_the_node_has_lost_it(tmp_
         lost = await api.call("POST", f"/v1{TURN}/live", {"text": " wet", "offset": 8})
         assert (lost.json["state"], lost.json["length"]) == ("running", 0)
     await node.stop()
+
+
+async def test_followers_see_no_text_that_a_stop_would_take_back(tmp_path: Path) -> None:
+    async with begun(tmp_path) as one:
+        service = one.node.service
+        await one.ask("POST", f"{TURN}/live", {"text": "Cold"})
+        stop, shown = asyncio.create_task(service.turns.stop_turns("c", None)), 0
+        while not stop.done():
+            status = await service.drafts.report_progress("c", "t", Progress("!"), 1 << 20)
+            shown = max(shown, status.length)
+            await asyncio.sleep(0)
+
+        ((text, ending),) = await said(one)
+        assert (len(text), ending) == (shown, "stopped")
+
+
+async def test_a_stop_after_an_erasure_ends_the_draft_and_the_waiting_question(tmp_path: Path):
+    async with begun(tmp_path) as one:
+        await one.ask("POST", "/contexts/c/turns", {"message": {**QUESTION, "id": "next"}})
+        await one.ask("DELETE", "/contexts/c/messages/1")
+
+        assert await one.ask("POST", "/contexts/c/stop", {}) == {"stopped": 1}
+        assert await said(one) == [("", "stopped"), ("Oslo?", None), ("", "stopped")]
 
 
 async def test_a_flood_of_text_is_saved_in_pieces_and_refused_above_the_limit(tmp_path: Path):

@@ -11,7 +11,6 @@ from context_node.service.answers.turn_log import NO_MESSAGES, Target, TurnLog
 from context_node.service.history import HistoryReader
 from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import find_seq
-from context_node.state.api.answers import UNFINISHED
 from context_node.state.api.requests import Append
 from context_node.state.api.turns import Begin, TurnResult
 from context_node.state.api.views import TurnState
@@ -31,10 +30,7 @@ class Questions:
     async def begin(self, target: Target, request: Begin) -> TurnResult:
         """See `Turns.begin_turn`."""
         replica, history = target.replica, StoredAnswers(self.histories, target)
-        if (turn := target.newest) is not None and turn.state != "running":
-            left = target.open_message(turn.draft_seq)
-            if left is not None and UNFINISHED in left["metadata"]:  # as after a clear
-                await self.log.close_draft(target)
+        await self.log.close_withdrawn_draft(target)
         if request.question is None:
             (sent,) = request.append.messages
             assert sent.id is not None
@@ -143,7 +139,9 @@ class Questions:
         append = NO_MESSAGES
         if kept.calls and (cut or not _is_newest(target, answer)):
             # Without a message on a branch of its own, the turn could follow its earlier ending.
-            append = Append([marks.with_marks(marks.BLANK, marks.marks_of(turn))])
+            # It is open, so that the first result takes its place.
+            placeholder = replace(marks.BLANK, open=True)
+            append = Append([marks.with_marks(placeholder, marks.marks_of(turn))])
             turn = replace(turn, last_seq=target.meta.last_seq + 1)
         await self.log.start(target, turn, append, request.answer)
         return _started(target, seq, kept.steps)

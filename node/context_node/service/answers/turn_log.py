@@ -20,7 +20,15 @@ from context_node.service.appends.appends import Appends
 from context_node.service.contexts.writes import Writes
 from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import require_context
-from context_node.state.api.answers import ENDING, LEASE, Ending, Interruption, Piece, with_piece
+from context_node.state.api.answers import (
+    ENDING,
+    LEASE,
+    UNFINISHED,
+    Ending,
+    Interruption,
+    Piece,
+    with_piece,
+)
 from context_node.state.api.errors import RateLimited, TurnOutdated, VersionConflict
 from context_node.state.api.requests import Append, ChooseBranch
 from context_node.state.api.results import Appended
@@ -155,7 +163,7 @@ class TurnLog:
                 questions that have waited, so the turn answers those too.
         """
         old, draft = target.turn, None
-        if _paused_answer(target) is not None:
+        if _paused_answer(target) is not None or _has_placeholder(target):
             old = replace(old, draft_seq=old.last_seq)
         turn = old.after(_ACTIONS[ending] if ending else "pause" if pauses else "write")
         parts = [part for message in append.messages for part in message.parts]
@@ -193,7 +201,9 @@ class TurnLog:
 
     async def drop_waiting(self, target: Target, ending: Interruption) -> None:
         """End the turn that the waiting questions would have got, with an empty answer."""
-        waiting = target.turn.waiting
+        await self.close_withdrawn_draft(target)
+        if not (waiting := target.turn.waiting):
+            return
         async with self.visiting(target, waiting[-1].seq):
             old, seq = target.turn, target.meta.last_seq + 1
             turn = Turn(waiting[0], waiting[-1], last_seq=seq, lost_tokens=old.lost_tokens)
@@ -206,6 +216,14 @@ class TurnLog:
         await self.forget_closed_draft(target)
         if (draft := self.draft_so_far(target)) is not None:
             await self.hand_in(target, target.turn.draft_seq, draft)
+
+    async def close_withdrawn_draft(self, target: Target) -> None:
+        """Give its ending to a draft whose turn a clear or an erasure has stopped. Call this before
+        another turn replaces the record, because nothing would name the draft afterwards."""
+        if (turn := target.newest) is not None and turn.state != "running":
+            left = target.open_message(turn.draft_seq)
+            if left is not None and UNFINISHED in left["metadata"]:
+                await self.close_draft(target)
 
     async def forget_closed_draft(self, target: Target) -> None:
         """Go on without the draft if it was closed because too much was appended after it."""
@@ -296,7 +314,14 @@ def _paused_answer(target: Target) -> dict[str, Any] | None:
     """Return the open answer in which the turn has paused, as the AI SDK's does for an approval. A
     stop has to close its calls."""
     stored = target.open_message(target.turn.last_seq) if target.turn.state == "paused" else None
-    return stored if stored is not None and stored["role"] == "assistant" else None
+    is_answer = stored is not None and stored["role"] == "assistant"
+    return stored if is_answer and not _has_placeholder(target) else None
+
+
+def _has_placeholder(target: Target) -> bool:
+    """Whether the turn ends with the empty message that a retry keeps for a tool's result."""
+    stored = target.open_message(target.turn.last_seq) if target.turn.calls else None
+    return stored is not None and not marks.has_content(stored["parts"])
 
 
 def _running(target: Target, turn: Turn) -> Turn:
