@@ -1,15 +1,14 @@
-"""Adapters that send the client's requests with an HTTP library. The default is httpx2, but an app
-can supply its own httpx, httpx2 or aiohttp client."""
+"""Adapters that send the client's requests with an HTTP library. The default is aiohttp for
+asyncio and httpx2 for threads, but an app can supply its own httpx, httpx2 or aiohttp client."""
 
 import _thread
-import asyncio
 import os
 import ssl
 import sys
 from collections.abc import AsyncIterator, Awaitable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from functools import lru_cache
-from typing import Any, Protocol, cast
+from typing import Protocol, cast
 from weakref import WeakSet
 
 import httpx2
@@ -54,12 +53,14 @@ class AsyncTransport(Protocol):
 def async_transport(http: AsyncHttpClient | None) -> AsyncTransport:
     """Wrap the app's async HTTP client, or create a default one. Raises `TypeError` for an
     unsupported client, and `ValueError` for an invalid `CONTEXTSTORE_CA_CERT`."""
-    # aiohttp is not a dependency. A program that has one of its sessions has imported it.
-    if (aiohttp := sys.modules.get("aiohttp")) and isinstance(http, aiohttp.ClientSession):
-        from contextstore.core.aiohttp_transport import AiohttpTransport
+    # Imported here, because a program that has only `Store` should not wait for it.
+    from aiohttp import ClientSession
 
-        return AiohttpTransport(http)
-    return AsyncHttpxTransport(AsyncHttp() if http is None else http)
+    from contextstore.core.aiohttp_transport import AiohttpTransport, DefaultTransport
+
+    if http is None:
+        return DefaultTransport(_trusted())
+    return AiohttpTransport(http) if isinstance(http, ClientSession) else AsyncHttpxTransport(http)
 
 
 def transport(http: HttpClient | None) -> "HttpxTransport":
@@ -171,23 +172,6 @@ class HttpxTransport:
 
     def close(self) -> None:
         self._http.close()
-
-
-class AsyncHttp(httpx2.AsyncClient):
-    """The default async HTTP client. It has no connection limit, because each stream occupies a
-    connection. It opens new connections when the event loop changes, as with repeated
-    `asyncio.run`."""
-
-    def __init__(self) -> None:
-        super().__init__(limits=_LIMITS, verify=_trusted())
-        self._loop: asyncio.AbstractEventLoop | None = None
-
-    async def send(self, request: httpx2.Request, **options: Any) -> httpx2.Response:
-        loop = asyncio.get_running_loop()
-        if self._loop not in (None, loop):
-            AsyncHttp.__init__(self)
-        self._loop = loop
-        return await super().send(request, **options)
 
 
 class Http(httpx2.Client):
