@@ -399,6 +399,9 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return self._socket.get_extra_info(name, default)
 
+    def get_write_buffer_size(self) -> int:
+        return self._socket.get_write_buffer_size()
+
     def is_closing(self) -> bool:
         return self._socket.is_closing()
 

@@ -45,6 +45,8 @@ CLIENT_MESSAGE_BYTES_MAX = 4096
 CLOSE_TIMEOUT_S = 2.0
 PIECE_BYTES = 64 << 10
 """A stream event of at least this size is written to the socket in several chunks."""
+UNBLOCKED_BYTES = 8 << 10
+"""A transport never makes its writer wait while it has buffered less than this."""
 COPIES = 3
 """The factor by which to multiply a message's size to estimate the memory for streaming it. The
 message is held three times: as stored, in the client's format, and as chunks."""
@@ -348,12 +350,23 @@ async def _pump_frames(call: Call, source: _Source, send: Send, envelope: Envelo
                 return "the connection is closed"
             if clock() < last_sent + limits.heartbeat_s:
                 continue
-        await _write(source, frame, send_in_time, envelope)
+        if frame is not None and frame.event == "delta" and _fits_buffer(call, frame):
+            # Most events are a few words, which need no conversion, no chunks and no timeout.
+            await send(event := frame.data.join(envelope(frame)), True)
+            metrics.bytes_out += len(event)
+        else:
+            await _write(source, frame, send_in_time, envelope)
         last_sent = clock()
         metrics.stream_frames += 1
         if frame is not None and frame.event == "purged":
             return "the context was purged"
         del frame  # An idle stream must not hold its last message.
+
+
+def _fits_buffer(call: Call, frame: Frame) -> bool:
+    """Whether the connection takes this event without waiting for the client."""
+    transport = call.request.transport
+    return bool(transport and transport.get_write_buffer_size() + len(frame.data) < UNBLOCKED_BYTES)
 
 
 async def _write(source: _Source, frame: Frame | None, send: Send, envelope: Envelope) -> None:

@@ -449,6 +449,9 @@ class _MessageFrames:
         self._decoded: _Decoded | None = None
         """A parsed copy of the last message sent to the subscriber, kept up to date as more text
         streams in. None until first needed."""
+        self._run: tuple[Piece, bytes] | None = None
+        """While the answer only grows at one place: the last piece that was sent, and the JSON of a
+        `delta` up to its text. Further pieces then need no conversion, and `_decoded` lags."""
 
     @property
     def size_bytes(self) -> int:
@@ -463,7 +466,7 @@ class _MessageFrames:
     def forget(self) -> None:
         """Drop the copy of the message that was last sent to the subscriber. The next update of
         that message is then sent in full instead of as a diff."""
-        self.seq, self._body, self._decoded = 0, b"", None
+        self.seq, self._body, self._decoded, self._run = 0, b"", None, None
 
     def frame(self, seq: int, body: bytes) -> Frame:
         """Build the event that sends message `seq` to a subscriber. `body` is the message's stored
@@ -474,8 +477,8 @@ class _MessageFrames:
         """
         old = self._last() if seq == self.seq else None
         if old is None or body != self._body:
-            self.seq, self._body, self._decoded = seq, body, None
-        self._add_piece()
+            self.seq, self._body, self._decoded, self._run = seq, body, None, None
+        self._add_piece(self._piece_of(seq))
         if old is not None and (delta := self._delta(old)) is not None:
             return delta
         message = self._decoded and self._decoded.message
@@ -486,9 +489,13 @@ class _MessageFrames:
         sent, or None if the whole message must be sent again."""
         if not self.seq:
             return None
+        piece = self._piece_of(self.seq)
+        if piece and self._run and (text := _added_text(self._run[0], piece)):
+            self._run = piece, self._run[1]
+            return Frame("delta", self.seq, b"%b%b}]}" % (self._run[1], encode_json(text)))
         old = self._last()
-        self._add_piece()
-        if (delta := self._delta(old)) is None:
+        self._add_piece(piece)
+        if (delta := self._delta(old, piece)) is None:
             self.forget()
         return delta
 
@@ -496,15 +503,17 @@ class _MessageFrames:
         if self._decoded is None:
             message = msgspec.json.decode(self._body)
             self._decoded = _Decoded(message, shown(message, self._format))
+        if self._run is not None:
+            (sent, _), self._run = self._run, None
+            self._add_piece(sent)
         return self._decoded
 
-    def _add_piece(self) -> None:
-        piece = self._piece_of(self.seq)
+    def _add_piece(self, piece: Piece | None) -> None:
         if piece is not None and (message := with_piece(self._last().message, piece)):
             message["live"] = True
             self._decoded = _Decoded(message, shown(message, self._format))
 
-    def _delta(self, old: "_Decoded") -> Frame | None:
+    def _delta(self, old: "_Decoded", piece: Piece | None = None) -> Frame | None:
         new = self._last().shown
         if "live" in old.shown and self.is_large:
             new = {"live": False, **new}  # A delta cannot remove a field.
@@ -517,7 +526,15 @@ class _MessageFrames:
         # A change that involves a file is sent as a whole message, because only those get the
         # file's contents inserted.
         has_stub = SIGN.encode() in data and may_have_files(self._body)
+        if piece is not None and len(changes) == 1 and "text" in changes[0]:
+            self._run = piece, data.removesuffix(b"%b}]}" % encode_json(changes[0]["text"]))
         return None if has_stub else Frame("delta", self.seq, data)
+
+
+def _added_text(old: Piece, new: Piece) -> str:
+    """Return what `new` adds to `old`, or "" if it does not simply continue it."""
+    goes_on = (old.part, old.offset) == (new.part, new.offset) and new.text.startswith(old.text)
+    return new.text[len(old.text) :] if goes_on else ""
 
 
 class _Decoded(NamedTuple):
