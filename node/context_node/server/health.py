@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from context_node.base.security.tls import Credentials, Validity
+from context_node.base.timers import coalesced
 from context_node.cluster.nodes.clock import ClusterClock
 from context_node.cluster.nodes.rpc import NodeHealth
 from context_node.cluster.replication.replica import Replica
@@ -191,7 +192,7 @@ class HealthWatch:
             self._recent_pauses.take(loop.time(), self.pauses())
             self._note_failed_replicas(loop.time())
             self._log(frozenset(conditions()))
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(coalesced(LOOK_S))
 
     def _note_failed_replicas(self, now: float) -> None:
         engine = self.store.engine

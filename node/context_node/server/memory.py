@@ -15,6 +15,7 @@ from pathlib import Path
 from context_node.admission.fair_queue import FREE_BYTES_MIN
 from context_node.base.config.settings import MIB
 from context_node.base.memory_limit import UNLIMITED_BYTES
+from context_node.base.timers import coalesced
 
 HEADROOM_BYTES, HEADROOM_SHARE = 176 * MIB, 0.3
 """How much memory to keep free for bursts of requests: `HEADROOM_BYTES`, or `HEADROOM_SHARE` of the
@@ -55,7 +56,7 @@ async def watch_memory(limit_bytes: int, release: Callable[[int], None]) -> None
     wanted = limit_bytes - min(HEADROOM_BYTES, int(limit_bytes * HEADROOM_SHARE))
     has_statm = await asyncio.to_thread(_STATM.exists)
     while True:
-        await asyncio.sleep(CHECK_S)
+        await asyncio.sleep(coalesced(CHECK_S))
         if has_statm and private_bytes() > wanted:
             # Returning freed memory to the system may be enough, and costs no cache entries.
             if _HAS_GLIBC:

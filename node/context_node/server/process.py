@@ -42,6 +42,7 @@ from context_node.base.security.files import Reloadable
 from context_node.base.security.tls import Credentials, TlsError, TlsFiles
 from context_node.base.telemetry.logs import configure_logging
 from context_node.base.telemetry.tracing import TracingError, create_tracer
+from context_node.base.timers import coalesced
 from context_node.cluster.nodes.members import address
 from context_node.control.admin import balancer
 from context_node.control.health.services import OutsideService
@@ -593,6 +594,6 @@ async def watch_files(files: Collection[Reloaded]) -> None:
     """Reload API keys, certificates and secrets whenever their files change, until cancelled.
     Returns at once if `files` is empty."""
     while files:
-        await asyncio.sleep(FILES_POLL_S)
+        await asyncio.sleep(coalesced(FILES_POLL_S))
         for one in files:
             one.reload(only_if_changed=True)

@@ -19,6 +19,7 @@ import msgspec
 from msgspec import UNSET
 
 from context_node.admission.scheduler import gather_all, in_slices, reserve_memory, take_turn
+from context_node.base.timers import coalesced
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shards import SYSTEM_SHARD, NotShardLeader
 from context_node.jobs.summaries.calls import HttpCalls, RunError
@@ -169,7 +170,7 @@ class NamedPolicies(Operations):
         Every shard keeps its own copy of each policy, and can miss a change while it has no leader.
         """
         while True:
-            await asyncio.sleep(COPY_INTERVAL_S)
+            await asyncio.sleep(coalesced(COPY_INTERVAL_S))
             system = self.shards.held(SYSTEM_SHARD)
             if system is None or system.failure is not None:
                 continue

@@ -265,9 +265,10 @@ class MaintenanceLimits:
     dirty_bytes_max: int = 32 * MIB
     """Maximum size of the changes that are applied in memory but not yet written to the shards'
     SQLite databases. It limits memory use, and how much Raft log is replayed after a crash."""
-    dirty_age_s_max: float = 5.0
+    dirty_age_s_max: float = 30.0
     """How many seconds a change may wait in memory before it is written to the shard's SQLite
-    database."""
+    database. The log has made it durable already, and the longer it waits, the more changes share
+    one transaction."""
     shard_log_bytes_max: int = 16 * MIB
     """A shard's Raft log is truncated when it takes more than this many bytes of memory."""
     node_log_bytes_max: int = 64 * MIB

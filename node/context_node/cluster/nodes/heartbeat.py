@@ -15,6 +15,7 @@ from functools import partial
 
 import msgspec
 
+from context_node.base.timers import coalesced
 from context_node.cluster.nodes.connections import MemberConnections
 from context_node.cluster.nodes.members import Members
 from context_node.cluster.nodes.membership import Membership
@@ -158,7 +159,7 @@ class Heartbeat:
         rounds = 0
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._options.report_s):
+                async with asyncio.timeout(coalesced(self._options.report_s)):
                     await self.reports.report_due.wait()
             self.reports.report_due.clear()
             rounds += 1

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from context_node.base.timers import coalesced
 from context_node.cluster.nodes import rpc
 from context_node.cluster.nodes.clock import ClusterClock
 from context_node.cluster.nodes.connections import MemberConnections
@@ -322,7 +323,7 @@ class LeaderTransfers:
         problem, hand the shards that it leads to healthier nodes, if there are any."""
         before = ""
         while True:
-            await asyncio.sleep(FITNESS_CHECK_S)
+            await asyncio.sleep(coalesced(FITNESS_CHECK_S))
             why, spared = self._unfitness()
             if why != before:
                 self.reports.changed.set()

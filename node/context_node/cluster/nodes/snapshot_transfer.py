@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
+from context_node.base.timers import coalesced
 from context_node.cluster.nodes import rpc
 from context_node.cluster.nodes.endpoint import Endpoint
 from context_node.cluster.replication.replica import Replica
@@ -68,7 +69,7 @@ class SnapshotTransfers:
         """Run the background loop that creates Raft snapshots for followers that are far behind,
         and deletes the snapshots that nobody is downloading any more."""
         while True:
-            await asyncio.sleep(SNAPSHOT_CHECK_S)
+            await asyncio.sleep(coalesced(SNAPSHOT_CHECK_S))
             for replica in self._store.shards.all():
                 if replica.is_quiesced:
                     continue  # its followers are up to date

@@ -12,6 +12,7 @@ import math
 from collections.abc import Callable
 from typing import cast
 
+from context_node.base.timers import coalesced
 from context_node.cluster.transport.frames import (
     BUSY,
     WRITE_HIGH_BYTES,
@@ -331,7 +332,7 @@ class PeerConnection(asyncio.Protocol):
     def _wait_a_tick(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._loop.call_later(self._tick_s, self._tick)
+        self._timer = self._loop.call_later(coalesced(self._tick_s), self._tick)
 
     def _tick(self) -> None:
         assert self._reader is not None

@@ -22,6 +22,7 @@ from context_node.base.backoff import Backoff
 from context_node.base.config.settings import CompactorOptions
 from context_node.base.security.files import WatchedSecret
 from context_node.base.telemetry.logs import log_unexpected
+from context_node.base.timers import coalesced
 from context_node.control.health.services import HEALTHY, ServiceHealth
 from context_node.jobs.summaries.calls import HttpCalls, Refused, RunError, time_limit
 from context_node.jobs.summaries.replacements import (
@@ -182,7 +183,7 @@ class Compactors:
                         if key in self._busy:
                             break
                     if not keys:
-                        await self._runs.due.changed(LOOK_S)
+                        await self._runs.due.changed(coalesced(LOOK_S))
         finally:
             await self._calls.close()
 

@@ -17,6 +17,7 @@ from typing import TypeVar, cast
 import msgspec
 
 from context_node.admission.scheduler import in_thread_if, next_slice
+from context_node.base.timers import coalesced
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.replica_store import ReplicaStore
 from context_node.cluster.replication.shard_directory import ShardDirectory
@@ -205,7 +206,7 @@ class DueContexts:
                         await self._scan(replica)
                     except StorageError:
                         self._terms.pop(shard, None)  # try again, unless the replica is gone
-            await asyncio.sleep(WATCH_S)
+            await asyncio.sleep(coalesced(WATCH_S))
 
     async def _scan(self, replica: Replica) -> None:
         machine = replica.machine

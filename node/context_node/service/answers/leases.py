@@ -12,6 +12,7 @@ import logging
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from context_node.base.timers import coalesced
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.endings import Endings
 from context_node.service.contexts.writes import Writes
@@ -170,7 +171,7 @@ class Leases(Operations):
         """Check every second for apps that have stopped sending heartbeats while streaming an
         answer, and end those answers. Runs until cancelled."""
         while True:
-            await asyncio.sleep(TICK_S)
+            await asyncio.sleep(coalesced(TICK_S))
             for live, lease_id in self._tick():
                 live.leases[lease_id].idle_ticks = 0  # The next tick must not end it again.
                 spawn(self._expire(live, lease_id), "expired lease")

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from context_node.base.timers import coalesced
 from context_node.service.live_answers import LiveAnswers, LiveContext, Spawn
 from context_node.service.lookups import require_context
 from context_node.service.routing import On, Operations, read
@@ -73,7 +74,7 @@ class LiveText(Operations):
         to the clients that watch those chats through this node. Runs until cancelled."""
         while True:
             with suppress(TimeoutError):  # Nothing announces that a leadership has moved.
-                async with asyncio.timeout(1):
+                async with asyncio.timeout(coalesced(1)):
                     await self.answers.needs_relay.wait()
             self.answers.needs_relay.clear()
             for live in self.answers.contexts.values():

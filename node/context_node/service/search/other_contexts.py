@@ -20,6 +20,7 @@ from typing import NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import gather_all, in_thread_if, next_slice
+from context_node.base.timers import coalesced
 from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
 from context_node.service.history import HistoryReader
@@ -186,7 +187,7 @@ class OtherContexts(Operations):
         """Searches across chats skip a shard after it has timed out. This task keeps checking such
         shards, and lets searches use them again once they respond. Runs until cancelled."""
         while True:
-            await asyncio.sleep(PROBE_S)
+            await asyncio.sleep(coalesced(PROBE_S))
             await asyncio.gather(*map(self._probe, list(self._late)))
 
     async def _probe(self, shard: int) -> None:

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from context_node.admission.scheduler import gather_all, next_slice
+from context_node.base.timers import coalesced
 from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import Tenants, require_context
 from context_node.service.positions import find_positions
@@ -126,7 +127,7 @@ class Withdrawals(Operations):
         copies.
         """
         while True:
-            await asyncio.sleep(FINISH_S)
+            await asyncio.sleep(coalesced(FINISH_S))
             for replica in [one for one in self.shards.all() if one.machine.withdrawals]:
                 due = iter(list(replica.machine.withdrawals.items()))
                 while replica.leads and (some := dict(islice(due, WITHDRAWALS_AT_ONCE))):

@@ -18,6 +18,7 @@ from contextlib import suppress
 from functools import partial
 
 from context_node.base.config.settings import MaintenanceLimits
+from context_node.base.timers import coalesced
 from context_node.cluster.replication.engine import Engine
 from context_node.cluster.replication.maintenance.context_cache import ContextCache
 from context_node.cluster.replication.maintenance.schedules import (
@@ -62,8 +63,11 @@ UPLOAD_INTERVALS = 0.2
 data then reaches the database in smaller batches, which delay other requests less."""
 
 IDLE_INTERVALS = 5
-"""While a node is idle, the maintenance loop's sleep time is multiplied by this, to save CPU
+"""While a node has few writes, the maintenance loop's sleep time is multiplied by this, to save CPU
 time."""
+
+FEW_BYTES = 64 << 10
+"""A node has few writes if its log has grown by less than this since the last round."""
 
 
 class Maintenance:
@@ -103,15 +107,18 @@ class Maintenance:
         self._mark_synced_at = loop.time()
         self._has_uploads = False
         self._has_changes = False
-        self._is_idle = False
+        self._has_backlog = False
         self._progress_seen = (0, 0, 0, 0)
 
     async def run(self) -> None:
         """Run a round of maintenance at regular intervals, until cancelled."""
+        logged_bytes = 0
         while True:
-            is_idle = self._is_idle and not self.vacuum.is_under_way
+            before, logged_bytes = logged_bytes, self._engine.writer.record_bytes
+            has_work = self._has_backlog or self._has_uploads or self.vacuum.is_under_way
+            is_idle = logged_bytes - before < FEW_BYTES and not has_work
             intervals = IDLE_INTERVALS if is_idle else UPLOAD_INTERVALS if self._has_uploads else 1
-            await asyncio.sleep(self._limits.interval_s * intervals)
+            await asyncio.sleep(coalesced(self._limits.interval_s * intervals))
             try:
                 await self.round()
             except StorageError as error:
@@ -120,10 +127,9 @@ class Maintenance:
     async def round(self) -> None:
         """Do one pass of the maintenance that is due. This saves the replicas' changes to SQLite,
         runs checkpoints, truncates the Raft log, and frees memory and disk space."""
-        progress = self._progress()
+        progress, self._has_backlog = self._progress(), False
         # On a node with many idle shards, checking each of them would be the largest cost.
-        self._is_idle = progress == self._progress_seen and not self._has_changes
-        if not self._is_idle:
+        if progress != self._progress_seen or self._has_changes:
             self._progress_seen = progress
             await self._flush_due()
             await self._checkpoint_due()
@@ -147,7 +153,7 @@ class Maintenance:
                     job = partial(replica.store.sweep_files, self._step_bytes())
                     written = await self._worker.run(job)
             if written >= CHUNK_BYTES:
-                self._is_idle = False
+                self._has_backlog = True
                 await self.make_durable(replica)
                 return
 
@@ -161,7 +167,7 @@ class Maintenance:
             if is_due and replica.is_healthy and not replica.flusher.lock.locked():
                 async with replica.flusher.lock:
                     await self._worker.run(partial(store.shrink, self._step_bytes()))
-                self._is_idle = False
+                self._has_backlog = True
                 await self.make_durable(replica)
                 return
 
@@ -189,7 +195,7 @@ class Maintenance:
                 async with replica.flusher.lock:
                     if replica.failure is None:
                         await self._worker.run(partial(replica.store.fill_index, INDEXED_BYTES))
-                self._is_idle = False
+                self._has_backlog = True
                 await self.make_durable(replica)
                 return
 
