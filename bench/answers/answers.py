@@ -19,7 +19,7 @@ from contextlib import ExitStack, contextmanager
 from itertools import count, cycle, islice, product
 from pathlib import Path
 from random import Random
-from statistics import mean, quantiles
+from statistics import mean, median, quantiles
 from typing import Any, NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "cluster"))
@@ -48,8 +48,18 @@ MODEL, BUDGET = "gpt-5.2", 32_000
 PIECES, PIECE_S = 50, 0.1
 WARM_UP_TURNS = 4
 MODES = "saved whole", "streamed", "followed"
-CAPACITY_S = 20
+PEERS = "bare", "fair"
+FAIR_SCHEMA = """;
+ALTER TABLE chats ADD draft text;
+CREATE INDEX ON messages USING gin (to_tsvector('english', message ->> 'content'))
+"""
+SETTINGS = "--scrub-interval-s", "0", "--log-level", "error"
+IDLE_S = 20
+CAPACITY_S = 40
 """For how long turns begin at each load."""
+CAPACITIES = [100, 200, 300, 400, 500, 600, 800, 1000, 1200, 1400, 1600, 2000]
+WINDOW_P99_S = 0.1
+"""A node is full when one window in a hundred takes longer."""
 
 
 class Build(NamedTuple):
@@ -105,72 +115,92 @@ class Chats:
 
 
 def main() -> None:
-    ways = "python", "typescript", "table", "gateway"
+    ways = "python", "typescript", *PEERS, "gateway"
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--data", type=Path, help="make passes DATA; by default tau-bench")
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3], choices=(1, 3))
     parser.add_argument("--ways", nargs="+", default=ways, choices=(*ways, "aiohttp"))
     parser.add_argument("--modes", nargs="+", default=MODES, choices=MODES)
-    parser.add_argument("--turns", type=int, default=48, help="for each row")
-    parser.add_argument("--turns-per-s", type=float, default=4)
+    parser.add_argument("--turns", type=int, default=600, help="for each row")
+    parser.add_argument("--turns-per-s", type=float, default=10)
     parser.add_argument("--words", type=int, default=250, help="of an answer")
     parser.add_argument("--pieces", type=int, default=PIECES, help="of an answer, ten a second")
     parser.add_argument("--capacity", type=int, nargs="*", help="numbers of answers at once")
     options = parser.parse_args()
     chats = Chats(options.data or tau_bench(), options.words, options.pieces)
     ours = Build(sys.executable, CLIENT)
-    if options.capacity is not None:
-        return find_capacity(ours, chats, options.capacity or [50, 100, 200, 300], options.modes)
     if missing := build_client():
         raise SystemExit(missing)
-    old = Build(python_of(PREVIOUS), typescript_of(PREVIOUS))
+    builds = [Build(python_of(PREVIOUS), typescript_of(PREVIOUS)), ours]
+    if options.capacity is not None:
+        return find_capacity(builds, chats, options.capacity or CAPACITIES)
     print(f"CPU ms of a turn: {PREVIOUS} -> now (share)")
+    fair_ms = {}
+    for peer, mode in product([each for each in PEERS if each in options.ways], options.modes):
+        load = chats.take(options.turns)
+        with table_and_redis(load, FAIR_SCHEMA if peer == "fair" else "") as servers:
+            got = run_app(ours, servers, peer, mode, load, options.turns_per_s)
+        costs = f"app {got['app_ms']:.1f}, servers {got['servers_ms']:.1f}"
+        print(f"{peer} Postgres and Redis, {mode}: {costs}{quality(got)}", flush=True)
+        if peer == "fair":
+            fair_ms[1, "python", mode] = got["app_ms"] + got["servers_ms"]
     for nodes in options.nodes:
-        compare([old, ours], nodes, chats, options)
-    if "table" in options.ways:
-        loads = {mode: chats.take(options.turns) for mode in options.modes}
-        with table_and_redis([chat for load in loads.values() for chat in load]) as servers:
-            for mode, load in loads.items():
-                got = run_app(ours, servers, "table", mode, load, options.turns_per_s)
-                costs = f"app {got['app_ms']:.1f}, servers {got['servers_ms']:.1f}"
-                print(f"Postgres and Redis, {mode}: {costs}{quality(got)}", flush=True)
+        compare(builds, nodes, chats, options, fair_ms)
 
 
-def compare(builds: list[Build], nodes: int, chats: Chats, options: argparse.Namespace) -> None:
-    loads = {
-        (way, mode): chats.take(options.turns)
-        for way, mode in product(options.ways, options.modes)
-        if way not in ("table", "gateway") and (way, mode) != ("typescript", "saved whole")
-    }
-    written = [chat for load in loads.values() for chat in load]
+def compare(
+    builds: list[Build],
+    nodes: int,
+    chats: Chats,
+    options: argparse.Namespace,
+    fair_ms: dict[tuple[int, str, str], float],
+) -> None:
+    for way, mode in product(options.ways, options.modes):
+        if way in (*PEERS, "gateway") or (way, mode) == ("typescript", "saved whole"):
+            continue
+        load, row = chats.take(options.turns), f"{nodes} node(s), {way}, {mode}"
+        old, new = (on_nodes(each, nodes, way, mode, load, options.turns_per_s) for each in builds)
+        app, servers = (share(old[name], new[name]) for name in ("app_ms", "servers_ms"))
+        print(f"{row}: app {app}, nodes {servers}{quality(new)}", flush=True)
+        if new["window_s"]:
+            times_ms = [1000 * median(each["window_s"]) for each in (old, new)]
+            print(f"    ms from the question to the window: {share(*times_ms)}")
+        if peer_ms := fair_ms.get((nodes, way, mode)):
+            print(f"    times the fair peer: {(new['app_ms'] + new['servers_ms']) / peer_ms:.2f}")
     with ExitStack() as stack:
-        sides = [(each, stack.enter_context(cold_nodes(each, nodes, written))) for each in builds]
-        for (way, mode), load in loads.items():
-            old, new = (run_app(*side, way, mode, load, options.turns_per_s) for side in sides)
-            app, servers = (share(old[name], new[name]) for name in ("app_ms", "servers_ms"))
-            print(
-                f"{nodes} node(s), {way}, {mode}: app {app}, nodes {servers}{quality(new)}",
-                flush=True,
-            )
+        sides = [(each, stack.enter_context(cold_nodes(each, nodes, []))) for each in builds]
         if "gateway" in options.ways:
-            histories = [chats.history(21)[:-1] for _ in range(options.turns)]
+            histories = [chats.history(21)[:-1] for _ in range(48)]
             before, after = (record(*side, histories) for side in sides)
             first, second = map(share, before, after)
-            print(
-                f"{nodes} node(s), recording: a new chat {first}, its next turn {second}",
-                flush=True,
-            )
+            print(f"{nodes} node(s), recording: a new chat {first}, its next turn {second}")
+        time.sleep(IDLE_S)  # The work that was deferred ends.
+        began_s = [each.cpu_s() for _, each in sides]
+        time.sleep(IDLE_S)
+        idle_s = [each.cpu_s() - at for (_, each), at in zip(sides, began_s, strict=True)]
+        idle = share(*[1000 * each / IDLE_S for each in idle_s])
+        print(f"{nodes} node(s), at rest, each second: {idle}", flush=True)
 
 
-def find_capacity(build: Build, chats: Chats, levels: list[int], modes: list[str]) -> None:
-    """The app uses aiohttp here, so that it is not full before the node."""
-    for mode, at_once in product([each for each in modes if each != "saved whole"], levels):
-        turns_per_s = at_once / (PIECES * PIECE_S)
-        load = chats.take(round(turns_per_s * CAPACITY_S))
-        with cold_nodes(build, 1, load) as servers:
-            got = run_app(build, servers, "aiohttp", mode, load, turns_per_s)
-        node, app = (got[name] * turns_per_s / 1000 for name in ("servers_ms", "app_ms"))
-        print(f"{at_once} {mode}: cores: node {node:.2f}, app {app:.2f}{quality(got)}", flush=True)
+def on_nodes(
+    build: Build, nodes: int, way: str, mode: str, load: list[Json], turns_per_s: float
+) -> Json:
+    with cold_nodes(build, nodes, load) as servers:
+        return run_app(build, servers, way, mode, load, turns_per_s)
+
+
+def find_capacity(builds: list[Build], chats: Chats, levels: list[int]) -> None:
+    """Both releases' apps use aiohttp here, so that they are not full long before their node."""
+    for name, build in zip((PREVIOUS, "now"), builds, strict=True):
+        for at_once in levels:
+            turns_per_s = at_once / (PIECES * PIECE_S)
+            load = chats.take(round(turns_per_s * CAPACITY_S))
+            got = on_nodes(build, 1, "aiohttp", "followed", load, turns_per_s)
+            node, app = (got[part] * turns_per_s / 1000 for part in ("servers_ms", "app_ms"))
+            cores = f"cores: node {node:.2f}, app {app:.2f}"
+            print(f"{name}, {at_once} followed: {cores}{quality(got)}", flush=True)
+            if quantiles(got["window_s"], n=100, method="inclusive")[98] > WINDOW_P99_S:
+                break
 
 
 def share(old: float, new: float) -> str:
@@ -207,7 +237,7 @@ def run_app(
     program, name = (
         ("node", "chat_app.mjs") if way == "typescript" else (build.python, "chat_app.py")
     )
-    environment = {**os.environ, "PYTHONPATH": str(install("redis")) if way == "table" else ""}
+    environment = {**os.environ, "PYTHONPATH": str(install("redis")) if way in PEERS else ""}
     with subprocess.Popen(
         [program, HERE / name], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment
     ) as app:
@@ -272,20 +302,23 @@ def cold_nodes(build: Build, nodes: int, chats: list[Json]) -> Iterator[Servers]
 @contextmanager
 def running(build: Build, folder: Path, ports: list[int]) -> Iterator[Servers]:
     if len(ports) == 2:
-        with node_server(folder, command=build.command) as node:
+        with node_server(folder, *SETTINGS, command=build.command) as node:
             yield Servers([node.url], [node.process.pid])
     else:
-        with our_nodes(folder, command=build.command, all_ports=ports) as (own, processes):
+        with our_nodes(folder, *SETTINGS, command=build.command, all_ports=ports) as (
+            own,
+            processes,
+        ):
             yield Servers(
                 [f"http://127.0.0.1:{each}" for each in own], [each.pid for each in processes]
             )
 
 
 @contextmanager
-def table_and_redis(chats: list[Json]) -> Iterator[Servers]:
+def table_and_redis(chats: list[Json], more_schema: str) -> Iterator[Servers]:
     async def fill(dsn: str) -> None:
         connection = await asyncpg.connect(dsn)
-        await connection.execute(postgres_table.SCHEMA)
+        await connection.execute(postgres_table.SCHEMA + more_schema)
         for chat in chats:
             history = chat["history"]
             counts = [
@@ -294,6 +327,7 @@ def table_and_redis(chats: list[Json]) -> Iterator[Servers]:
             await connection.execute(
                 postgres_table.APPEND, chat["id"], [*map(json.dumps, history)], counts
             )
+        await connection.execute("VACUUM ANALYZE")  # Otherwise that would count for the turns.
         await connection.close()
 
     port = free_port()

@@ -12,8 +12,10 @@ from typing import Any
 
 import aiohttp
 
-from contextstore import AsyncStore
-from contextstore.events import TextEvent
+from contextstore import AsyncContext, AsyncStore
+
+DRAFT_S = 2
+SAVE_DRAFT = "UPDATE chats SET draft = $2 WHERE id = $1"
 
 plan = json.load(sys.stdin)
 measured: dict[str, list[float]] = {"window_s": [], "lag_s": [], "updates": []}
@@ -25,7 +27,10 @@ class Model:
     def __init__(self, pieces: list[str]) -> None:
         self.pieces, self.text = pieces, "".join(pieces)
         self._unseen: dict[int, float] = {}
-        self._updates = 0
+        self._updates, self._asked_at = 0, time.monotonic()
+
+    def note_window(self) -> None:
+        measured["window_s"].append(time.monotonic() - self._asked_at)
 
     async def stream(self) -> AsyncIterator[str]:
         for piece, length in zip(self.pieces, accumulate(map(len, self.pieces)), strict=True):
@@ -56,18 +61,17 @@ class WithStore:
         self._store = await stack.enter_async_context(AsyncStore(plan["urls"], http=http))
 
     async def answer(self, id: str, question: dict[str, str], model: Model) -> None:
+        def ask(window: object) -> object:
+            model.note_window()
+            return model.whole() if plan["mode"] == "saved whole" else model.stream()
+
         chat = self._store.context(id, model=plan["model"], budget=plan["budget"])
-        async with chat.turn({**question, "id": "new"}) as turn:
-            began = time.monotonic()
-            window = await chat.window("openai")
-            measured["window_s"].append(time.monotonic() - began)
-            if plan["mode"] == "saved whole":
-                answer = {"role": "assistant", "content": await model.whole()}
-                return await turn.append(answer, window=window)
-            async for piece in model.stream():
-                await turn.write(piece, window=window)
+        answer = await (await chat.respond({**question, "id": "new"}, ask)).result()
+        assert (answer.ending, answer.text) == ("completed", model.text), answer
 
     async def follow(self, id: str, last_seq: int, model: Model) -> None:
+        from contextstore.events import TextEvent
+
         async with aclosing(self._store.context(id).events(last_seq)) as events:
             text = ""
             async for event in events:
@@ -80,7 +84,29 @@ class WithStore:
         await self._store.context(id).page(limit=20)
 
 
-class WithTable:
+class WithPreviousStore(WithStore):
+    """The recipes of the manual of 0.3."""
+
+    async def answer(self, id: str, question: dict[str, str], model: Model) -> None:
+        chat = self._store.context(id, model=plan["model"], budget=plan["budget"])
+        async with await chat.turn({**question, "id": "new"}) as turn:
+            window = await chat.window("openai")
+            model.note_window()
+            if plan["mode"] == "saved whole":
+                answer = {"role": "assistant", "content": await model.whole()}
+                return await turn.append(answer, window=window)
+            async for piece in model.stream():
+                await turn.write(piece, window=window)
+
+    async def follow(self, id: str, last_seq: int, model: Model) -> None:
+        async with aclosing(self._store.context(id).follow(last_seq)) as messages:
+            async for message in messages:
+                is_answer = message["role"] == "assistant"
+                if is_answer and model.is_shown_whole(message["parts"][0]["text"]):
+                    return
+
+
+class BarePeer:
     """A table in Postgres, and Redis pub/sub. It saves no draft, and takes no lease."""
 
     async def open(self, stack: AsyncExitStack) -> None:
@@ -88,13 +114,13 @@ class WithTable:
         import redis.asyncio
 
         self._pool = await stack.enter_async_context(asyncpg.create_pool(plan["urls"][0]))
-        self._redis = await stack.enter_async_context(redis.asyncio.from_url(plan["urls"][1]))
+        client = redis.asyncio.from_url(plan["urls"][1], max_connections=10_000)
+        self._redis = await stack.enter_async_context(client)
 
     async def answer(self, id: str, question: dict[str, str], model: Model) -> None:
         await self._append(id, question)
-        began = time.monotonic()
         await self._read(plan["window_sql"], id, plan["budget"])
-        measured["window_s"].append(time.monotonic() - began)
+        model.note_window()
         if plan["mode"] == "saved whole":
             await model.whole()
         else:
@@ -124,7 +150,37 @@ class WithTable:
         return [json.loads(row[0]) for row in await self._pool.fetch(query, *values)]
 
 
-async def hold_turns(app: WithStore | WithTable, chats: list[dict[str, Any]]) -> None:
+class FairPeer(BarePeer):
+    """Also has a full-text index, a lock, saved drafts, and a stream that a reader can resume."""
+
+    async def answer(self, id: str, question: dict[str, str], model: Model) -> None:
+        assert await self._redis.set(f"lock:{id}", "worker", nx=True, ex=12)
+        await self._append(id, question)
+        await self._read(plan["window_sql"], id, plan["budget"])
+        model.note_window()
+        text, saved_at = "", time.monotonic()
+        if plan["mode"] == "saved whole":
+            await model.whole()
+        else:
+            async for piece in model.stream():
+                text += piece
+                await self._redis.xadd(id, {"text": piece})
+                if time.monotonic() - saved_at >= DRAFT_S:
+                    await self._pool.execute(SAVE_DRAFT, id, text)
+                    saved_at = time.monotonic()
+            await self._redis.expire(id, 60)
+        await self._append(id, {"role": "assistant", "content": model.text})
+        await self._redis.delete(f"lock:{id}")
+
+    async def follow(self, id: str, last_seq: int, model: Model) -> None:
+        text, position = "", b"0"
+        while not model.is_shown_whole(text):
+            for _, entries in await self._redis.xread({id: position}, block=2000):
+                text += "".join(fields[b"text"].decode() for _, fields in entries)
+                position = entries[-1][0]
+
+
+async def hold_turns(app: WithStore | BarePeer, chats: list[dict[str, Any]]) -> None:
     began = time.monotonic()
     async with asyncio.TaskGroup() as tasks:
         for number, chat in enumerate(chats):
@@ -139,7 +195,8 @@ async def hold_turns(app: WithStore | WithTable, chats: list[dict[str, Any]]) ->
 
 async def main() -> None:
     async with AsyncExitStack() as stack:
-        app = WithTable() if plan["way"] == "table" else WithStore()
+        ours = WithStore() if hasattr(AsyncContext, "respond") else WithPreviousStore()
+        app = {"bare": BarePeer(), "fair": FairPeer()}.get(plan["way"], ours)
         await app.open(stack)
         await hold_turns(app, plan["warm_up"])
         for values in measured.values():
