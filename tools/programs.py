@@ -81,6 +81,7 @@ PROGRAMS = {
     "go": Program(["go-nocgo=1.26"], lambda: version("go", "version") >= (1, 26)),
     "minio": Program(["minio-server==2025.01.20.14.49.07"], lambda: on_path("minio")),
     "redis": Program(["redis-server=8"], lambda: on_path("redis-server")),
+    "traefik": Program(["traefik==3.7.1"], lambda: on_path("traefik")),
     "compose": Program(["docker-compose==5.5.1"], lambda: on_path("docker-compose")),
     "syft": Program(["syft==1.44.0"], lambda: on_path("syft")),
     "llama.cpp": Program(["llama.cpp ==9222 cpu*"], lambda: on_path("llama-server")),

@@ -4,19 +4,18 @@ Each test runs the three ways at once, because it mostly waits for a lease."""
 
 import asyncio
 import signal
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, asynccontextmanager
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
 from dataclasses import dataclass
 from itertools import pairwise
+from pathlib import Path
 from typing import Any
 
-import aiohttp
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import RawTestServer
 
 from contextstore import AsyncContext, AsyncStore
 from support.clients.answer_workers import ENDLESS, WAYS, Worker, running_worker, said
+from support.clients.proxies import PROXIES, running_proxy
 from support.clients.typescript_client import build_client
 from support.machine.missing import skip_outside_ci
 from support.machine.waiting import until
@@ -54,11 +53,11 @@ def in_each_way(node: RunningNode, chat: Any) -> Play:
     if missing := build_client():
         skip_outside_ci(missing)
 
-    async def play(way: str, check: Play, writer_url: str) -> None:
+    async def play(way: str, check: Play, url: str) -> None:
         async with (
             AsyncStore(node.url) as store,
-            running_worker(way, writer_url) as writer,
-            running_worker(way, node.url) as other,
+            running_worker(way, url) as writer,
+            running_worker(way, url) as other,
         ):
             try:
                 await check(Scene(store.context(f"{chat.id}-{way}"), writer, other))
@@ -66,10 +65,10 @@ def in_each_way(node: RunningNode, chat: Any) -> Play:
                 error.add_note(f"in the way {way}")
                 raise
 
-    async def play_all(check: Play, writer_url: str = node.url) -> None:
+    async def play_all(check: Play, url: str = node.url) -> None:
         async with asyncio.TaskGroup() as tasks:
             for way in WAYS:
-                tasks.create_task(play(way, check, writer_url))
+                tasks.create_task(play(way, check, url))
 
     return play_all
 
@@ -205,30 +204,36 @@ async def test_h8_an_erasure_ends_the_answer_and_nothing_brings_it_back(in_each_
     await in_each_way(check)
 
 
-@asynccontextmanager
-async def buffering_proxy(url: str) -> AsyncIterator[str]:
-    """It reads each request whole before it passes it on, as nginx does by default."""
+@pytest.mark.full
+@pytest.mark.parametrize("name", PROXIES)
+async def test_live_text_passes_a_proxy_with_the_manuals_settings(
+    in_each_way: Play, node: RunningNode, name: str, tmp_path: Path
+) -> None:
+    async def check(scene: Scene) -> None:
+        asked = await scene.writer.ask(scene.id, words=ENDLESS, pause_s=0.1).shown()
+        followed = await scene.other.follow(scene.id).shown(80)
+        await scene.other.stop(scene.id).done()
+        assert (await asked.done()).text == (await followed.done()).text
+        # Saves alone would give two updates, and heartbeats alone 17.
+        assert len(followed.texts) > 40
+        print(f"{name}: {len(followed.texts) - 1} updates for {asked.text.count(' ')} words")
 
-    async def forward(request: web.BaseRequest) -> web.Response:
-        headers = {k: v for k, v in request.headers.items() if k.lower() != "transfer-encoding"}
-        target, body = url + request.raw_path, await request.read()
-        async with session.request(request.method, target, headers=headers, data=body) as response:
-            return web.Response(status=response.status, body=await response.read())
-
-    async with aiohttp.ClientSession() as session, RawTestServer(forward) as server:
-        yield str(server.make_url(""))
+    with running_proxy(name, node.url, tmp_path) as url:
+        await in_each_way(check, url)
 
 
 @pytest.mark.full
-async def test_behind_a_proxy_that_buffers_followers_get_each_save(
-    in_each_way: Play, node: RunningNode
+async def test_an_answer_outlasts_its_lease_behind_a_proxy_that_refuses_live_text(
+    in_each_way: Play, node: RunningNode, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     async def check(scene: Scene) -> None:
-        asked = await scene.writer.ask(scene.id, words=ENDLESS).shown()
-        followed = scene.other.follow(scene.id)
-        await until(lambda: len(followed.texts) > 3, "three saves", 60)
+        assert (await scene.writer.ask(scene.id, words=320).done()).error is None
+        assert await scene.answers("all") == [(said(320), "completed")]
+        asked = await scene.writer.ask(scene.id, question="q2", words=ENDLESS).shown()
         await scene.other.stop(scene.id).done()
-        assert (await asked.done()).text == (await followed.done()).text
+        assert (await asked.done()).ending == "stopped"
 
-    async with buffering_proxy(node.url) as url:
+    refusal = "  http-request deny if { path /v1/live }\n"
+    with running_proxy("haproxy", node.url, tmp_path, refusal) as url:
         await in_each_way(check, url)
+    assert capfd.readouterr().err.count("Other tabs get no live text") == len(WAYS)

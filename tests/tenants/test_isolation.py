@@ -55,7 +55,7 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
     ],
     "beginTurn": [(CHAT + "/turns", {"message": {**QUESTION, "id": "q"}, "window": {}})],
     "writeTurn": [(CHAT + "/turns/token/messages", {"ending": "stopped"})],
-    "reportProgress": [(CHAT + "/turns/token/live", {})],
+    "reportProgress": [("/v1/live", {"turns": [{"context_id": "<chat>", "token": "t"}]})],
     "acquireLease": [(CHAT + "/leases/turn:worker", {})],
     "renewLease": [(CHAT + "/leases/worker", {})],
     "releaseLease": [(CHAT + "/leases/worker", None)],

@@ -180,6 +180,17 @@ def test_h10_a_stop_closes_a_call_and_a_late_result_takes_its_place(chat: Chat):
     assert chat.talk("Bern?", "Mild.")[:4] == [*before, "user: Rome?"]
 
 
+def test_h10_a_tool_that_the_model_calls_right_after_a_stop_never_runs(chat: Chat):
+    first, call = chat.send("Book it"), chat.model()
+    chat.ask("POST", "/stop")
+
+    call.call_tool()
+
+    assert first.result(60) == ended("stopped")
+    chat.talk("Rome?", "Warm.")
+    assert chat.puppet.is_unasked(chat.id)
+
+
 def test_a_question_during_a_tool_is_answered_and_no_window_ends_in_an_answer(chat: Chat):
     first = chat.send("Book it")
     chat.model().call_tool()

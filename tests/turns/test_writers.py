@@ -17,6 +17,7 @@ from context_node.service.answers import drafts
 from context_node.state.api.turns import Progress
 from context_node.state.shard.turns import TRANSITIONS
 from contextstore import RateLimited, Store
+from support.api.http_api import Api
 from support.machine.manual import ROOT
 from support.machine.waiting import until, wait_until
 from support.nodes.in_process import NodeLife, Served, http_api, life, served
@@ -32,6 +33,11 @@ async def begun(path: Path) -> AsyncIterator[Served]:
     async with served(path) as one:
         await one.ask("POST", "/contexts/c/turns?create=true", {"message": QUESTION, "token": "t"})
         yield one
+
+
+async def report(api: Api, text: str, **fields: Any) -> dict[str, Any]:
+    body = {"turns": [{"context_id": "c", "token": "t", "text": text, **fields}]}
+    return dict((await api.call("POST", "/v1/live", body)).json["turns"][0])
 
 
 def turn_state(node: NodeLife) -> str | None:
@@ -52,7 +58,7 @@ def quick_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("quick_ticks")
 async def test_h9_a_silent_writer_is_abandoned_and_gets_its_turn_back_if_it_lives(tmp_path: Path):
     async with begun(tmp_path) as one:
-        await one.ask("POST", f"{TURN}/live", {"text": "Cold"})
+        await report(one.api, "Cold")
         await until(lambda: turn_state(one.node) == "abandoned", "the ending")
         assert await said(one) == [("Cold", "abandoned")]
 
@@ -86,22 +92,22 @@ async def test_h9_a_restarted_node_finds_a_running_turn_without_a_read(
 async def test_text_is_added_once_and_sent_again_after_the_node_has_lost_it(tmp_path: Path) -> None:
     async with begun(tmp_path) as one:
         for offset, text in (0, "Cold"), (0, "Cold"), (2, "ld and"), (20, "a gap"):
-            status = await one.ask("POST", f"{TURN}/live", {"text": text, "offset": offset})
+            status = await report(one.api, text, offset=offset)
         assert status == {"state": "running", "seq": 2, "length": 8, "followed": False}
     node = await life(tmp_path).start()
     async with http_api(node.service) as api:
-        lost = await api.call("POST", f"/v1{TURN}/live", {"text": " wet", "offset": 8})
-        assert (lost.json["state"], lost.json["length"]) == ("running", 0)
+        lost = await report(api, " wet", offset=8)
+        assert (lost["state"], lost["length"]) == ("running", 0)
     await node.stop()
 
 
 async def test_followers_see_no_text_that_a_stop_would_take_back(tmp_path: Path) -> None:
     async with begun(tmp_path) as one:
         service = one.node.service
-        await one.ask("POST", f"{TURN}/live", {"text": "Cold"})
+        await report(one.api, "Cold")
         stop, shown = asyncio.create_task(service.turns.stop_turns("c", None)), 0
         while not stop.done():
-            status = await service.drafts.report_progress("c", "t", Progress("!"), 1 << 20)
+            status = await service.drafts.report_progress("c", Progress("c", "t", "!"), 1 << 20)
             shown = max(shown, status.length)
             await asyncio.sleep(0)
 
@@ -120,12 +126,10 @@ async def test_a_stop_after_an_erasure_ends_the_draft_and_the_waiting_question(t
 
 async def test_a_flood_of_text_is_saved_in_pieces_and_refused_above_the_limit(tmp_path: Path):
     async with begun(tmp_path) as one:
-        send = one.api.call
-        statuses = [
-            await send("POST", f"/v1{TURN}/live", {"text": "a " * 99_000}) for _ in range(6)
-        ]
+        statuses = [await report(one.api, "a " * 99_000) for _ in range(6)]
 
-        assert [each.status for each in statuses] == [200] * 5 + [413]
+        assert [each["state"] for each in statuses] == ["running"] * 5 + ["unknown"]
+        assert statuses[-1]["error"]["error"] == "too_large"
         assert [len(text) for text, _ in await said(one)] == [990_000]
 
 

@@ -7,6 +7,7 @@ import math
 import warnings
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
+from copy import deepcopy
 from functools import partial
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
@@ -38,11 +39,11 @@ from contextstore.core.exchange import (
     Send,
     Spawn,
     Steps,
-    Wait,
 )
 from contextstore.core.following import Follower, Frame, call_back
 from contextstore.core.keywords import checked_methods
-from contextstore.core.messages import Branch, Media, encode
+from contextstore.core.live import LiveChannel
+from contextstore.core.messages import Branch, Media, encode, with_bytes
 from contextstore.core.options import shared, timeout_for
 from contextstore.core.overloads import ChatSettings, StepOptions, TurnStepOptions, WindowOptions
 from contextstore.core.privacy import (
@@ -138,7 +139,7 @@ class AsyncStore:
             http: Your own client of httpx or httpx2, for proxies and certificates. `timeout_s`
                 replaces its timeouts, and `close` closes it. Without it, the client trusts the
                 authorities in `CONTEXTSTORE_CA_CERT` (PEM text), if that is set.
-                A `ClientSession` of aiohttp works too, and takes less CPU time.
+                A `ClientSession` of aiohttp works too, and is the default.
 
         Raises:
             ValueError: A URL, the key or `CONTEXTSTORE_CA_CERT` is malformed.
@@ -148,6 +149,7 @@ class AsyncStore:
             url, api_key, prefix, timeout_s, retry_s, window_cache_bytes, discover
         )
         self._background = AsyncBackground()
+        self._live = LiveChannel(self._shared.exchange, self._background.scope)
         self._responder = AsyncResponder(shutdown_s)
         self._transport = async_transport(http)
 
@@ -529,6 +531,7 @@ class AsyncStore:
         """Wait up to `shutdown_s` for running answers, mark the rest as `abandoned`, and close the
         connections."""
         await self._responder.close()
+        self._live.close()
         self._background.cancel()
         await self._transport.close()
 
@@ -547,9 +550,6 @@ class AsyncStore:
                 step = steps.send(outcome)
                 if isinstance(step, Send | Probe):
                     outcome = await self._send(step)
-                elif isinstance(step, Wait):
-                    await self._background.wait(step)
-                    outcome = None
                 elif isinstance(step, Spawn):
                     self._background.start(partial(self._run, step.steps))
                     outcome = None
@@ -877,7 +877,7 @@ class AsyncContext:
             Conflict: The id was used for another message, or the question is erased or hidden.
             NotFound: No message has this seq or id.
         """
-        turn = TurnCalls(self._calls, math.inf, self._store._background.new_signal())
+        turn = TurnCalls(self._calls, math.inf, self._store._live)
         options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
         read = WindowRead(format, None, None, None)
         job = Job(turn, question, {**options, "recall": recall}, read, ask, run_tool, steps_max)
@@ -919,7 +919,7 @@ class AsyncContext:
             Conflict: The id was used for another message, or the question is erased or hidden.
             NotFound: No message has this seq or id.
         """
-        calls = TurnCalls(self._calls, answer_s, self._store._background.new_signal())
+        calls = TurnCalls(self._calls, answer_s, self._store._live)
         options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
         read = None if format is None else WindowRead(format, None, None, None)
         turn = AsyncTurn(self._store, calls)
@@ -1149,7 +1149,8 @@ class AsyncContext:
             async for frame in frames:
                 call_back(frame, callbacks, hiding)
                 if frame.name in ("message", "delta"):
-                    for message in [frame.data] if format == "parts" else frame.data["messages"]:
+                    data = with_bytes(deepcopy(frame.data), format)
+                    for message in [data] if format == "parts" else data["messages"]:
                         yield message
 
     def _follower(self, after_seq: int, format: str, media: Media) -> Follower:

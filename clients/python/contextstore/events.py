@@ -12,6 +12,7 @@ name, and its fields as JSON.
 import dataclasses
 import json
 from collections.abc import Iterator, Mapping
+from copy import deepcopy
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, ClassVar
@@ -145,7 +146,7 @@ def parse_message(stored: Mapping[str, Any]) -> Message:
         seq=stored["seq"],
         id=stored.get("id"),
         role=stored["role"],
-        text="".join([part["text"] for part in stored["parts"] if part["type"] == "text"]),
+        text=_text_of(stored),
         parts=stored["parts"],
         metadata=_public(metadata),
         created_at=parse_time(stored["inserted_at"]),
@@ -177,7 +178,7 @@ class EventReader:
 
     def events(self, name: str, data: Any) -> Iterator[Event]:
         if name in ("message", "delta"):
-            yield from self._changes(parse_message(data), name == "message")
+            yield from self._changes(data, name == "message")
         elif name == "context" and data.get("status", "active") != "active":
             yield DeletedEvent()
         elif name in ("context", "compaction") and "hidden" in data:
@@ -200,23 +201,26 @@ class EventReader:
         elif name in ("tombstoned", "purged"):
             yield DeletedEvent()
 
-    def _changes(self, message: Message, is_whole: bool) -> Iterator[Event]:
-        seq, text = message.seq, message.text
-        shown = self._shown.pop(seq, None)
-        if message.is_unfinished and shown and shown.startswith(text):
+    def _changes(self, stored: Mapping[str, Any], is_whole: bool) -> Iterator[Event]:
+        seq, text, marks = stored["seq"], _text_of(stored), stored["metadata"]
+        shown, is_unfinished = self._shown.pop(seq, None), marks.get("unfinished") is True
+        if is_unfinished and shown and shown.startswith(text):
             text = shown  # A new leader has only the saved text, until the writer has caught up.
-            message = dataclasses.replace(message, text=text)
-        is_new = message.is_unfinished or shown is not None or self._is_live
-        if message.role == "assistant" and is_new and text != (before := shown or ""):
+        is_new = is_unfinished or shown is not None or self._is_live
+        if stored["role"] == "assistant" and is_new and text != (before := shown or ""):
             offset = len(before) if text.startswith(before) else 0
             yield TextEvent(seq, offset, text[offset:])
         # A stopped answer may still get the words that only its writer had.
-        if message.is_unfinished or message.ending == "stopped":
+        if is_unfinished or marks.get("ending") == "stopped":
             self._shown[seq] = text
             if len(self._shown) > DRAFTS_MAX:
                 del self._shown[next(iter(self._shown))]
-        if is_whole or not message.is_unfinished:
-            yield MessageEvent(message)
+        if is_whole or not is_unfinished:
+            yield MessageEvent(dataclasses.replace(parse_message(deepcopy(stored)), text=text))
+
+
+def _text_of(stored: Mapping[str, Any]) -> str:
+    return "".join([part["text"] for part in stored["parts"] if part["type"] == "text"])
 
 
 def _public(metadata: Mapping[str, Any]) -> dict[str, Any]:

@@ -8,6 +8,7 @@ import time
 import warnings
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import closing
+from copy import deepcopy
 from functools import partial
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
@@ -36,11 +37,11 @@ from contextstore.core.exchange import (
     Send,
     Spawn,
     Steps,
-    Wait,
 )
 from contextstore.core.following import Follower, Frame, call_back
 from contextstore.core.keywords import checked_methods
-from contextstore.core.messages import Branch, Media, encode
+from contextstore.core.live import LiveChannel
+from contextstore.core.messages import Branch, Media, encode, with_bytes
 from contextstore.core.options import shared, timeout_for
 from contextstore.core.overloads import ChatSettings, StepOptions, TurnStepOptions, WindowOptions
 from contextstore.core.privacy import (
@@ -145,6 +146,7 @@ class Store:
             url, api_key, prefix, timeout_s, retry_s, window_cache_bytes, discover
         )
         self._background = Background()
+        self._live = LiveChannel(self._shared.exchange, self._background.scope)
         self._responder = Responder(shutdown_s)
         self._transport = transport(http)
 
@@ -523,6 +525,7 @@ class Store:
         """Wait up to `shutdown_s` for running answers, mark the rest as `abandoned`, and close the
         connections."""
         self._responder.close()
+        self._live.close()
         self._background.cancel()
         self._transport.close()
 
@@ -541,9 +544,6 @@ class Store:
                 step = steps.send(outcome)
                 if isinstance(step, Send | Probe):
                     outcome = self._send(step)
-                elif isinstance(step, Wait):
-                    self._background.wait(step)
-                    outcome = None
                 elif isinstance(step, Spawn):
                     self._background.start(partial(self._run, step.steps))
                     outcome = None
@@ -871,7 +871,7 @@ class Context:
             Conflict: The id was used for another message, or the question is erased or hidden.
             NotFound: No message has this seq or id.
         """
-        turn = TurnCalls(self._calls, math.inf, self._store._background.new_signal())
+        turn = TurnCalls(self._calls, math.inf, self._store._live)
         options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
         read = WindowRead(format, None, None, None)
         job = Job(turn, question, {**options, "recall": recall}, read, ask, run_tool, steps_max)
@@ -913,7 +913,7 @@ class Context:
             Conflict: The id was used for another message, or the question is erased or hidden.
             NotFound: No message has this seq or id.
         """
-        calls = TurnCalls(self._calls, answer_s, self._store._background.new_signal())
+        calls = TurnCalls(self._calls, answer_s, self._store._live)
         options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
         read = None if format is None else WindowRead(format, None, None, None)
         turn = Turn(self._store, calls)
@@ -1140,7 +1140,8 @@ class Context:
             for frame in frames:
                 call_back(frame, callbacks, hiding)
                 if frame.name in ("message", "delta"):
-                    yield from [frame.data] if format == "parts" else frame.data["messages"]
+                    data = with_bytes(deepcopy(frame.data), format)
+                    yield from [data] if format == "parts" else data["messages"]
 
     def _follower(self, after_seq: int, format: str, media: Media) -> Follower:
         return Follower(self._store._shared.exchange, self._calls.path, after_seq, format, media)

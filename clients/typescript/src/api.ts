@@ -921,18 +921,46 @@ export interface components {
             arguments: unknown;
         };
         /**
-         * TurnStatus
-         * @description What a writer must know in order to go on.
+         * LiveStatus
+         * @description What a turn's writer must know in order to go on.
          */
-        TurnStatus: {
-            /** @enum {string} */
-            state: "abandoned" | "completed" | "failed" | "length" | "paused" | "running" | "stopped" | "waiting";
-            /** @default 0 */
+        LiveStatus: {
+            /**
+             * @description Stop the model's call if the turn has ended. With `unknown`, `error` has the reason.
+             * @enum {string}
+             */
+            state: "abandoned" | "completed" | "failed" | "length" | "paused" | "running" | "stopped" | "unknown" | "waiting";
+            /**
+             * @description The draft, or 0 while tools run.
+             * @default 0
+             */
             seq: number;
-            /** @default 0 */
+            /**
+             * @description How many code points of the part the node has. Send the text from there on. It falls back after a change of leader.
+             * @default 0
+             */
             length: number;
-            /** @default false */
+            /**
+             * @description Whether somebody is reading along. If not, let the text wait for the next heartbeat.
+             * @default false
+             */
             followed: boolean;
+            error?: components["schemas"]["Problem"];
+        };
+        /**
+         * Progress
+         * @description A writer's heartbeat, with the text that its model has added to the draft.
+         */
+        Progress: {
+            context_id: string;
+            token: string;
+            /** @default  */
+            text: string;
+            offset?: number | null;
+            /** @default 0 */
+            part: number;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            seq?: number | null;
         };
         /**
          * UsageResponse
@@ -1028,7 +1056,8 @@ export type StopResponse = components['schemas']['StopResponse'];
 export type TicketResponse = components['schemas']['TicketResponse'];
 export type TurnResponse = components['schemas']['TurnResponse'];
 export type ToolCall = components['schemas']['ToolCall'];
-export type TurnStatus = components['schemas']['TurnStatus'];
+export type LiveStatus = components['schemas']['LiveStatus'];
+export type Progress = components['schemas']['Progress'];
 export type UsageResponse = components['schemas']['UsageResponse'];
 export type UsageRow = components['schemas']['UsageRow'];
 export type VersionResponse = components['schemas']['VersionResponse'];

@@ -420,7 +420,9 @@ export class Context {
    */
   async stop(options: { turn?: string } = {}): Promise<number> {
     checkOptions(options, ["turn"]);
-    return read<StopResponse>(await this.send("POST", "/stop", { body: options })).stopped;
+    const { stopped } = read<StopResponse>(await this.send("POST", "/stop", { body: options }));
+    this.shared.live.tick(true); // If this process is the writer, it learns of the stop at once.
+    return stopped;
   }
 
   /**

@@ -31,6 +31,8 @@ export interface Request {
   withinMs?: number;
   /** The time for each attempt, in place of the client's timeout. */
   timeoutMs?: number;
+  /** The context whose leader is to get the request, if `path` names none. */
+  contextId?: string;
 }
 
 /** The parts of a request before they are encoded. */
@@ -126,7 +128,7 @@ export class Exchange {
     const ownMs = this.timeoutMs + 1000 * ((body?.length ?? 0) >> 20); // Files take longer.
     const timeoutMs = Math.min(request.timeoutMs ?? ownMs, withinMs / 2); // A second node gets its chance.
     const retries = new RetryBudget(this, this.runtime.now() + withinMs);
-    const contextId = contextInPath(path);
+    const contextId = request.contextId ?? contextInPath(path);
     let triesLeader = true;
     for (;;) {
       const given = this.current;
@@ -302,7 +304,7 @@ async function checkConnects(url: string): Promise<void> {
 }
 
 /** The id in `/v1/contexts/ID/…`; empty for other paths. */
-function contextInPath(path: string): string {
+export function contextInPath(path: string): string {
   return decodeURIComponent(/^\/v1\/contexts\/([^/?]+)/.exec(path)?.[1] ?? "");
 }
 

@@ -3,15 +3,20 @@
 import type { ContextResponse } from "./api.js";
 import type { WindowCache } from "./cache.js";
 import type { Exchange } from "./exchange.js";
+import { LiveChannel } from "./live.js";
 
 export class Shared {
+  readonly live: LiveChannel;
+
   constructor(
     readonly exchange: Exchange,
     readonly windows: WindowCache,
     /** What the client adds before each id that it sends. */
     readonly prefix: string,
     readonly ticket?: (contextId: string) => Promise<string>,
-  ) {}
+  ) {
+    this.live = new LiveChannel(exchange);
+  }
 
   /** Return a context's info with the store's prefix removed from its id. */
   withoutPrefix(context: ContextResponse): ContextResponse {

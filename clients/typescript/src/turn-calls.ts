@@ -2,23 +2,19 @@
  * A worker's side of a turn, shared by `Turn` and `respond`.
  *
  * The node has all the rules (docs/api/turns.md). This module only makes its three calls: it begins
- * a turn, writes to it, and reports in the background that the worker is alive, with streamed text.
+ * a turn, writes to it, and gives the live channel its heartbeats, with any streamed text.
  */
 
-import type { TurnResponse, TurnStatus, TurnView } from "./api.js";
-import { InvalidRequest, NotFound, Unavailable } from "./errors.js";
-import { newKey, read, type Received, type RequestOptions } from "./exchange.js";
+import type { LiveStatus, Progress, TurnResponse, TurnView } from "./api.js";
+import { InvalidRequest, NotFound, parseError, Stopped } from "./errors.js";
+import { contextInPath, newKey, type RequestOptions } from "./exchange.js";
+import type { LiveChannel } from "./live.js";
 import type { Format, Window, WindowOptions } from "./window.js";
 
-/**
- * How long a request may wait at the node for news. The node gives up on a worker after 12 seconds
- * of silence, so this leaves time to try other nodes if one has frozen.
- */
+/** How long a request may wait at the node for another worker's turn to end. */
 const WAIT_S = 2;
-/** A turn that ends within this time and streams nothing needs no heartbeat. */
-const FIRST_REPORT_MS = 500;
-/** The time between two batches of streamed text, with and without somebody reading along. */
-const [FOLLOWED_MS, UNFOLLOWED_MS] = [80, 1_000];
+/** The errors for streamed text with which sending it again does not help, and their statuses. */
+const REFUSALS: Record<string, number> = { too_large: 413, storage_limit_exceeded: 429 };
 const BATCH_CHARS_MAX = 8192;
 const OLD_NODE =
   "The node has no turns yet. Upgrade the nodes and finalize, before you upgrade the app.";
@@ -33,7 +29,8 @@ export type Step = Omit<TurnResponse, "window"> & { window?: Window<any> };
 
 /** The calls that a turn makes on its context. */
 export interface TurnContext {
-  send(method: string, path: string, options: RequestOptions): Promise<Received>;
+  path: string;
+  shared: { live: LiveChannel };
   postTurn(path: string, request: RequestOptions, wanted?: WindowRead): Promise<Step>;
   window<F extends Format>(format: F, options?: WindowOptions): Promise<Window<F>>;
 }
@@ -55,14 +52,20 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   private idleAt = 0;
   private isOwn = false;
   private isWriting = false;
-  private isReporting = false;
-  private wake = () => {};
+  /** How many code points the node has of one part of one draft. */
+  private sent = { seq: 0, part: 0, length: 0 };
+  /** The first words go out at once, and the response tells. */
+  private isFollowed = true;
+  private hasNews = false;
+  private readonly live: LiveChannel;
 
   /** The turn is given up after `idleMs` without a write, so that a hung app blocks no question. */
   constructor(
     public context: Context,
     private readonly idleMs = Infinity,
-  ) {}
+  ) {
+    this.live = context.shared.live.forTurn();
+  }
 
   /** Store a question, and begin its turn unless another worker is busy. */
   async begin(body: object, query: RequestOptions["query"], window?: WindowRead): Promise<Step> {
@@ -109,9 +112,8 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
 
   /** Let the heartbeats carry `text`, the whole text so far of a part of the draft. */
   show(text = this.shown.text, part = this.shown.part): void {
-    this.shown = { part, text };
+    [this.shown, this.hasNews] = [{ part, text }, true];
     this.keepAlive();
-    this.wake();
   }
 
   /** Send no more heartbeats. The node abandons the turn if it is still running. */
@@ -135,57 +137,51 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
 
   private keepAlive(): void {
     this.idleAt = performance.now() + this.idleMs;
-    if (this.isReporting || !this.isOwn) return;
-    this.isReporting = true;
-    void this.keepReporting();
+    // A turn that the app has forgotten must not keep Node.js running.
+    if (this.isOwn) this.live.add(this, this.idleMs === Infinity);
   }
 
-  private async keepReporting(): Promise<void> {
-    /** How many code points the node has of one part of one draft. */
-    let sent = { seq: 0, part: 0, length: 0 };
-    await this.pause(FIRST_REPORT_MS, true);
-    while (this.isOwn && performance.now() < this.idleAt) {
-      const { seq, shown } = this;
-      const offset = sent.seq === seq && sent.part === shown.part ? sent.length : 0;
-      const status = await this.report(offset).catch((error) => {
-        // The user's answer goes on while the store is down.
-        if (!(error instanceof Unavailable)) this.error ??= error;
-      });
-      const isRunning = status?.state === "running";
-      if (isRunning) sent = { seq: status.seq, part: shown.part, length: status.length };
-      if (isRunning && this.seq === seq) this.seq = Math.max(seq, status.seq);
-      if (status?.state === "stopped" && this.isOwn && !this.isWriting) this.interrupt("stopped");
-      this.onReport();
-      if (isRunning) await this.pause(status.followed ? FOLLOWED_MS : 0);
-      else await this.pause(this.isWriting ? FOLLOWED_MS : UNFOLLOWED_MS);
-      // With a follower the node responds at once, so the wait for new text has to be here.
-      const isSent = this.shown === shown && sent.length < offset + BATCH_CHARS_MAX;
-      if (status?.followed && isSent) await this.pause(UNFOLLOWED_MS / 2, true);
+  /** Return the turn's next report, unless that can wait. */
+  progress(isHeartbeat: boolean): Progress | undefined {
+    const { seq, shown, sent, token, idleMs } = this;
+    if (!this.isOwn || performance.now() > this.idleAt) {
+      const warning = `contextstore: Giving up a turn that was idle for ${idleMs} ms (answerMs).`;
+      if (this.isOwn) console.warn(warning);
+      return void this.live.remove(this);
     }
-    this.isReporting = false;
-    if (this.isOwn)
-      console.warn(
-        `contextstore: Giving up a turn that was idle for ${this.idleMs} ms (answerMs).`,
-      );
+    const isHeld = this.isWriting || this.error || !seq;
+    if (!isHeartbeat && (isHeld || !this.hasNews || !this.isFollowed)) return undefined;
+    const offset = sent.seq === seq && sent.part === shown.part ? sent.length : 0;
+    const points = isHeld ? [] : [...withoutHalf(shown.text)].slice(offset);
+    const text = points.slice(0, BATCH_CHARS_MAX).join("");
+    if (!isHeld) this.hasNews = points.length > BATCH_CHARS_MAX;
+    if (!text && !isHeartbeat) return undefined;
+    const context_id = contextInPath(this.context.path);
+    return { context_id, token, text, offset, part: shown.part, seq: seq || null };
   }
 
-  /** Send one heartbeat, with the shown text from the code point `offset` on. */
-  private async report(offset: number): Promise<TurnStatus> {
-    const { seq, shown } = this;
-    const points = this.isWriting || this.error ? [] : [...withoutHalf(shown.text)];
-    const text = points.slice(offset, offset + BATCH_CHARS_MAX).join("");
-    const wait_s = text ? UNFOLLOWED_MS / 1000 : WAIT_S;
-    const body = { text, offset, part: shown.part, seq: seq || undefined, wait_s };
-    const request = { body, timeoutMs: 1000 * (wait_s + 2) };
-    return read(await this.context.send("POST", `/turns/${this.token}/live`, request));
+  /** Take the node's response to the report `sent`. */
+  noteStatus({ state, seq, length, followed, error }: Partial<LiveStatus>, sent?: Progress): void {
+    this.isFollowed = state === "running" && (followed || !length);
+    if (state === "running") {
+      this.sent = { seq: seq!, part: sent!.part!, length: length! };
+      if (this.seq === (sent!.seq ?? 0)) this.seq = Math.max(this.seq, seq!);
+    } else if (error && error.error in REFUSALS) {
+      this.error ??= parseError(REFUSALS[error.error]!, JSON.stringify(error), "");
+    } else if (state === "stopped" && this.isOwn && !this.isWriting) this.interrupt("stopped");
+    this.onReport();
   }
 
-  private pause(ms: number, endsAtText = false): Promise<void> {
-    return new Promise((resolve) => {
-      const timer: any = setTimeout(resolve, ms);
-      // A turn that the app has forgotten must not keep Node.js running.
-      if (this.idleMs < Infinity) timer.unref?.();
-      if (endsAtText) this.wake = resolve;
+  /** Look for a stop now, before a step that must not follow one. */
+  async confirm(): Promise<void> {
+    const turn = { context_id: contextInPath(this.context.path), token: this.token };
+    if (await this.live.isStopped(turn as Progress)) this.interrupt("stopped");
+  }
+
+  /** Send an empty write as the heartbeat, where the live channel cannot pass. */
+  async renew(): Promise<void> {
+    await this.context.postTurn(`/turns/${this.token}/messages`, { body: {} }).catch((error) => {
+      if (error instanceof Stopped) this.noteStatus({ state: "stopped" });
     });
   }
 }

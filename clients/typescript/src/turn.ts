@@ -207,7 +207,8 @@ export class Turn {
   private async end(ending: Ending | undefined): Promise<void> {
     const { calls, text } = this;
     if (this.ending && this.ending !== "stopped") return;
-    const messages = text ? [{ role: "assistant", content: text }] : undefined;
+    // Text that the node has refused would take the ending with it.
+    const messages = text && !calls.error ? [{ role: "assistant", content: text }] : undefined;
     try {
       const step = await calls.write(ending ? { ending, messages } : { pause: true });
       this.messages.push(...step.messages);

@@ -120,6 +120,14 @@ class StorageLimits:
             if not is_refused:  # After other errors the write may have happened.
                 usage.written_bytes += WRITE_BYTES + request.body_bytes
 
+    async def take(self, prefix: str, limit: int, size: int) -> bool:
+        """Count `size` bytes that the node will store later. Returns False if they do not fit."""
+        usage = self._usages[prefix]
+        await self._measure_if_unsure(usage, prefix, limit, size)
+        if fits := size <= usage.room_bytes(limit):
+            usage.written_bytes += size
+        return fits
+
     def expire(self, prefix: str) -> None:
         """Force the storage usage of the tenant with this id `prefix` to be measured again.
 

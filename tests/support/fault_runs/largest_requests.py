@@ -151,7 +151,10 @@ class LargestRequests:
         question = {**self._largest_messages[0], "id": "q"}
         begin = {"message": question, "token": "t", "window": {"format": "anthropic"}}
         add("beginTurn", "", "", new, begin, id="turn-#")
-        add("reportProgress", "", "", body={"text": "😀" * 20_000}, id="turn-#", token="t")
+        reports = [
+            {"context_id": f"turn-{n}", "token": "t", "text": "😀" * 200} for n in range(100)
+        ]
+        add("reportProgress", "", "", body={"turns": reports})
         answer = {"messages": [{**self._largest_messages[0], "role": "assistant"}]}
         add("writeTurn", "", "", body=answer, id="turn-#", token="t")
         for route in "acquireLease", "renewLease", "releaseLease":

@@ -190,7 +190,8 @@ class Chats:
             await self._write(token, {"role": "assistant", "parts": [{**call, "input": {}}]})
             await self._interrupt_turn()
             await self._write(token, result, window={})
-        await self._ask("POST", f"/turns/{token}/live", {"text": self._random.choice(TOPICS)})
+        progress = {"context_id": self._id, "token": token, "text": self._random.choice(TOPICS)}
+        await self.api.call("POST", "/v1/live", {"turns": [progress]})
         await self._interrupt_turn()
         if self._random.random() < 0.7:
             await self._write(token, {"role": "assistant", "content": self._text()})

@@ -98,15 +98,18 @@ def http_app(store_url: str, model_url: str) -> Iterator[App]:
                 return {"status": response.status_code}
             turn = response.json()
         if "token" in turn:
-            turn = write(f"{url}/{turn['token']}", turn, Model(http, model_url, request))
+            turn = write(request["chat"], turn, Model(http, model_url, request))
         has_answer = turn["state"] not in ("failed", "abandoned") or "token" not in turn
         return {"ending": turn["state"], "answer": turn.get("answer", "") * has_answer}
 
-    def write(url: str, turn: Json, model: Model) -> Json:
+    def write(chat: str, turn: Json, model: Model) -> Json:
+        url = f"{store_url}/v1/contexts/{chat}/turns/{turn['token']}"
         shown: list[str] = []
 
         def show(text: str) -> None:
-            if http.post(f"{url}/live", json={"text": text}).json()["state"] != "running":
+            body = {"turns": [{"context_id": chat, "token": turn["token"], "text": text}]}
+            (status,) = http.post(f"{store_url}/v1/live", json=body).json()["turns"]
+            if status["state"] != "running":
                 raise InterruptedError
             shown.append(text)
 

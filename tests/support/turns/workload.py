@@ -34,6 +34,7 @@ from support.turns.reference import (
 
 Action = Callable[[], Awaitable[None]]
 
+LIVE = "/v1/live"
 WORKERS_MAX = 3
 """Two that compete for the turn, and one that may be late."""
 MESSAGES_MAX = 60
@@ -216,9 +217,11 @@ class RandomChat:
         """Send a request until it has a response, which is a success or one of `refusals`."""
         key = key and f"{self.id}-{key}"
         for _ in range(ATTEMPTS_MAX):
-            status, response = await self._site.send(
-                method, f"/v1/contexts/{self.id}{path}", body, key
-            )
+            url = path if path == LIVE else f"/v1/contexts/{self.id}{path}"
+            status, response = await self._site.send(method, url, body, key)
+            if path == LIVE and status == 200:
+                (response,) = response["turns"]
+                status = 503 if response["state"] == "unknown" else status
             if method != "GET":
                 told = {name: at for name, at in (response or {}).items() if name in _LOGGED}
                 self._log.append(f"{method} {path} {_brief(body)} -> {status} {told}")
@@ -365,7 +368,8 @@ class Worker:
 
     async def _report(self, **progress: Any) -> None:
         progress |= {"seq": self._draft_seq} if self._draft_seq else {}
-        told = await self._send(f"/turns/{self._token}/live", progress, [])
+        progress |= {"context_id": self._chat.id, "token": self._token}
+        told = await self._send(LIVE, {"turns": [progress]}, [])
         if told["state"] == "running":
             self._note({**told, "messages": []})
         else:

@@ -2,12 +2,12 @@
 threads. Errors in that work are logged, not raised."""
 
 import asyncio
+import os
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from contextlib import suppress
-from typing import cast
 
-from contextstore.core.exchange import Signal, Wait, logger
+from contextstore.core.exchange import logger
 
 
 class AsyncBackground:
@@ -32,17 +32,9 @@ class AsyncBackground:
             with suppress(RuntimeError):  # Its loop is closed.
                 task.cancel()
 
-    def new_signal(self) -> Signal:
-        return asyncio.Event()
-
-    async def wait(self, step: Wait) -> None:
-        event, timer = cast(asyncio.Event, step.signal), None
-        if step.seconds is not None:
-            timer = asyncio.get_running_loop().call_later(step.seconds, event.set)
-        await event.wait()
-        event.clear()
-        if timer is not None:
-            timer.cancel()
+    def scope(self) -> Hashable:
+        """Return the event loop, in which the work runs."""
+        return asyncio.get_running_loop()
 
 
 class Background:
@@ -62,10 +54,6 @@ class Background:
         """Do nothing, because Python threads cannot be cancelled. Once the client is closed, each
         background thread exits by itself when its next request fails."""
 
-    def new_signal(self) -> Signal:
-        return threading.Event()
-
-    def wait(self, step: Wait) -> None:
-        event = cast(threading.Event, step.signal)
-        event.wait(step.seconds)
-        event.clear()
+    def scope(self) -> Hashable:
+        """Return the process's id, because a fork has none of its parent's threads."""
+        return os.getpid()

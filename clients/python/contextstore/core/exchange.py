@@ -15,7 +15,7 @@ import random
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 from urllib.parse import unquote, urlsplit
 
 from contextstore.core.errors import ContextStoreError, ServerError, Unavailable, parse_error
@@ -49,9 +49,11 @@ class Request:
     key: str | None = None
     content_type: str = "application/json"
     headers: Mapping[str, str] | None = None
+    """Headers to send in addition to the client's own."""
     timeout_s: float | None = None
     """Seconds for each attempt, and for all retries, in place of the store's times."""
-    """Headers to send in addition to the client's own."""
+    context_id: str = ""
+    """The context whose leader is to get the request, if `path` names none."""
 
 
 @dataclass(frozen=True)
@@ -92,21 +94,6 @@ class Pause:
     seconds: float
 
 
-class Signal(Protocol):
-    """An `asyncio.Event` or a `threading.Event`, used to wake one waiting task or thread."""
-
-    def set(self) -> None: ...
-
-
-@dataclass(frozen=True)
-class Wait:
-    """An instruction for the client's I/O layer: wait until the event `signal` is set or `seconds`
-    have passed, and then clear the event."""
-
-    signal: Signal
-    seconds: float | None = None
-
-
 @dataclass(frozen=True)
 class Response:
     status: int
@@ -131,7 +118,7 @@ class Lost:
     reason: str
 
 
-Steps: TypeAlias = Generator[Send | Probe | Spawn | Pause | Wait, Response | Lost | None, T]
+Steps: TypeAlias = Generator[Send | Probe | Spawn | Pause, Response | Lost | None, T]
 
 
 @dataclass
@@ -210,7 +197,7 @@ class Exchange:
         if request.key is not None:
             headers = {**headers, "Idempotency-Key": request.key}
         retries = RetryBudget(self.nodes, min(self.retry_s, request.timeout_s or self.retry_s))
-        context_id = _context_in_path(request.path)
+        context_id = request.context_id or _context_in_path(request.path)
         tries_leader = True
         while True:
             given = self.nodes.current

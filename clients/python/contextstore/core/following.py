@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from contextstore.core.errors import Unavailable, parse_error
 from contextstore.core.exchange import Exchange, Lost, Response, RetryBudget, Send
-from contextstore.core.messages import JsonObject, with_bytes
+from contextstore.core.messages import JsonObject
 
 REVISIONS_MAX = 256
 """How many streaming answers the client keeps track of, in order to ignore updates that it receives
@@ -72,8 +72,6 @@ class Follower:
         self._newest: dict[str, Any] = {}
         """The last message received on the stream. While a message grows, the server may send only
         its changes, which are applied to this copy."""
-        """Which messages are hidden from the model, as last reported to the app's `on_hidden`
-        callback. It is kept so that only changes are reported."""
         self._format = format
         self._media = media
         self._lines = Lines()
@@ -95,7 +93,8 @@ class Follower:
     def frames(self, chunk: bytes) -> Iterator[Frame]:
         """Yield the events in a piece of the stream, without those that a reconnection repeats.
 
-        A `delta` comes with the whole message that it gives. A piece without events is a heartbeat.
+        A `delta` comes with the whole message that it gives. Later deltas change that object, so
+        give the app a copy. A piece without events is a heartbeat.
         """
         self._retries.renew()
         if chunk.startswith(b":"):
@@ -104,14 +103,13 @@ class Follower:
             data = json.loads(text)
             if event in ("message", "delta"):
                 if event == "delta":
-                    _apply_changes(self._newest, deepcopy(data["changes"]))
+                    _apply_changes(self._newest, data["changes"])
                 else:
                     self._newest = data
                 # Live text is not saved yet, so it comes without a new revision.
                 is_live = "live" in self._newest and data.get("changes") != []
                 if self._advance(data["seq"], data.get("revision", 0)) or is_live:
-                    # The app gets a copy, because later deltas change `_newest` in place.
-                    yield Frame(event, with_bytes(deepcopy(self._newest), self._format), data)
+                    yield Frame(event, self._newest, data)
                 continue
             if event == "gap":
                 self.is_behind = True
@@ -170,7 +168,8 @@ def _apply_changes(data: JsonObject, changes: Iterable[JsonObject]) -> None:
         holder = data
         for step in path:
             holder = holder[step]
-        holder[name] = holder[name] + change["text"] if "text" in change else change["value"]
+        is_text = "text" in change
+        holder[name] = holder[name] + change["text"] if is_text else deepcopy(change["value"])
 
 
 class Lines:

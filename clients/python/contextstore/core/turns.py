@@ -1,11 +1,12 @@
 """A worker's side of a turn: one or more questions, and the answer to them.
 
 The node has all the rules (docs/api/turns.md). This module only makes its three calls: it begins a
-turn, writes to it, and reports in the background that the worker is alive, with any streamed text.
+turn, writes to it, and gives the live channel its heartbeats, with any streamed text.
 """
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal
+from urllib.parse import unquote
 
 from contextstore.core.contexts import ContextCalls, MessageName, WindowRead, new_key
 from contextstore.core.endings import Ending, reason_in
@@ -15,22 +16,23 @@ from contextstore.core.errors import (
     InvalidRequest,
     NotFound,
     Stopped,
+    StorageLimitExceeded,
+    TooLarge,
     Unavailable,
 )
-from contextstore.core.exchange import Pause, Signal, Spawn, Steps, Wait, logger
+from contextstore.core.exchange import Spawn, Steps, logger
+from contextstore.core.live import TIMEOUT_S, LiveChannel
 from contextstore.core.messages import JsonObject, extract_messages
 from contextstore.core.responses import ToolCall, Window, parse_response
 
 IfBusy = Literal["wait", "stop"]
 
 WAIT_S = 2.0
-"""How long a request may wait at the node for news. The node gives up on a worker after 12 seconds
-of silence, so this leaves time to try other nodes if one has frozen."""
-FIRST_REPORT_S = 0.5
-"""A turn that ends within this time and streams nothing needs no heartbeat."""
-FOLLOWED_INTERVAL_S, UNFOLLOWED_INTERVAL_S = 0.08, 1.0
-"""The time between two batches of streamed text, with and without somebody reading along."""
+"""How long a request may wait at the node for another worker's turn to end."""
 BATCH_CHARS_MAX = 8192
+
+_REFUSALS = {"too_large": TooLarge, "storage_limit_exceeded": StorageLimitExceeded}
+"""The errors for streamed text with which sending it again does not help."""
 
 OLD_NODE = "The node has no turns yet. Upgrade the nodes and finalize, before you upgrade the app."
 
@@ -38,7 +40,7 @@ OLD_NODE = "The node has no turns yet. Upgrade the nodes and finalize, before yo
 class TurnCalls:
     """The logic behind `Context.turn`. This class does no I/O itself."""
 
-    def __init__(self, context: ContextCalls, answer_s: float, signal: Signal) -> None:
+    def __init__(self, context: ContextCalls, answer_s: float, live: LiveChannel) -> None:
         if answer_s <= 0:
             raise ValueError("answer_s must be positive.")
         self.state = "waiting"
@@ -51,15 +53,19 @@ class TurnCalls:
         """What was streamed since the last write."""
         self.on_stop: Callable[[], object] = lambda: None
         """Called in the background when the node reports a stop."""
-        self._context, self._answer_s, self._signal = context, answer_s, signal
+        self._context, self._answer_s, self._live = context, answer_s, live
+        self.path, self._context_id = context.path, unquote(context.path.rpartition("/")[2])
         self._clock = context.exchange.nodes.clock
         self._token = new_key()
-        self._path = f"/turns/{self._token}"
+        self._path = f"/turns/{self._token}/messages"
         self._window: tuple[WindowRead, Window] | None = None
         """The window that came with the beginning, until the app takes it."""
         self._finish_reason: object = None
         self._active_at = 0.0
-        self._is_writing = self._is_reporting = self._has_left = False
+        self._sent = 0, 0
+        """A draft's seq, and how much of its text the node has."""
+        self._is_followed = True  # The first words go out at once, and the response tells.
+        self._is_writing = self._has_left = False
         self._is_own = self._is_dropped = False
         self._repeat: tuple[JsonObject, WindowRead | None] = {}, None
         """The request with which a worker asks whether its turn has come."""
@@ -118,8 +124,6 @@ class TurnCalls:
             raise self._error
         self.text += text
         self._finish_reason = finish_reason or self._finish_reason
-        if text:
-            self._signal.set()
         yield from self._keep_alive()
 
     def window(self, read: WindowRead) -> Steps[Window]:
@@ -141,8 +145,8 @@ class TurnCalls:
         yield from self._keep_alive()
         self._is_writing, self._window = True, None
         try:
-            path = self._path + "/messages"
-            response, window = yield from self._context.post_turn(path, body, read, key=new_key())
+            writing = self._context.post_turn(self._path, body, read, key=new_key())
+            response, window = yield from writing
         except ContextStoreError as error:
             self._is_writing = False
             self.state = error.details["state"] if error.code == "turn_ended" else self.state
@@ -168,20 +172,18 @@ class TurnCalls:
     def leave(self, error: object = None, timeout_s: float | None = None) -> Steps[None]:
         """Give the turn up, unless it has ended. `error` has interrupted it, or is None."""
         has_left, self._has_left = self._has_left, True
-        self._signal.set()
         # After `Unavailable` this would only wait again. The node ends the turn by itself.
         if has_left or isinstance(error, Unavailable) or self.ending not in (None, "stopped"):
             return
         ending = self._ending_after(error)
         body: JsonObject = {"ending": ending} if ending else {"pause": True}
-        # A write that was cancelled may have stored the text already.
-        if self.text and not self._is_writing:
+        # A write that was cancelled may have stored the text already, and refused text would take
+        # the ending with it.
+        if self.text and not (self._is_writing or isinstance(error, (*_REFUSALS.values(),))):
             body["messages"] = [{"role": "assistant", "content": self.text}]
         try:
-            path = self._path + "/messages"
-            self._note(
-                (yield from self._context.send("POST", path, body=body, timeout_s=timeout_s)).json()
-            )
+            writing = self._context.send("POST", self._path, body=body, timeout_s=timeout_s)
+            self._note((yield from writing).json())
         except Conflict as refusal:
             self.state = refusal.details.get("state", self.state)
         except ContextStoreError as failure:
@@ -215,55 +217,48 @@ class TurnCalls:
 
     def _keep_alive(self) -> Steps[None]:
         self._active_at = self._clock()
-        if not (self._is_reporting or self._has_left or self.ending):
-            self._is_reporting = True
-            yield Spawn(self._keep_reporting())
+        if not (self._has_left or self.ending):
+            yield from self._live.add(self)
 
-    def _keep_reporting(self) -> Steps[None]:
-        """Send heartbeats and text until the turn ends, or the app has left it for too long."""
-        sent, is_followed = (0, 0), False
-        try:
-            yield Wait(self._signal, FIRST_REPORT_S)
-            while not (self._has_left or self.ending or self._is_dropped):
-                if self._clock() > self._active_at + self._answer_s:
-                    return
-                try:
-                    sent, is_followed = yield from self._report(sent, is_followed)
-                except Unavailable:  # The user's answer goes on while the store is down.
-                    yield Pause(UNFOLLOWED_INTERVAL_S / 2)
-                if is_followed:
-                    yield Pause(FOLLOWED_INTERVAL_S)
-                    if len(self.text) <= sent[1]:
-                        yield Wait(self._signal, UNFOLLOWED_INTERVAL_S / 2)
-            if self._is_dropped:
-                yield from self.leave(GeneratorExit())
-        except ContextStoreError as error:
-            self._error = error
-        finally:
-            self._is_reporting = False
+    def is_active(self) -> Steps[bool]:
+        """Whether the turn needs heartbeats. It does not once the app has left it for too long."""
+        if self._is_dropped:
+            yield Spawn(self.leave(GeneratorExit()))
+        is_idle = self._clock() > self._active_at + self._answer_s
+        return not (self._has_left or self.ending or self._is_dropped or is_idle)
 
-    def _report(
-        self, sent: tuple[int, int], is_followed: bool
-    ) -> Steps[tuple[tuple[int, int], bool]]:
-        """Send one heartbeat. `sent` is a draft's seq, and how much of its text the node has.
-        Returns the same for the next heartbeat, and whether the draft is followed."""
+    def progress(self, is_heartbeat: bool) -> JsonObject | None:
+        """Return the turn's next report, or None if that can wait."""
         seq = self.seq
-        offset = sent[1] if sent[0] == seq else 0
-        text = "" if self._is_writing else self.text[offset : offset + BATCH_CHARS_MAX]
-        wait_s = 0 if is_followed else UNFOLLOWED_INTERVAL_S if text else WAIT_S
-        body = {"text": text, "offset": offset, "wait_s": wait_s, **({"seq": seq} if seq else {})}
-        sending = self._context.send("POST", self._path + "/live", body=body, timeout_s=wait_s + 2)
-        status = (yield from sending).json()
+        offset = self._sent[1] if self._sent[0] == seq else 0
+        is_held = self._is_writing or self._error or self._has_left or not seq
+        text = "" if is_held else self.text[offset : offset + BATCH_CHARS_MAX]
+        if not (is_heartbeat or (text and self._is_followed) or len(text) == BATCH_CHARS_MAX):
+            return None
+        names = {"context_id": self._context_id, "token": self._token, "seq": seq or None}
+        return {**names, "text": text, "offset": offset}
+
+    def note_status(self, status: JsonObject) -> None:
+        """Take the node's response to a report."""
+        self._is_followed = status.get("followed", False)
         if status["state"] == "running":
+            self._sent = status["seq"], status["length"]
+            self._is_followed |= not status["length"]
             self.seq = max(self.seq, status["seq"])  # A turn that was revived has a new draft.
-        elif self._is_writing:  # Its response tells how the turn has ended.
-            yield Pause(FOLLOWED_INTERVAL_S)
-        elif status["state"] == "stopped" and not (self._has_left or self.ending):
-            self.state = "stopped"
+        elif (error := status.get("error")) and (refusal := _REFUSALS.get(error["error"])):
+            self._error = refusal(error["message"], code=error["error"], details=error["details"])
+        elif status["state"] == "stopped" and not (
+            self._is_writing or self._has_left or self.ending
+        ):
+            self.state = "stopped"  # During a write, its response tells.
             self.on_stop()
-        elif status["state"] == "abandoned":  # Another worker has it. The next write raises.
-            yield Pause(UNFOLLOWED_INTERVAL_S)
-        return (status["seq"], status["length"]), status["followed"]
+
+    def renew(self) -> Steps[None]:
+        """Send an empty write as the heartbeat, where the live channel cannot pass."""
+        try:
+            yield from self._context.send("POST", self._path, body={}, timeout_s=TIMEOUT_S)
+        except Stopped:
+            self.note_status({"state": "stopped"})
 
 
 def _named(question: Any) -> JsonObject:

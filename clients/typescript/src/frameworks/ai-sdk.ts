@@ -214,7 +214,7 @@ async function callModel<TOOLS extends ToolSet>(
   try {
     const input: ModelInput<TOOLS> = {
       messages: await convertToModelMessages(window.messages, { tools }),
-      ...(tools && { tools: late.watch(tools) }),
+      ...(tools && { tools: late.watch(tools, turn) }),
       allowSystemInMessages: true,
       abortSignal: writer.signal,
       prepareStep: (step) => writer.stepInput(step),

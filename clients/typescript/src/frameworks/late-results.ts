@@ -1,6 +1,7 @@
 /** Catches the results of tools that finish after a stop, which the AI SDK no longer streams. */
 
 import type { ToolSet, UIMessage } from "ai";
+import type { TurnCalls } from "../turn-calls.js";
 import { isWaiting } from "./forms.js";
 
 /** Watches the calls of an answer's tools. */
@@ -8,10 +9,15 @@ export class LateResults {
   /** By call id, the fields that a result gives to its part. None if the tool has thrown. */
   private readonly calls = new Map<string, Promise<object | undefined>>();
 
-  /** Return the same tools, whose results are noted here. */
-  watch<TOOLS extends ToolSet>(tools: TOOLS): TOOLS {
+  /** Return the same tools, whose results are noted here. None of them starts after a stop. */
+  watch<TOOLS extends ToolSet>(tools: TOOLS, turn: TurnCalls): TOOLS {
     const watched = Object.entries(tools).map(([name, tool]) => {
+      // The SDK awaits this hook. `execute` cannot wait, as it may have to return a generator.
+      const onInputAvailable = async (options: any) => {
+        await Promise.all([turn.confirm(), tool.onInputAvailable?.(options)]);
+      };
       const execute = (input: unknown, options: { toolCallId: string }) => {
+        turn.stopping.signal.throwIfAborted();
         const result = (tool as any).execute(input, options);
         if (!(result instanceof Promise)) return result;
         const toFields = (output: unknown) => ({
@@ -24,7 +30,7 @@ export class LateResults {
         );
         return result;
       };
-      return [name, tool.execute ? { ...tool, execute } : tool];
+      return [name, tool.execute ? { ...tool, onInputAvailable, execute } : tool];
     });
     return Object.fromEntries(watched);
   }

@@ -149,8 +149,12 @@ export class AnswerWriter {
     /** The end chunk for each open text or reasoning part, to send if the answer is stopped. */
     const ends = new Map<string, UIMessageChunk>();
     const pump = async () => {
+      let hasSpoken = false;
       // After a stop the rest is still read, so that the app's callbacks run.
       for await (const chunk of chunks) {
+        // A stop while the model thinks must keep all its words from the page.
+        if (chunk.type === "text-start" && !hasSpoken) await this.turn.confirm();
+        hasSpoken ||= chunk.type === "text-start";
         if (signal.aborted) continue;
         if (chunk.type === "finish")
           outcome.ending = ENDINGS[`${chunk.finishReason}`] ?? "completed";

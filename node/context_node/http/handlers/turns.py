@@ -1,4 +1,4 @@
-"""HTTP handlers for turns: begin one, write to it, report its progress, and stop it."""
+"""HTTP handlers for turns: begin one, write to it, and stop it."""
 
 import asyncio
 import secrets
@@ -28,7 +28,7 @@ from context_node.http.schema.responses import StopResponse, TurnResponse
 from context_node.service.answers.turns import TurnStep
 from context_node.state.api.errors import InvalidRequest, Unprocessable
 from context_node.state.api.requests import Append
-from context_node.state.api.turns import Begin, Progress, TurnStatus, Write
+from context_node.state.api.turns import Begin, Write
 from context_windows.messages.file_stubs import file_keys
 from context_windows.messages.parts import RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
@@ -106,28 +106,6 @@ async def write_turn(
         timeout_s = call.limits.request_timeout_s / 2
         step = await call.service.turns.write_turn(context_id, request, read, timeout_s)
     return await _respond(call, context_id, step, token, is_repaired)
-
-
-@routes.add(
-    "POST",
-    TURN + "/live",
-    WRITE,
-    PATH,
-    is_waiting=True,
-    is_body_optional=True,
-    body_bytes_max=lambda _: 256 << 10,
-    rate="free",
-)
-async def report_progress(call: Call, context_id: str, token: str, body: Progress) -> TurnStatus:
-    """Show the newest text of a turn to its followers, and learn whether it was stopped.
-
-    This is also the writer's heartbeat. Send it every few seconds, with or without text. After 12
-    seconds of silence, the turn is `abandoned`.
-    """
-    await call.service.turns.check_level()
-    body = replace(body, wait_s=min(body.wait_s, call.limits.request_timeout_s / 4))
-    drafts = call.service.drafts
-    return await drafts.report_progress(context_id, token, body, call.limits.message_bytes_max)
 
 
 @routes.add(

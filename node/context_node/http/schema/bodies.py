@@ -27,6 +27,7 @@ from context_node.state.api.fields import (
     Version,
 )
 from context_node.state.api.searches import ENTRY_CHARS_MAX, Recall
+from context_node.state.api.turns import Progress
 from context_windows.formats.reading.usage import COUNT_MAX
 from context_windows.preparation.fields import JsonObject, MessageId, MetadataObject, Tokens
 
@@ -250,6 +251,12 @@ class AcquireBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     seq: Count = 0
+
+
+class LiveBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The heartbeats of the turns that one process is writing."""
+
+    turns: Annotated[list[Progress], msgspec.Meta(min_length=1, max_length=100)]
 
 
 class StopBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -112,6 +112,27 @@ class TurnResponse(msgspec.Struct, frozen=True):
     window_error: "Problem | UnsetType" = UNSET
 
 
+class LiveStatus(msgspec.Struct, frozen=True, gc=False):
+    """What a turn's writer must know in order to go on."""
+
+    state: Literal[TurnState, "unknown"]
+    """Stop the model's call if the turn has ended. With `unknown`, `error` has the reason."""
+    seq: Count = 0
+    """The draft, or 0 while tools run."""
+    length: Count = 0
+    """How many code points of the part the node has. Send the text from there on. It falls back
+    after a change of leader."""
+    followed: bool = False
+    """Whether somebody is reading along. If not, let the text wait for the next heartbeat."""
+    error: "Problem | UnsetType" = UNSET
+
+
+class LiveResponse(msgspec.Struct, frozen=True):
+    """The status of each turn, in the order of the request."""
+
+    turns: list[LiveStatus]
+
+
 class StopResponse(msgspec.Struct, frozen=True):
     """The result of a request to stop generating. `stopped` is the number of unfinished model
     answers that were stopped."""

@@ -13,6 +13,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from context_node.base.timers import coalesced
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.turn_log import Target, TurnLog
 from context_node.service.answers.turns import Turns
@@ -64,11 +65,11 @@ class Drafts(Operations):
 
     @read(On.SHARD_LEADER)
     async def report_progress(
-        self, context_id: str, token: str, progress: Progress, message_bytes_max: int
+        self, context_id: str, progress: Progress, message_bytes_max: int
     ) -> TurnStatus:
         """Note that a turn's writer is alive, and show its new text to followers. Raises `TooLarge`
         if the draft would exceed `message_bytes_max`."""
-        live = self.answers.contexts.get(context_id)
+        live, token = self.answers.contexts.get(context_id), progress.token
         if not (live and live.is_run_by(token) and live.replica.leads):
             try:
                 live = await self._find(context_id, token)
@@ -77,24 +78,16 @@ class Drafts(Operations):
         if not live.is_run_by(token):
             return live.status(token)
         live.idle_ticks = 0
-        status = live.status(token)
         # While a stop is being stored, followers must not see text that its entry lacks.
         async with self.settings.lock(context_id) if progress.text else nullcontext():
-            is_open = status.seq and live.status(token).seq == status.seq
-            length = await self._add_text(live, progress, message_bytes_max) if is_open else 0
-
-        def has_news() -> bool:
-            now = live.status(token)
-            return now != status or now.followed or not live.replica.leads
-
-        await live.wait_until(has_news, progress.wait_s)
-        now = live.status(token)
-        return replace(now, length=length if now.seq == status.seq else 0)
+            if not (status := live.status(token)).seq:
+                return status
+            return replace(status, length=await self._add_text(live, progress, message_bytes_max))
 
     async def keep_watching(self, spawn: Spawn) -> None:
         """Save drafts, and end the turns whose workers are gone. Runs until cancelled."""
         while True:
-            await asyncio.sleep(TICK_S)
+            await asyncio.sleep(coalesced(TICK_S))
             for replica in self.shards.all():
                 if replica.leads and self._terms.get(replica.shard) != replica.group.term:
                     self._terms[replica.shard] = replica.group.term

@@ -5,7 +5,7 @@ The worker that writes the answer proves its right to do so with a *token*. The 
 model is about to write is the turn's *draft*. See docs/design/answers.md.
 """
 
-from typing import Annotated, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -17,10 +17,6 @@ from context_windows.preparation.new_messages import NewMessage
 
 TURN_LEVEL: Final = 4
 """The feature level from which a cluster has turns."""
-
-WAIT_S_MAX: Final = 5
-"""The longest that a request waits for news of a turn. It is short, so that a writer soon notices a
-node that has frozen."""
 
 
 class Begin(msgspec.Struct, frozen=True):
@@ -54,6 +50,8 @@ class Write(msgspec.Struct, frozen=True):
 class Progress(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """A writer's heartbeat, with the text that its model has added to the draft."""
 
+    context_id: str
+    token: str
     text: str = ""
     offset: Count | None = None
     """How many Unicode code points of the part come before `text`. With it, a repeated request adds
@@ -62,22 +60,15 @@ class Progress(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False
     """The index of the text in the draft's `parts`."""
     seq: Seq | None = None
     """The draft that `text` belongs to. With it, a delayed request cannot reach a later draft."""
-    wait_s: Annotated[float, msgspec.Meta(ge=0, le=WAIT_S_MAX)] = 0
-    """How long the response may wait for the turn to end, or for the draft to get a follower."""
 
 
 class TurnStatus(msgspec.Struct, frozen=True, gc=False):
-    """What a writer must know in order to go on."""
+    """The leader's response to a heartbeat. `LiveStatus` of the HTTP API explains the fields."""
 
     state: TurnState
-    """Stop the model's call unless it is `running`."""
-    seq: Count = 0
-    """The draft, or 0 while tools run."""
-    length: Count = 0
-    """How many code points of the part the node has. Send the text from there on. It falls back
-    after a change of leader."""
+    seq: int = 0
+    length: int = 0
     followed: bool = False
-    """Whether somebody is reading along. If not, send text only about once a second."""
 
 
 class ToolCall(msgspec.Struct, frozen=True):

@@ -26,7 +26,7 @@ func main() {
 	write(object{"role": "assistant", "tool_calls": []object{{"id": "c-1", "type": "function", "function": object{"name": "track", "arguments": "{}"}}}})
 	write(object{"role": "tool", "tool_call_id": "c-1", "content": "In transit"})
 	for _, text := range []string{"It is", " on its way."} {
-		if must(client.ReportProgressWithResponse(ctx, id, token, store.Progress{Text: &text})).JSON200.State != "running" {
+		if must(client.ReportProgressWithResponse(ctx, store.LiveBody{Turns: []store.Progress{{ContextId: id, Token: token, Text: &text}}})).JSON200.Turns[0].State == "stopped" {
 			return
 		}
 	}

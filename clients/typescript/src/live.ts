@@ -1,0 +1,103 @@
+/**
+ * Carries the heartbeats and streamed text of all of a client's turns, in shared requests.
+ *
+ * A request costs far more than the few words in it. So the turns whose contexts have the same
+ * leader share one `POST /v1/live` in each tick.
+ */
+
+import type { LiveStatus, Progress } from "./api.js";
+import { Unavailable } from "./errors.js";
+import { type Exchange, read } from "./exchange.js";
+import { warnOnce } from "./settings.js";
+
+/** The longest that text waits while somebody is reading along. */
+const TICK_MS = 40;
+/** How often every turn reports, and so learns of a stop or a new follower. */
+const HEARTBEAT_TICKS = 12;
+const HEARTBEAT_MS = HEARTBEAT_TICKS * TICK_MS;
+/** A node gives a turn up after 12 seconds of silence, so this leaves time to try other nodes. */
+const TIMEOUT_MS = 3_000;
+/** A request is full at this many turns, or this many characters of text. */
+const [TURNS_MAX, CHARS_MAX] = [100, 24_000];
+
+/** The side of `TurnCalls` that the channel uses. */
+export interface Writer {
+  context: { path: string };
+  progress(isHeartbeat: boolean): Progress | undefined;
+  noteStatus(status: LiveStatus, sent: Progress): void;
+  renew(): Promise<void>;
+}
+
+export class LiveChannel {
+  /** Each writer, and whether it keeps Node.js running. */
+  private readonly writers = new Map<Writer, boolean>();
+  private readonly sending = new Set<Writer>();
+  private timer: any;
+  private ticks = 0;
+
+  constructor(private readonly exchange: Exchange) {}
+
+  /** The channel for a new turn. In an edge runtime, a timer ends with the request that set it. */
+  forTurn(): LiveChannel {
+    const isEdge = "EdgeRuntime" in globalThis || "WebSocketPair" in globalThis;
+    return isEdge ? new LiveChannel(this.exchange) : this;
+  }
+
+  add(writer: Writer, holdsProcess: boolean): void {
+    this.writers.set(writer, holdsProcess);
+    this.timer ??= setInterval(() => this.tick(++this.ticks % HEARTBEAT_TICKS === 0), TICK_MS);
+  }
+
+  remove(writer: Writer): void {
+    this.writers.delete(writer);
+    if (!this.writers.size) this.timer = clearInterval(this.timer);
+  }
+
+  /** Send what is due. A heartbeat includes every turn. */
+  tick(isHeartbeat: boolean): void {
+    const filling = new Map<string | undefined, [Map<Writer, Progress>, number]>();
+    for (const writer of this.writers.keys()) {
+      const progress = !this.sending.has(writer) && writer.progress(isHeartbeat);
+      if (!progress) continue;
+      const leader = this.exchange.leaderUrl(writer.context.path);
+      const [batch, before] = filling.get(leader) ?? [new Map(), 0];
+      const chars = before + progress.text!.length;
+      filling.set(leader, [batch.set(writer, progress), chars]);
+      if (batch.size < TURNS_MAX && chars < CHARS_MAX) continue;
+      filling.delete(leader);
+      void this.send(batch);
+    }
+    for (const [batch] of filling.values()) void this.send(batch);
+    this.timer?.[[...this.writers.values()].includes(true) ? "ref" : "unref"]?.();
+  }
+
+  /** Ask at once whether a turn was stopped. A slow node does not hold the user up for long. */
+  async isStopped(turn: Progress): Promise<boolean> {
+    const asking = this.post([turn]).catch(() => {});
+    const statuses = await Promise.race([asking, this.exchange.runtime.sleep(HEARTBEAT_MS)]);
+    return statuses?.[0]?.state === "stopped";
+  }
+
+  private async post(turns: Progress[]): Promise<LiveStatus[]> {
+    const request = { method: "POST", path: "/v1/live", body: JSON.stringify({ turns }) };
+    const limits = { contextId: turns[0]!.context_id, withinMs: 2 * TIMEOUT_MS };
+    return read<{ turns: LiveStatus[] }>(await this.exchange.send({ ...request, ...limits })).turns;
+  }
+
+  private async send(batch: Map<Writer, Progress>): Promise<void> {
+    const [writers, turns] = [[...batch.keys()], [...batch.values()]];
+    writers.forEach((writer) => this.sending.add(writer));
+    try {
+      const statuses = await this.post(turns);
+      writers.forEach((writer, index) => writer.noteStatus(statuses[index]!, turns[index]!));
+    } catch (error: any) {
+      const isDown = error instanceof Unavailable; // The user's answer goes on all the same.
+      if (!isDown) {
+        warnOnce(`Other tabs get no live text, because POST /v1/live fails: ${error.message}`);
+        await Promise.all(writers.map((writer) => writer.renew()));
+      }
+      await this.exchange.runtime.sleep(isDown ? HEARTBEAT_MS : TIMEOUT_MS);
+    }
+    writers.forEach((writer) => this.sending.delete(writer));
+  }
+}
