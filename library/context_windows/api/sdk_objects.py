@@ -177,7 +177,9 @@ def _encodable(value: Any) -> Any:
         if hasattr(value, "response_metadata"):
             # Like LangChain's `message_to_dict`. The artifact can be any object, and is never sent.
             return {"type": value.type, "data": dump(exclude={"artifact"})}
-        return dump(mode="json")
+        # Anthropic's SDK calls the field `from` of a block `from_`. Gemini's aliases are optional.
+        is_renamed = type(value).__module__.startswith("anthropic.")
+        return dump(mode="json", by_alias=True) if is_renamed else dump(mode="json")
     if isinstance(value, Mapping):
         return dict(value)
     if isinstance(value, str):  # A subclass, such as LangChain's `text`.

@@ -161,7 +161,9 @@ def json_value(value: Any) -> Any:
     if callable(dump := getattr(value, "model_dump", None)):
         if hasattr(value, "response_metadata") or hasattr(value, "additional_kwargs"):
             return {"type": value.type, "data": dump()}  # LangChain's `message_to_dict`
-        return dump(mode="json")
+        # Anthropic's SDK calls the field `from` of a block `from_`. Gemini's aliases are optional.
+        is_renamed = type(value).__module__.startswith("anthropic.")
+        return dump(mode="json", by_alias=True) if is_renamed else dump(mode="json")
     for name in ("to_dict", "dict", "as_dict"):
         if callable(dump := getattr(value, name, None)):
             return dump()
