@@ -11,6 +11,7 @@ from typing import Any
 import httpx
 import pytest
 
+from context_node.admission.storage_limits import StorageLimits
 from context_node.base.security.api_keys import create_key
 from context_node.http.handlers import live
 from contextstore import AsyncStore, StorageLimitExceeded, Store
@@ -46,6 +47,32 @@ async def test_a_turn_that_is_gone_or_stuck_does_not_fail_the_others_in_its_requ
 
         assert [each["state"] for each in told] == ["unknown", "stopped", "running"]
         assert (told[0]["error"]["error"], told[2]["length"]) == ("unavailable", 4)
+
+
+async def test_text_for_another_part_loses_none_of_the_first(tmp_path: Path) -> None:
+    parts = [{"type": "reasoning", "text": ""}, {"type": "text", "text": ""}]
+    draft = {"id": "a", "role": "assistant", "parts": parts, "open": True}
+    async with served(tmp_path) as one:
+        await begin(one, "c")
+        await one.ask("POST", "/contexts/c/turns/t/messages", {"messages": [draft]})
+        for part, text in enumerate(("Hm", "Cold")):
+            turn = {"context_id": "c", "token": "t", "text": text, "part": part}
+            await one.ask("POST", "/live", {"turns": [turn]})
+        await one.ask("POST", "/contexts/c/stop", {})
+
+        stored = (await one.ask("GET", "/contexts/c/messages"))["messages"][1]
+        assert [each["text"] for each in stored["parts"]] == ["Hm", "Cold"]
+
+
+async def test_text_that_is_not_saved_yet_keeps_its_share_of_a_storage_limit() -> None:
+    async def measure(prefix: str) -> int:
+        return 0
+
+    limits, taken = StorageLimits(measure, lambda: 5.0 * len(taken)), list[bool]()
+    for _ in range(4):
+        taken.append(await limits.take("a:", 100, 60, within_s=11))
+
+    assert taken == [True, False, False, True]
 
 
 async def test_the_turns_of_a_client_share_their_requests(tmp_path: Path) -> None:

@@ -236,3 +236,58 @@ async def test_a_question_that_was_cleared_while_it_waited_gets_no_later_answer(
     await chat.talk("C", "Three.")
 
     assert (await chat.ask("B"))["state"] == "stopped"
+
+
+@in_virtual_time
+async def test_the_edit_of_a_question_that_came_during_a_tool_keeps_the_result(chat: Chat) -> None:
+    await chat.ask("A")
+    await chat.write("A", MODEL.calls("", ["c1"]))
+    await chat.ask("B")
+    await chat.write("A", MODEL.results({"c1": "Booked"}), **READ)
+    await chat.write("A", MODEL.answer("Done."))
+
+    window = (await chat.ask("C", replaces="B", **READ))["window"]["messages"]
+
+    assert [each["content"] for each in window[-2:]] == ["Booked", "C"]
+
+
+@in_virtual_time
+async def test_h8_a_stopped_writer_hands_in_nothing_after_an_erasure(chat: Chat) -> None:
+    await chat.ask("A")
+    await chat.call("POST", "/stop")
+    await chat.call("DELETE", "/messages/1")
+
+    await chat.write("A", MODEL.answer("About A"), ending="stopped")
+
+    assert await chat.page() == ["[stopped]"]
+
+
+@in_virtual_time
+async def test_h8_erasing_an_earlier_message_stops_the_turn_that_has_read_it(chat: Chat) -> None:
+    await chat.talk("Secret", "Noted.")
+    await chat.ask("B")
+    await chat.call("DELETE", "/messages/1")
+
+    assert (await chat.write("B", MODEL.answer("Secret")))["error"] == "turn_ended"
+
+
+@in_virtual_time
+async def test_a_stop_that_names_a_question_of_another_branch_stops_nothing(chat: Chat) -> None:
+    await chat.talk("A", "One.")
+    await chat.talk("B", "Two.")
+    await chat.ask("A", regenerate="again", token="again")
+
+    assert await chat.call("POST", "/stop", turn="B") == {"stopped": 0}
+
+
+@in_virtual_time
+async def test_a_stop_of_a_question_that_the_next_step_would_read_ends_that_turn(
+    chat: Chat,
+) -> None:
+    await chat.ask("A")
+    await chat.write("A", MODEL.calls("", ["c1"]))
+    await chat.ask("B")
+
+    await chat.call("POST", "/stop", turn="B")
+
+    assert "window" not in await chat.write("A", MODEL.results({"c1": "Booked"}), **READ)

@@ -10,7 +10,7 @@ really adds, and whether it is a retry.
 
 import asyncio
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -51,6 +51,8 @@ class _Usage:
     writing_bytes: int = 0
     """Bytes of an API key's storage limit that are set aside for writes still in progress on this
     node."""
+    unsaved: Counter[int] = field(default_factory=Counter)
+    """Bytes of streamed text, by the second from which a measurement sees them."""
     measuring: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def room_bytes(self, limit: int) -> int:
@@ -120,12 +122,15 @@ class StorageLimits:
             if not is_refused:  # After other errors the write may have happened.
                 usage.written_bytes += WRITE_BYTES + request.body_bytes
 
-    async def take(self, prefix: str, limit: int, size: int) -> bool:
-        """Count `size` bytes that the node will store later. Returns False if they do not fit."""
+    async def take(self, prefix: str, limit: int, size: int, within_s: float) -> bool:
+        """Count `size` bytes that the node will store within so many seconds. Returns False if they
+        do not fit."""
         usage = self._usages[prefix]
         await self._measure_if_unsure(usage, prefix, limit, size)
-        if fits := size <= usage.room_bytes(limit):
-            usage.written_bytes += size
+        now_s = int(self._clock())
+        usage.unsaved = Counter({at: each for at, each in usage.unsaved.items() if at >= now_s})
+        if fits := size + usage.unsaved.total() <= usage.room_bytes(limit):
+            usage.unsaved[now_s + math.ceil(within_s)] += size
         return fits
 
     def expire(self, prefix: str) -> None:

@@ -295,7 +295,9 @@ class Reference:
                 origin = self.origins.get(word)
                 if origin is not None and origin.is_late and each.seq > self._copied:
                     # Only a tool that was running may still put its result in its own place.
-                    is_handed_in = word[1] == "r" and each.seq <= (origin.writer.fence or 0)
+                    # An edit may copy it from there, and the original may then be erased.
+                    first = min(old.seqs_of(word) + new.seqs_of(word))
+                    is_handed_in = word[1] == "r" and first <= (origin.writer.fence or 0)
                     require(is_handed_in, "FENCE", f"{word} came after its turn was over")
 
     def _check_responses(self, old: Snapshot, new: Snapshot) -> None:

@@ -12,6 +12,7 @@ from context_node.http.routing import HANDLER, JSON, WRITE, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import LiveBody
 from context_node.http.schema.responses import LiveResponse, LiveStatus, Problem
+from context_node.service.answers.drafts import SAVE_TICKS
 from context_node.state.api.errors import ApiError, StorageLimitExceeded, Unavailable
 from context_node.state.api.turns import Progress
 
@@ -55,7 +56,7 @@ async def report_progress(call: Call) -> LiveResponse:
     key, admission = call.identity, call.environment.admission
     # A turn has paid for its reports when it began. Made-up tokens must not be free.
     if key.requests_per_second and all(at.state not in ("running", "unknown") for at in statuses):
-        admission.rates.take(key.key_id, key.requests_per_second, admission.clock(), True)
+        admission.rates.take(key.key_id, key.requests_per_second, admission.clock())
     return LiveResponse(statuses)
 
 
@@ -76,7 +77,7 @@ async def _has_room(call: Call, turns: list[Progress]) -> bool:
     if key.storage_bytes and (size := sum([len(each.text.encode()) for each in turns])):
         with suppress(ApiError, TimeoutError):  # Heartbeats must pass while a shard is down.
             async with asyncio.timeout(TURN_TIMEOUT_S):
-                return await limits.take(key.prefix, key.storage_bytes, size)
+                return await limits.take(key.prefix, key.storage_bytes, size, SAVE_TICKS + 1)
     return True
 
 
@@ -88,6 +89,7 @@ async def _report(call: Call, progress: Progress, has_room: bool) -> LiveStatus:
     except ApiError as error:
         return _failed(error)
     if status.state == "running" and taken.text != progress.text:
+        call.environment.admission.rates.count_storage_limited(call.identity.key_id)
         text = "This text does not fit into the API key's storage limit. Purge contexts."
         return _failed(StorageLimitExceeded(text))
     return LiveStatus(status.state, status.seq, status.length, status.followed)

@@ -25,6 +25,7 @@ from context_node.http.schema import parsing
 from context_node.http.schema.bodies import StopBody, TurnBody, WriteBody
 from context_node.http.schema.queries import BeginQuery, WriteQuery
 from context_node.http.schema.responses import StopResponse, TurnResponse
+from context_node.service.answers.marks import has_content
 from context_node.service.answers.turns import TurnStep
 from context_node.state.api.errors import InvalidRequest, Unprocessable
 from context_node.state.api.requests import Append
@@ -164,6 +165,8 @@ def _checked_question(message: NewMessage) -> NewMessage:
     if message.role != "user" or any(part_kind(part) == RESULT for part in message.parts):
         text = "A turn begins with a user's message. Store other messages with POST /messages."
         raise Unprocessable(text, field="message.role")
+    if not has_content(message.parts):
+        raise Unprocessable("The question is blank. Send a text or a file.", field="message")
     if message.hidden or message.open:
         raise Unprocessable("A question cannot be hidden or open.", field="message")
     return replace(message, seq=None, parent=None)

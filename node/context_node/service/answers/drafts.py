@@ -111,6 +111,10 @@ class Drafts(Operations):
         seq = live.turn.draft_seq if live.turn else 0
         if (draft := live.drafts.get(seq)) is None or progress.seq not in (None, seq):
             return 0
+        if progress.text and _has_other_text(live, seq, progress.part):
+            await self._save(live)  # Memory holds the text of only one part.
+            if seq not in live.drafts:
+                return 0
         if draft.unsaved is None or draft.unsaved.part != progress.part:
             draft.unsaved = _unsaved_text(live, seq, progress)
         if (old := draft.unsaved) is None:
@@ -202,6 +206,14 @@ class Drafts(Operations):
                 after = found[-1]
         except ApiError:
             self._terms.pop(replica.shard, None)  # The next tick tries again.
+
+
+def _has_other_text(live: LiveContext, seq: int, part: int) -> bool:
+    """Whether another part of the draft than `part` has text that is only in memory."""
+    if (piece := live.drafts[seq].piece) is None or piece.part == part:
+        return False
+    stored = Target(live.replica, live.id).open_message(seq)
+    return stored is not None and with_piece(stored, piece) is not None
 
 
 def _unsaved_text(live: LiveContext, seq: int, progress: Progress) -> Piece | None:

@@ -30,7 +30,15 @@ _OWN_FIELDS = *OF_TURN, ENDING, UNFINISHED, LEASE
 _APPROVALS = kinds.APPROVAL_REQUEST, kinds.APPROVAL_RESPONSE
 # The finish reasons of OpenAI, Anthropic, Gemini, Bedrock and the AI SDK, in lower case.
 _CUT = {"length", "max_tokens", "max_output_tokens", "model_context_window_exceeded"}
-_FAILED = {"error", "failed", "content_filter", "content_filtered", "safety", "recitation"}
+_FAILED = {
+    "error",
+    "failed",
+    "content_filter",
+    "content_filtered",
+    "safety",
+    "recitation",
+    "refusal",
+}
 
 
 def marks_of(turn: Turn) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from context_node.service.answers.turn_log import NO_MESSAGES, Target, TurnLog
 from context_node.service.history import HistoryReader
 from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import find_seq
+from context_node.state.api.errors import TurnOutdated
 from context_node.state.api.requests import Append
 from context_node.state.api.turns import Begin, TurnResult
 from context_node.state.api.views import TurnState
@@ -44,7 +45,7 @@ class Questions:
 
     async def _ask(self, target: Target, request: Begin, id: str) -> TurnResult:
         """Store a new question. It starts a turn, or waits for the running one."""
-        waiting = list[Question]()
+        waiting, append = list[Question](), request.append
         if (turn := target.newest) is not None:
             check_active(target.context)
             branch = target.meta.tree.branch(_parent(target, request))
@@ -54,12 +55,22 @@ class Questions:
                 await self.log.interrupt(target, "stopped")
                 return await self._ask(target, request, id)
             waiting = [each for each in turn.waiting if each.seq in branch]
+            if append.replaces is not None:
+                # Without its result, the model would take a call before the edit for undone.
+                edited, version = (
+                    find_seq(target.replica, target.context, append.replaces),
+                    target.meta.version,
+                )
+                results = await StoredAnswers(self.histories, target).results_after(edited)
+                if target.meta.version != version:
+                    raise TurnOutdated("Another write came during the read.")
+                append = replace(append, messages=[*append.messages, *results])
         waiting.append(question := Question(target.meta.last_seq + 1 if target.exists else 1, id))
         if _is_running(target):
             await self.log.add_waiting(target, waiting, request.append)
             return TurnResult("waiting", question.seq)
         turn = Turn(waiting[0], question, token=request.token, regenerate=request.regenerate or "")
-        await self.log.start(target, turn, request.append, request.answer)
+        await self.log.start(target, turn, append, request.answer)
         return _started(target, question.seq)
 
     async def _ask_again(

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, get_args
 
 import msgspec
+from msgspec.structs import replace
 
 from context_node.service.answers.marks import (
     JOINED,
@@ -23,6 +24,7 @@ from context_node.service.answers.marks import (
     open_calls,
     result_ids,
     tool_calls,
+    with_marks,
 )
 from context_node.service.answers.turn_log import Target
 from context_node.service.history import HistoryReader, with_patches
@@ -32,6 +34,7 @@ from context_node.state.api.errors import IdempotencyConflict, MessageNotFound
 from context_node.state.api.requests import MessageName
 from context_node.state.api.turns import ToolCall
 from context_node.state.shard.branches import Branch
+from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import Question, Turn
 from context_windows.preparation.new_messages import NewMessage
@@ -124,6 +127,25 @@ class StoredAnswers:
                     found.setdefault(call.id, call)
             seq = self.target.meta.tree.parent(seq)
         return [found[id] for id in turn.calls if id in found]
+
+    async def results_after(self, seq: int) -> list[NewMessage]:
+        """Return the results of the tools that were running when the question `seq` arrived."""
+        meta, results = self.target.meta, []
+        async with aclosing(self._after(meta.branch, seq)) as messages:
+            async for _, message in messages:
+                is_output = message["role"] == "assistant" and has_content(message["parts"])
+                if is_output or seq not in meta.branch:
+                    break
+                if result_ids(message["parts"]) and meta.is_visible(message["seq"]):
+                    results.append(replace(with_marks(as_new(message), {}), id=None))
+        return results
+
+    async def is_withdrawn(self, seq: int) -> bool:
+        """Whether the question that message `seq` answers is hidden, or it or a step is erased."""
+        asked, meta = (await self.question(seq))["seq"], self.target.meta
+        branch, erased = meta.tree.branch(seq), erased_seqs(meta.history.erasures)
+        is_hidden = any(each.first <= asked <= each.last for each in meta.hidden())
+        return is_hidden or any(asked <= each and each in branch for each in erased)
 
     async def question(self, name: MessageName) -> Stored:
         """Return the question with this seq or id, or else the one that this message answers.

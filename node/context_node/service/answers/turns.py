@@ -130,7 +130,9 @@ class Turns(Operations):
                 except MessageNotFound:
                     return 0
                 has_waiting = any(seq == each.seq for each in turn.waiting)
-                is_meant = not has_waiting and turn.first.seq <= seq <= turn.last_seq
+                is_meant = turn.first.seq <= seq and seq in context.meta.tree.branch(turn.last_seq)
+                # The model reads a question that came during a tool at its next step.
+                is_meant |= has_waiting and turn.state == "running" and not turn.draft_seq
             target = Target(replica, context_id)
             is_running = is_meant and turn.state in ("running", "paused")
             if is_meant and turn.state == "abandoned" and turn.token:
@@ -242,6 +244,9 @@ class Turns(Operations):
         opened = filter(None, [target.open_message(each.seq) for each in target.meta.opened])
         places = [each for each in opened if each["metadata"].get(LEASE) == token]
         places = [each for each in places if UNFINISHED not in each["metadata"]]
+        history = StoredAnswers(self.histories, target)
+        if messages and places and await history.is_withdrawn(places[-1]["seq"]):
+            raise turn_ended(state)
         calls = {id: each["seq"] for each in places for id in marks.result_ids(each["parts"])}
         answered = [marks.result_ids(each.parts) for each in messages]
         roles = [each.role for each in messages]

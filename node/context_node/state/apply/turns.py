@@ -71,8 +71,8 @@ def stop_withdrawn_turn(meta: ContextMeta, erased_seq: int = 0) -> None:
 
     waiting = tuple(each for each in turn.waiting if not is_gone(each.seq))
     is_withdrawn = is_gone(turn.last.seq) or is_gone(turn.last_seq)
-    # The model has read an erased message of this turn, and might repeat it.
-    if turn.first.seq <= erased_seq and erased_seq in erased:
+    # The model has read an erased message of its branch, and might repeat it.
+    if erased_seq in erased:
         is_withdrawn |= erased_seq in meta.tree.branch(turn.last_seq)
     if is_withdrawn and turn.state in ("running", "paused"):
         turn = turn.after("stop")
