@@ -13,6 +13,7 @@ from contextstore.core.following import Lines
 from contextstore.events import (
     DeletedEvent,
     ErasedEvent,
+    HiddenEvent,
     MessageEvent,
     MetadataEvent,
     TextEvent,
@@ -84,7 +85,7 @@ def test_a_browser_resumes_in_the_middle_of_an_answer(
 def test_changes_of_stored_messages_are_events_and_a_deletion_is_the_last(chat: Context) -> None:
     chat.append(QUESTION)
     events = chat.events(after_seq=1)
-    assert next(events) == TurnEvent(None)
+    assert [next(events), next(events)] == [HiddenEvent([], 0), TurnEvent(None)]
 
     chat.patch_message_metadata("q", {"rating": "up"})
     assert next(events) == MetadataEvent(1, {"rating": "up"})

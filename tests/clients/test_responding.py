@@ -3,11 +3,22 @@
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator
+from decimal import Decimal
 from typing import Any
 
 import pytest
 
-from contextstore import Answer, AsyncStore, Conflict, Context, NotFound, Store, ToolCall, Window
+from contextstore import (
+    Answer,
+    AsyncStore,
+    Conflict,
+    Context,
+    InvalidRequest,
+    NotFound,
+    Store,
+    ToolCall,
+    Window,
+)
 from contextstore.core.chunks import BrokenStream
 from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode
@@ -253,3 +264,32 @@ def test_a_message_is_read_by_its_id_or_seq_on_any_branch(chat: Context) -> None
 def test_an_update_of_a_new_chat_says_what_to_do(chat: Context) -> None:
     with pytest.raises(NotFound, match="open_chat"):
         chat.update(metadata={"title": "Orders"})
+
+
+async def test_a_plain_tool_blocks_no_other_answer_and_may_return_any_value(
+    node: RunningNode, chat: Context
+) -> None:
+    def track(call: ToolCall) -> dict[str, Decimal]:
+        assert threading.current_thread() is not threading.main_thread()
+        return {"price": Decimal("9.50")}
+
+    async with AsyncStore(node.url) as store:
+        reply = await store.context(chat.id).respond(QUESTION, async_model, run_tool=track)
+
+    assert (await reply.result()).text == 'It is {"price":"9.50"}'
+
+
+async def test_a_store_serves_a_second_lifespan(node: RunningNode, chat: Context) -> None:
+    store = AsyncStore(node.url)
+    for id in "first", "second":
+        async with store:
+            reply = await store.context(chat.id).respond({**QUESTION, "id": id}, lambda _: "Here.")
+        assert (await reply.result()).ending == "completed"
+
+
+def test_a_blank_question_is_refused_and_claudes_refusal_is_a_failure(chat: Context) -> None:
+    with pytest.raises(InvalidRequest, match="blank"):
+        chat.respond({**QUESTION, "content": " "}, model)
+    refusal = {"type": "message", "role": "assistant", "content": [], "stop_reason": "refusal"}
+
+    assert chat.respond(QUESTION, lambda _: refusal).result().ending == "failed"

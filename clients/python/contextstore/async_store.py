@@ -150,8 +150,12 @@ class AsyncStore:
         )
         self._background = AsyncBackground()
         self._live = LiveChannel(self._shared.exchange, self._background.scope)
-        self._responder = AsyncResponder(shutdown_s)
-        self._transport = async_transport(http)
+        self._shutdown_s, self._http = shutdown_s, http
+        self._open()
+
+    def _open(self) -> None:
+        self._responder = AsyncResponder(self._shutdown_s)
+        self._transport, self._is_closed = async_transport(self._http), False
 
     def context(
         self,
@@ -534,8 +538,11 @@ class AsyncStore:
         self._live.close()
         self._background.cancel()
         await self._transport.close()
+        self._is_closed = True
 
     async def __aenter__(self) -> "AsyncStore":
+        if self._is_closed and self._http is None:  # Tests start a web app's lifespan many times.
+            self._open()
         return self
 
     async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
@@ -1070,7 +1077,7 @@ class AsyncContext:
             after_seq: The last message that you have. Pass 0 for all, or -1 for new ones only.
             media: How attached files are returned, as in `history`.
         """
-        follower, reader = self._follower(after_seq, "parts", media), EventReader()
+        follower, reader = self._follower(after_seq, "parts", media), EventReader(after_seq)
         async with aclosing(self._frames(follower)) as frames:
             async for frame in frames:
                 for event in reader.events(frame.name, frame.data):
@@ -1107,7 +1114,7 @@ class AsyncContext:
         return self._sse(follower, duration_s)
 
     async def _sse(self, follower: Follower, duration_s: float) -> AsyncGenerator[bytes, None]:
-        reader, clock = EventReader(), self._store._shared.exchange.nodes.clock
+        reader, clock = EventReader(follower.cursor), self._store._shared.exchange.nodes.clock
         ends_at = clock() + duration_s
         yield b"retry: 250\n\n"  # Milliseconds until the browser asks again.
         async with aclosing(self._frames(follower)) as frames:
@@ -1142,7 +1149,8 @@ class AsyncContext:
         if any(map(inspect.iscoroutinefunction, callbacks.values())):
             raise TypeError("follow() cannot call a coroutine function. Use events() instead.")
         if callbacks or format != "parts":
-            text = "The callbacks and formats of follow() are deprecated. Use events() instead."
+            text = "The callbacks and formats of follow() are deprecated, and on_delta may miss the"
+            text += " last words of an answer. Use events() instead."
             warnings.warn(text, DeprecationWarning, stacklevel=2)
         hiding: dict[str, Any] = {}
         async with aclosing(self._frames(self._follower(after_seq, format, media))) as frames:

@@ -170,11 +170,12 @@ def as_sse(event: Event, cursor: int) -> bytes:
 class EventReader:
     """Turns the frames of a node's stream into events. This class does no I/O."""
 
-    def __init__(self) -> None:
+    def __init__(self, after_seq: int) -> None:
         self._shown: dict[int, str] = {}
         """The text that the events have given for each unfinished answer."""
         self._is_live = False
-        self._hidden = HiddenEvent([], 0)
+        self._hidden = None if after_seq > 0 else HiddenEvent([], 0)
+        """What the page takes to be hidden. None if it resumes, and may have missed a change."""
 
     def events(self, name: str, data: Any) -> Iterator[Event]:
         if name in ("message", "delta"):

@@ -8,6 +8,7 @@ import asyncio
 import atexit
 import contextvars
 import inspect
+import json
 import socket
 import threading
 import time
@@ -23,7 +24,7 @@ from contextstore.core.contexts import WindowRead
 from contextstore.core.endings import Ending
 from contextstore.core.errors import Stopped
 from contextstore.core.exchange import Steps, logger
-from contextstore.core.messages import JsonObject, encode
+from contextstore.core.messages import JsonObject, json_value
 from contextstore.core.responses import ToolCall, Window
 from contextstore.core.turns import TurnCalls
 
@@ -163,7 +164,7 @@ class AsyncResponder:
                 if job.run_tool is None:
                     return
                 job.turn.check_running()
-                output = await _called(job.run_tool, call)
+                output = await _awaited(await _started(job.run_tool, call))
                 await run(turn.append([_result(call, output)]))
             job.check_step(step)
             window, step = await run(turn.window(job.read)), step + 1
@@ -182,7 +183,7 @@ class AsyncResponder:
     async def _ask(self, run: _AsyncRun, job: Job, window: Window[Any]) -> Any:
         """Call the model, pass its text on, and return its whole response."""
         async with AsyncExitStack() as stack:
-            given, chunks = await _called(job.ask, window), Chunks()
+            given, chunks = await _awaited(job.ask(window)), Chunks()
             if hasattr(given, "__aenter__"):  # Leaving it closes the connection to the model.
                 given = await stack.enter_async_context(given)
             elif hasattr(given, "aclose"):
@@ -300,8 +301,14 @@ def _unless_cut(chunks: Chunks) -> Iterator[None]:
         chunks.cut()
 
 
-async def _called(function: Callable[[T], Any], argument: T) -> Any:
-    result = function(argument)
+async def _started(run_tool: Callable[[ToolCall], Any], call: ToolCall) -> Any:
+    """A plain function gets a thread, as in FastAPI, because it would block all other answers."""
+    if inspect.iscoroutinefunction(run_tool):
+        return run_tool(call)
+    return await asyncio.to_thread(run_tool, call)
+
+
+async def _awaited(result: Any) -> Any:
     return await result if inspect.isawaitable(result) else result
 
 
@@ -322,7 +329,17 @@ def _whole(response: Any) -> Any:
 
 
 def _result(call: ToolCall, output: Any) -> JsonObject:
-    text = output if isinstance(output, str) else encode(output).decode()
+    """The tool has run, so a value that JSON lacks, such as a `Decimal`, must not fail the turn."""
+
+    def as_json(value: Any) -> Any:
+        try:
+            return json_value(value)
+        except TypeError:
+            return str(value)
+
+    text = output
+    if not isinstance(output, str):
+        text = json.dumps(output, default=as_json, ensure_ascii=False, separators=(",", ":"))
     return {"role": "tool", "tool_call_id": call.id, "content": text}
 
 

@@ -147,8 +147,12 @@ class Store:
         )
         self._background = Background()
         self._live = LiveChannel(self._shared.exchange, self._background.scope)
-        self._responder = Responder(shutdown_s)
-        self._transport = transport(http)
+        self._shutdown_s, self._http = shutdown_s, http
+        self._open()
+
+    def _open(self) -> None:
+        self._responder = Responder(self._shutdown_s)
+        self._transport, self._is_closed = transport(self._http), False
 
     def context(
         self,
@@ -528,8 +532,11 @@ class Store:
         self._live.close()
         self._background.cancel()
         self._transport.close()
+        self._is_closed = True
 
     def __enter__(self) -> "Store":
+        if self._is_closed and self._http is None:  # Tests start a web app's lifespan many times.
+            self._open()
         return self
 
     def __exit__(self, kind: object, error: object, traceback: object) -> None:
@@ -1061,7 +1068,7 @@ class Context:
             after_seq: The last message that you have. Pass 0 for all, or -1 for new ones only.
             media: How attached files are returned, as in `history`.
         """
-        follower, reader = self._follower(after_seq, "parts", media), EventReader()
+        follower, reader = self._follower(after_seq, "parts", media), EventReader(after_seq)
         with closing(self._frames(follower)) as frames:
             for frame in frames:
                 for event in reader.events(frame.name, frame.data):
@@ -1098,7 +1105,7 @@ class Context:
         return self._sse(follower, duration_s)
 
     def _sse(self, follower: Follower, duration_s: float) -> Generator[bytes, None, None]:
-        reader, clock = EventReader(), self._store._shared.exchange.nodes.clock
+        reader, clock = EventReader(follower.cursor), self._store._shared.exchange.nodes.clock
         ends_at = clock() + duration_s
         yield b"retry: 250\n\n"  # Milliseconds until the browser asks again.
         with closing(self._frames(follower)) as frames:
@@ -1133,7 +1140,8 @@ class Context:
         if any(map(inspect.iscoroutinefunction, callbacks.values())):
             raise TypeError("follow() cannot call a coroutine function. Use events() instead.")
         if callbacks or format != "parts":
-            text = "The callbacks and formats of follow() are deprecated. Use events() instead."
+            text = "The callbacks and formats of follow() are deprecated, and on_delta may miss the"
+            text += " last words of an answer. Use events() instead."
             warnings.warn(text, DeprecationWarning, stacklevel=2)
         hiding: dict[str, Any] = {}
         with closing(self._frames(self._follower(after_seq, format, media))) as frames:

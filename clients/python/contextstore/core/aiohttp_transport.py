@@ -4,11 +4,12 @@ import asyncio
 import ssl
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import lru_cache
 from io import BytesIO
+from ipaddress import ip_address, ip_network
 from string import punctuation
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
 import aiohttp
@@ -117,11 +118,23 @@ def _proxy_for(scheme: str, host: str) -> str | None:
     """Return the proxy that the environment names. With `trust_env`, aiohttp would look it up in a
     thread for every request."""
     proxies = getproxies()
-    if not (proxy := proxies.get(scheme) or proxies.get("all")) or proxy_bypass(host):
+    if not (proxy := proxies.get(scheme) or proxies.get("all")) or _is_exempt(host, proxies):
         return None
     if proxy.startswith("socks"):
         raise ValueError("For a SOCKS proxy, pass http=httpx2.AsyncClient(). Or set NO_PROXY.")
     return proxy if "://" in proxy else f"http://{proxy}"
+
+
+def _is_exempt(host: str, proxies: dict[str, str]) -> bool:
+    """urllib lacks the networks and URLs that httpx2 takes in `NO_PROXY`."""
+    name = urlsplit(f"//{host}").hostname or ""
+    for entry in map(str.strip, proxies.get("no", "").split(",")):
+        with suppress(ValueError):
+            if entry.rpartition("://")[2] in ("*", name, host) or ip_address(name) in ip_network(
+                entry, False
+            ):
+                return True
+    return bool(proxy_bypass(host))
 
 
 async def _open(

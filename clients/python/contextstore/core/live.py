@@ -4,6 +4,7 @@ A request costs far more than the few words in it. So the turns whose contexts h
 share one `POST /v1/live` in each tick. This module does no I/O itself.
 """
 
+import os
 import threading
 from collections.abc import Callable, Hashable
 from itertools import count
@@ -43,7 +44,12 @@ class LiveChannel:
         self._exchange, self._scope = exchange, scope
         self._writers: dict[Hashable, set[Writer]] = {}
         self._sending: set[Writer] = set()
-        self._lock = threading.Lock()
+        self._locks: dict[int, threading.Lock] = {}
+
+    @property
+    def _lock(self) -> threading.Lock:
+        """Each process has its own, because another thread may hold the lock during a fork."""
+        return self._locks.setdefault(os.getpid(), threading.Lock())
 
     def add(self, writer: Writer) -> Steps[None]:
         """Report for this writer as long as it is active."""
