@@ -31,7 +31,7 @@ def test_s4_the_previous_release_rolls_to_this_one_under_load(tmp_path: Path) ->
     assert report.is_clean, [str(violation) for violation in report.violations[:20]]
     appends = report.acknowledged, run.typescript.report.acknowledged
     assert min(appends) > 100
-    assert len(run.answers) == 5
+    assert len(run.answers) == 6
     print(
         f"appends from Python and TypeScript: {appends}, the slowest in {run.slowest_s:.1f} s;"
         f" {report.compared} equal comparisons of replicas; windows: {dict(run.windows)};"

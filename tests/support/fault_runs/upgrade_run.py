@@ -8,7 +8,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from contextstore import AsyncStore
+from contextstore import AsyncContext, AsyncStore, InvalidRequest
 from support.clients.answer_workers import WAYS, running_worker, said
 from support.fault_runs.client_run import ClientRun
 from support.fault_runs.cluster_run import CLIENTS, SETTLE_S, Report
@@ -35,6 +35,7 @@ class UpgradeRun(ClientRun):
         """The number of streamed answers, by the release and the way of their client."""
         self._folder, self._old = folder, old_python
         self._past_windows: dict[tuple[str, int], Any] = {}
+        self._finalized = asyncio.Event()
 
     async def upgrade(self) -> Report:
         urls = [machine.url for machine in self.machines]
@@ -88,6 +89,7 @@ class UpgradeRun(ClientRun):
                     sys.executable, "cluster", "status", on=machine
                 ):
                     pass
+        self._finalized.set()
         await self._check(store, "new")
         await self._kill_leader()
         await self._check(store, "new")
@@ -109,6 +111,14 @@ class UpgradeRun(ClientRun):
         assert not differing
         self.report.compared += compared
 
+    async def _answer(self, chat: AsyncContext, question: str) -> None:
+        """The new client appends and reads throughout, but its turns need a finalized cluster."""
+        is_early = not self._finalized.is_set()
+        try:
+            await super()._answer(chat, question)
+        except InvalidRequest as error:
+            assert is_early and "finalize" in str(error)
+
     async def _hold_long_chats(self, store: AsyncStore, kind: str) -> None:
         """Keep compacting windows, with tools, pauses, erasures and changes of the budget."""
         rng = Random(kind)
@@ -128,9 +138,7 @@ class UpgradeRun(ClientRun):
 
     def _writers_of_answers(self) -> list[tuple[str, str, dict[str, Any]]]:
         old = {"python": self._old, "client": typescript_of(PREVIOUS)}
-        return [(PREVIOUS, way, old) for way in ("python", "respond")] + [
-            ("new", way, {}) for way in WAYS
-        ]
+        return [(PREVIOUS, way, old) for way in WAYS] + [("new", way, {}) for way in WAYS]
 
     async def _stream_answers(
         self, store: AsyncStore, release: str, way: str, build: dict[str, Any]
@@ -139,6 +147,9 @@ class UpgradeRun(ClientRun):
         agree."""
         urls = ",".join(machine.url for machine in self.machines)
         async with running_worker(way, urls, **build) as worker:
+            if release != PREVIOUS:  # Apps are upgraded last. One that comes early is told so.
+                assert "finalize" in str((await worker.ask(f"early-{way}").done()).error)
+                await self._finalized.wait()
             while not self._stop.is_set():
                 chat = store.context(f"answer-{next(self._names)}")
                 asked = await worker.ask(chat.id, words=20, pause_s=0.3).shown()
