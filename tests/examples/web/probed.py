@@ -69,8 +69,11 @@ def collect_under_the_lock():
 async def process():
     """Idle pooled connections and the threads of asyncio's executor are bounded, so they do not
     count. OpenAI's client starts one such thread at its first call."""
-    pools = store._transport._http._transport._pool, model._client._transport._pool
-    idle = sum(each.is_idle() for pool in pools for each in pool.connections)
+    idle = sum(each.is_idle() for each in model._client._transport._pool.connections)
+    for session, _ in store._transport._opened.values():
+        idle += sum(
+            each.is_connected() for pool in session.connector._conns.values() for each, _ in pool
+        )
     sockets = 0
     for file in Path("/proc/self/fd").iterdir():  # noqa: ASYNC240 (a thread would be counted)
         with suppress(FileNotFoundError):
