@@ -160,6 +160,30 @@ test("a button stops the answer and its model, for all pages", async () => {
   for (const page of pages) page.close();
 });
 
+test("a stopped answer gains no words that no page has shown", async () => {
+  const chat = newChat();
+  const parts = [{ type: /** @type {const} */ ("text"), text: "Count." }];
+  const messages = [{ id: "q1", role: /** @type {const} */ ("user"), parts }];
+  let written;
+  /** @type {any} */
+  let model;
+  const chunks = new ReadableStream({ start: (each) => void (model = each) });
+  const waitUntil = (/** @type {any} */ each) => (written = each);
+  const response = await respond(chat, { messages }, () => chunks, { waitUntil });
+  await response.body?.cancel();
+  model.enqueue({ type: "text-start", id: "t" });
+  model.enqueue({ type: "text-delta", id: "t", delta: "One" });
+  await until(async () => joinText((await stored(chat))[1]) === "One");
+
+  await stop(chat);
+  model.enqueue({ type: "text-delta", id: "t", delta: ", two" });
+  await written;
+
+  const answer = (await stored(chat))[1];
+  assert.deepEqual([joinText(answer), answer.metadata.ending], ["One", "stopped"]);
+  assert.notEqual(answer.parts.at(-1).state, "streaming");
+});
+
 test("a chat that is purged during an answer stays purged, and its model stops", async () => {
   for (const settings of [{}, { metadata: { user: "ada" } }]) {
     const chat = newChat(settings);

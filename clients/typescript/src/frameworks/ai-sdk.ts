@@ -238,9 +238,15 @@ async function callModel<TOOLS extends ToolSet>(
     throw error;
   }
   // The answer goes on if the page is closed. Its stream ends when all of it is stored.
-  const page = openStream();
-  const written = writer.write(chunks, page.writer.write).finally(page.close);
-  return { stream: page.chunks, stored: written.then(() => writer.storeLateResults()) };
+  let page!: ReadableStreamDefaultController<UIMessageChunk>;
+  const stream = new ReadableStream<UIMessageChunk>({
+    start: (controller) => void (page = controller),
+    cancel: () => void (writer.hasPage = false),
+  });
+  const written = writer
+    .write(chunks, (chunk) => writer.hasPage && page.enqueue(chunk))
+    .finally(() => writer.hasPage && page.close());
+  return { stream, stored: written.then(() => writer.storeLateResults()) };
 }
 
 /** The result of `streamText` or of an agent's `stream`, or a stream of UI messages. */

@@ -68,6 +68,11 @@ export class Draft {
     return (this.work = this.work.then(() => this.saveNewest(read)));
   }
 
+  /** Whether the last snapshot has all of `form` except its newest text. */
+  lacksOnlyText(form: UIMessage): boolean {
+    return outlineOf(form) === this.saved.outline;
+  }
+
   /** Stop saving in the background. Resolves when no snapshot is in flight. */
   async close(): Promise<void> {
     this.isClosed = true;

@@ -57,6 +57,9 @@ type Send = (chunk: UIMessageChunk) => void;
 
 /** Stores an answer while it grows, for everybody who follows the chat. */
 export class AnswerWriter {
+  /** Whether the page that has asked still reads the response. Other pages read from the node. */
+  hasPage = true;
+
   private readonly draft: Draft;
   private newest: UIMessage;
   /** The steps that the model's stream has finished. */
@@ -225,8 +228,11 @@ export class AnswerWriter {
 
   /** Store a stopped answer as its page shows it. Returns whether its place stays `open`. */
   private async handIn(form: UIMessage, open: boolean): Promise<boolean> {
+    // Without a page, nobody has seen more text than the node has.
+    const hasNews = this.hasPage || open || this.awaitsTools || !this.draft.lacksOnlyText(form);
     try {
-      await this.store({ ...storable(form), open }, { ending: "stopped" });
+      if (hasNews) await this.store({ ...storable(form), open }, { ending: "stopped" });
+      else await this.turn.write({ ending: "stopped" });
       return open;
     } catch (error) {
       // After a clear or an erasure, the node takes nothing more.

@@ -25,7 +25,9 @@ export async function POST(request: Request, { params }: RouteContext<"/api/chat
     return new Response("Send the file, not its URL.", { status: 400 });
   }
   const response = await respond(chat, body, ask, { tools: await toolsOf(chat), waitUntil: after });
-  return response.ok ? new Response(null, { status: 204 }) : response;
+  if (!response.ok) return response;
+  await response.body?.cancel(); // The page gets the answer from its stream of events.
+  return new Response(null, { status: 204 });
 }
 
 /** The AI SDK would download it, so anyone could make this server call any address. */
