@@ -124,6 +124,7 @@ async def test_a_stop_after_an_erasure_ends_the_draft_and_the_waiting_question(t
         assert await said(one) == [("", "stopped"), ("Oslo?", None), ("", "stopped")]
 
 
+@pytest.mark.slow
 async def test_a_flood_of_text_is_saved_in_pieces_and_refused_above_the_limit(tmp_path: Path):
     async with begun(tmp_path) as one:
         statuses = [await report(one.api, "a " * 99_000) for _ in range(6)]
