@@ -54,12 +54,17 @@ ALTER TABLE chats ADD draft text;
 CREATE INDEX ON messages USING gin (to_tsvector('english', message ->> 'content'))
 """
 SETTINGS = "--scrub-interval-s", "0", "--log-level", "error"
-IDLE_S = 20
+SETTLE_S, IDLE_S = 35, 20
+"""A node writes its changes to SQLite within 30 seconds, and is at rest only afterwards."""
 CAPACITY_S = 40
 """For how long turns begin at each load."""
-CAPACITIES = [100, 200, 300, 400, 500, 600, 800, 1000, 1200, 1400, 1600, 2000]
+CAPACITIES = [50, 100, 150, 200, 300, 400, 500, 600, 800, 1000, 1200, 1400, 1600, 2000]
 WINDOW_P99_S = 0.1
 """A node is full when one window in a hundred takes longer."""
+
+
+class AppFailed(SystemExit):
+    """The app has ended without its figures."""
 
 
 class Build(NamedTuple):
@@ -159,7 +164,11 @@ def compare(
         if way in (*PEERS, "gateway") or (way, mode) == ("typescript", "saved whole"):
             continue
         load, row = chats.take(options.turns), f"{nodes} node(s), {way}, {mode}"
-        old, new = (on_nodes(each, nodes, way, mode, load, options.turns_per_s) for each in builds)
+        try:
+            old, new = (on_nodes(at, nodes, way, mode, load, options.turns_per_s) for at in builds)
+        except AppFailed:
+            print(f"{row}: the app has failed. If it is overloaded, lower --turns-per-s.")
+            continue
         app, servers = (share(old[name], new[name]) for name in ("app_ms", "servers_ms"))
         print(f"{row}: app {app}, nodes {servers}{quality(new)}", flush=True)
         if new["window_s"]:
@@ -174,7 +183,7 @@ def compare(
             before, after = (record(*side, histories) for side in sides)
             first, second = map(share, before, after)
             print(f"{nodes} node(s), recording: a new chat {first}, its next turn {second}")
-        time.sleep(IDLE_S)  # The work that was deferred ends.
+        time.sleep(SETTLE_S)
         began_s = [each.cpu_s() for _, each in sides]
         time.sleep(IDLE_S)
         idle_s = [each.cpu_s() - at for (_, each), at in zip(sides, began_s, strict=True)]
@@ -247,7 +256,7 @@ def run_app(
         app.stdout.readline()
         began_s = servers.cpu_s()
         if not (line := app.stdout.readline()):
-            raise SystemExit(f"the app has failed: {way}, {mode}")
+            raise AppFailed(f"the app has failed: {way}, {mode}")
         got, servers_s = json.loads(line), servers.cpu_s() - began_s
     scale = 1000 / (len(chats) - WARM_UP_TURNS)
     return {**got, "app_ms": scale * got["cpu_s"], "servers_ms": scale * servers_s}
