@@ -36,6 +36,15 @@ async def report(one: Served, **texts: str) -> list[dict[str, Any]]:
     return list((await one.ask("POST", "/live", {"turns": turns}))["turns"])
 
 
+@pytest.mark.parametrize("tokens", [["t", "t"], [""]], ids=["twice", "without its token"])
+async def test_a_turn_is_named_once_and_with_its_token(tmp_path: Path, tokens: list[str]) -> None:
+    async with served(tmp_path) as one:
+        turns = [{"context_id": "c", "token": token} for token in tokens]
+        refusal = await one.api.call("POST", "/v1/live", {"turns": turns})
+
+    assert refusal.json["details"]["field"] == "turns"
+
+
 async def test_a_turn_that_is_gone_or_stuck_does_not_fail_the_others_in_its_request(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

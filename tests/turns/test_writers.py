@@ -150,6 +150,8 @@ def test_a_key_at_its_limits_finishes_the_turns_that_it_has_begun(tmp_path: Path
             wait_until(lambda: not store.context("c").info(), "the limit")
         turn.write("Cold")
         assert any("Cold" in line for line in tab.iter_lines())
+        ended = {"turns": [{"context_id": "c", "token": "of a stopped turn"}]}
+        assert http.post(f"{node.url}/v1/live", json=ended).status_code == 200
     assert (turn.ending, turn.answer) == ("completed", "Cold")
 
 

@@ -13,7 +13,12 @@ from context_node.http.schema import parsing
 from context_node.http.schema.bodies import LiveBody
 from context_node.http.schema.responses import LiveResponse, LiveStatus, Problem
 from context_node.service.answers.drafts import SAVE_TICKS
-from context_node.state.api.errors import ApiError, StorageLimitExceeded, Unavailable
+from context_node.state.api.errors import (
+    ApiError,
+    InvalidRequest,
+    StorageLimitExceeded,
+    Unavailable,
+)
 from context_node.state.api.turns import Progress
 
 routes = Routes("Turns", errors=(422,), is_frequent=True)
@@ -56,7 +61,8 @@ async def report_progress(call: Call) -> LiveResponse:
     key, admission = call.identity, call.environment.admission
     # A turn has paid for its reports when it began. Made-up tokens must not be free.
     if key.requests_per_second and all(at.state not in ("running", "unknown") for at in statuses):
-        admission.rates.take(key.key_id, key.requests_per_second, admission.clock())
+        # A writer must hear of a stop although its steps have overdrawn the key.
+        admission.rates.take(key.key_id, key.requests_per_second, admission.clock(), True)
     return LiveResponse(statuses)
 
 
@@ -67,6 +73,8 @@ async def _read_turns(call: Call) -> list[Progress]:
     turns = parsing.decode_repaired(data, _LIVE, call.limits.json_depth_max)[0].turns
     for each in turns:
         auth.check_context(call.identity, valid_id(each.context_id, call.limits.id_bytes_max))
+    if len({(each.context_id, each.token) for each in turns if each.token}) < len(turns):
+        raise InvalidRequest("Name each turn once, and with its token.", field="turns")
     call.request[CONTEXT_ID] = turns[0].context_id
     return turns
 
