@@ -223,8 +223,13 @@ async def test_live_text_passes_a_proxy_with_the_manuals_settings(
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("status", [403, 503])
 async def test_an_answer_outlasts_its_lease_behind_a_proxy_that_refuses_live_text(
-    in_each_way: Play, node: RunningNode, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+    in_each_way: Play,
+    node: RunningNode,
+    tmp_path: Path,
+    capfd: pytest.CaptureFixture[str],
+    status: int,
 ) -> None:
     async def check(scene: Scene) -> None:
         assert (await scene.writer.ask(scene.id, words=320).done()).error is None
@@ -233,7 +238,8 @@ async def test_an_answer_outlasts_its_lease_behind_a_proxy_that_refuses_live_tex
         await scene.other.stop(scene.id).done()
         assert (await asked.done()).ending == "stopped"
 
-    refusal = "  http-request deny if { path /v1/live }\n"
+    refusal = f"  http-request deny deny_status {status} if {{ path /v1/live }}\n"
     with running_proxy("haproxy", node.url, tmp_path, refusal) as url:
         await in_each_way(check, url)
-    assert capfd.readouterr().err.count("Other tabs get no live text") == len(WAYS)
+    warnings = capfd.readouterr().err
+    assert warnings.count("Other tabs get no live text") == (len(WAYS) if status == 403 else 0)

@@ -94,8 +94,10 @@ export class LiveChannel {
       const isDown = error instanceof Unavailable; // The user's answer goes on all the same.
       if (!isDown) {
         warnOnce(`Other tabs get no live text, because POST /v1/live fails: ${error.message}`);
-        await Promise.all(writers.map((writer) => writer.renew()));
       }
+      // A proxy may limit only this route. While the store is down, nobody waits for the renewals.
+      const renewals = Promise.all(writers.map((writer) => writer.renew()));
+      if (!isDown) await renewals;
       await this.exchange.runtime.sleep(isDown ? HEARTBEAT_MS : TIMEOUT_MS);
     }
     writers.forEach((writer) => this.sending.delete(writer));

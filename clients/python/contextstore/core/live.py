@@ -107,6 +107,8 @@ class LiveChannel:
             for writer, status in zip(batch, statuses, strict=True):
                 writer.note_status(status)
         except Unavailable:  # The user's answer goes on while the store is down.
+            for writer in batch:  # A proxy may limit only this route.
+                yield Spawn(writer.renew())
             yield Pause(HEARTBEAT_TICKS * TICK_S)
         except ContextStoreError as error:
             warn_once(f"Other tabs get no live text, because POST /v1/live fails: {error.message}")
