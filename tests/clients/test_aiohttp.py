@@ -89,3 +89,16 @@ async def test_a_probe_has_no_credentials_and_no_request_is_redirected() -> None
             with pytest.raises(ContextStoreError, match="302"):
                 await store.context("chat").delete()
     assert seen == [("GET", None), ("DELETE", "of a proxy")]
+
+
+async def test_an_error_does_not_show_the_password_of_the_proxy(monkeypatch: pytest.MonkeyPatch):
+    async def refuse(_: web.BaseRequest) -> web.Response:
+        return web.Response(status=407)
+
+    async with RawTestServer(refuse) as proxy:
+        for name in "https_proxy", "HTTPS_PROXY":
+            monkeypatch.setenv(name, f"http://bob:hunter2@127.0.0.1:{proxy.port}")
+        async with AsyncStore("https://store.invalid", retry_s=0) as store:
+            with pytest.raises(Unavailable, match="407") as raised:
+                await store.context("chat").info()
+    assert "hunter2" not in str(raised.value)

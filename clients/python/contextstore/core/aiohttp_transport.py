@@ -178,5 +178,7 @@ async def _chunks(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
 def _translated() -> Iterator[None]:
     try:
         yield
+    except aiohttp.ClientHttpProxyError as error:  # Its text has the proxy's password.
+        raise _NoResponse(f"the proxy answers {error.status} {error.message}") from None
     except (aiohttp.ClientError, OSError, asyncio.TimeoutError) as error:
         raise _NoResponse(str(error) or type(error).__name__) from error
