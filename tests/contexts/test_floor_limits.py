@@ -10,7 +10,7 @@ from context_node.state.apply.checks import WAITING_CALLS_MAX
 from context_node.state.apply.machine import Machine
 from context_node.state.shard.commands import NEWEST_RULES, AppendMessages, Defaults, Rules
 from context_node.state.window.fitting import STUCK_MAX, fit
-from context_windows.compaction import plan as compaction
+from context_windows.compaction import shrinking
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, Strategy
 from context_windows.compaction.revisions import REVISION
 from context_windows.preparation.new_messages import NewMessage
@@ -116,9 +116,9 @@ def test_s2_a_read_with_a_tiny_budget_scans_the_window_only_a_few_times(
     for at, role in enumerate(["system", "system", "system", "user"]):
         append(machine, at + 1, *[text(role, "x")] * 700)
     scans: list[int] = []
-    evict = compaction.evict
+    evict = shrinking.evict
     monkeypatch.setattr(
-        compaction,
+        shrinking,
         "evict",
         lambda window, *more: scans.append(len(window.items)) or evict(window, *more),
     )

@@ -24,8 +24,10 @@ Terms (the package `window` defines more, such as item, seq and turn):
 
 Modules:
 
-- `plan` is the entry point. `strategies`, `options` and `compactors` parse a policy's settings.
-- `shortening` truncates messages, `edits` applies a strategy's edits, and `eviction` removes units.
+- `compacting` is the entry point. `plan` has a window's limits, and `strategies`, `options` and
+  `compactors` parse a policy's settings.
+- `shrinking` runs three steps: `floor_cuts` and `shortening` truncate messages, `edits` applies a
+  strategy's edits, and `eviction` removes units.
 - `kept_units`, `kept_conversation` and `relied_on` decide what the strategy `auto` keeps, with the
   help of `user_requests`. `steps` and `pauses` decide what leaves first, and when.
 - `gap_notes` and `excerpts` write its notes. `list_builder` writes the list of other strategies.

@@ -15,9 +15,10 @@ from typing import NamedTuple
 
 import msgspec
 
+from context_windows.compaction.compacting import compact
 from context_windows.compaction.explanations import UNCHANGED, Why, diff_extents, first_change
 from context_windows.compaction.pauses import arrival, written_ms
-from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact
+from context_windows.compaction.plan import NOTHING, Outcome, Plan
 from context_windows.messages.rewrites import Rewrite, with_rewrite
 from context_windows.window.extents import (
     Extent,

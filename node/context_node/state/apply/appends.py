@@ -59,8 +59,9 @@ from context_node.state.shard.shard_state import CommandOutcome, Event, ShardSta
 from context_node.state.shard.sharing import continues_withheld_turn
 from context_node.state.window.stored_items import encode_info, info_decoder
 from context_node.state.window.tombstones import with_revision, without_entries
+from context_windows.compaction.compacting import compact
 from context_windows.compaction.pauses import arrival
-from context_windows.compaction.plan import Outcome, Plan, compact
+from context_windows.compaction.plan import Outcome, Plan
 from context_windows.compaction.shortening import with_earlier_edits
 from context_windows.formats.reading.usage import COUNT_MAX
 from context_windows.messages.parts import PROVIDER_SUMMARY, RESULT

@@ -36,8 +36,9 @@ from context_node.state.shard.shard_state import (
 )
 from context_node.state.window.stored_items import info_decoder
 from context_node.state.window.tombstones import with_returned, without_messages
+from context_windows.compaction.compacting import compact
 from context_windows.compaction.list_builder import without_lists
-from context_windows.compaction.plan import Plan, compact
+from context_windows.compaction.plan import Plan
 from context_windows.window.blocks import without_blocks
 from context_windows.window.extents import (
     Edited,

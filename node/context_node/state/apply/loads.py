@@ -48,7 +48,8 @@ from context_node.state.shard.policies import parse_policy
 from context_node.state.shard.preamble_changes import decode_preamble
 from context_node.state.shard.retention import held
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState
-from context_windows.compaction.plan import NOTHING, compact
+from context_windows.compaction.compacting import compact
+from context_windows.compaction.plan import NOTHING
 from context_windows.window.items import MessageItem
 from context_windows.window.preambles import NO_PREAMBLE
 from context_windows.window.returns import UNIT_REACH

@@ -17,7 +17,7 @@ from context_node.state.shard.commands import PinMessage, StoredMessage
 from context_node.state.shard.context import ContextMeta
 from context_node.state.shard.shard_state import CommandOutcome, ShardState
 from context_node.state.window.stored_items import info_decoder
-from context_windows.compaction.plan import compact, regroup_notes
+from context_windows.compaction.compacting import compact, regroup_notes
 from context_windows.messages.parts import CALL, CALL_AND_RESULT
 from context_windows.window.items import Item, as_message, edited, message_items
 from context_windows.window.returns import unit_items, with_unit_items

@@ -15,14 +15,8 @@ from context_node.state.api.searches import RecallResult, skipped
 from context_node.state.shard.commands import Candidates, Shared
 from context_node.state.shard.context import Context, ContextMeta
 from context_node.state.window.recalled_blocks import Place, Quote, block_item, quoted_seqs
-from context_windows.compaction.plan import (
-    Outcome,
-    Plan,
-    compact,
-    free_tokens,
-    room_for_block,
-    share,
-)
+from context_windows.compaction.compacting import compact
+from context_windows.compaction.plan import Outcome, Plan, free_tokens, room_for_block, share
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, TEXT
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.blocks import profile_block, with_block

@@ -7,7 +7,7 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.state.shard.commands import Recount
-from context_windows.compaction.plan import after_provider_summary
+from context_windows.compaction.compacting import after_provider_summary
 from context_windows.messages.parts import encode_json
 from context_windows.window.items import Item, MessageItem, edited
 from context_windows.window.list_entries import ListEntry, count_pair

@@ -44,8 +44,9 @@ from context_node.state.window.tombstones import (
     position_after,
     without_entries,
 )
+from context_windows.compaction.compacting import compact, renew_list
 from context_windows.compaction.list_builder import without_lists
-from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact, renew_list
+from context_windows.compaction.plan import NOTHING, Outcome, Plan
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.blocks import without_blocks
 from context_windows.window.extents import held_ranges, to_extents

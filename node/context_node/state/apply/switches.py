@@ -30,7 +30,8 @@ from context_node.state.shard.shard_state import (
 )
 from context_node.state.window.recalled_blocks import with_shared_blocks
 from context_node.state.window.stored_items import recent_info
-from context_windows.compaction.plan import Outcome, compact
+from context_windows.compaction.compacting import compact
+from context_windows.compaction.plan import Outcome
 from context_windows.window.extents import (
     BodyWithInfo,
     Edited,

@@ -48,8 +48,9 @@ from context_node.state.shard.sharing import RecallScope, Withdrawal
 from context_node.state.window.limits import Limits, limits_of
 from context_node.state.window.recalled_blocks import source_ids, without_stale_blocks
 from context_node.state.window.stored_items import shared_blocks
+from context_windows.compaction.compacting import compact
 from context_windows.compaction.explanations import UNCHANGED, Why, diff_extents, first_change
-from context_windows.compaction.plan import NOTHING, Outcome, Plan, compact, resolve_ratios
+from context_windows.compaction.plan import NOTHING, Outcome, Plan, resolve_ratios
 from context_windows.compaction.revisions import OLDEST_REVISION
 from context_windows.messages.rewrites import Rewrite, with_rewrite
 from context_windows.window.blocks import has_blocks

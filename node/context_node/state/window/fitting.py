@@ -7,13 +7,9 @@ stays valid.
 
 from collections.abc import Container, Sequence
 
+from context_windows.compaction.compacting import compact
 from context_windows.compaction.pauses import arrival, written_ms
-from context_windows.compaction.plan import (
-    NOTHING,
-    Plan,
-    compact,
-    is_due,
-)
+from context_windows.compaction.plan import NOTHING, Plan, is_due
 from context_windows.messages.rewrites import Rewrite
 from context_windows.window.extents import add_extents, to_extents
 from context_windows.window.items import Item

@@ -1,0 +1,284 @@
+"""Compacts a window when that is due. `compact` is the package's entry point.
+
+Blocks of recalled messages, notes and lists are taken out while the messages shrink, and are put
+back or written anew afterwards.
+
+Invariants: the floor is never evicted (W2, W3), and a window fits its budget whenever that is
+possible (W1). If no compaction is due, the check costs a few comparisons for a window of any size.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import cache
+from math import ceil
+
+from context_windows.compaction.gap_notes import (
+    NoteRoom,
+    with_gap_notes,
+)
+from context_windows.compaction.list_builder import (
+    NOTES_SHARE,
+    NOTES_TOKENS_MAX,
+    VALUES_SHARE,
+    VALUES_TOKENS_MAX,
+    ListRoom,
+    with_list,
+    without_lists,
+)
+from context_windows.compaction.pauses import Arrival
+from context_windows.compaction.plan import (
+    NOTHING,
+    Outcome,
+    Plan,
+    is_due,
+    room_for_block,
+    share,
+)
+from context_windows.compaction.shrinking import (
+    NEW_NOTES_TOKENS_MAX,
+    compact_messages,
+    new_notes_tokens,
+)
+from context_windows.window.blocks import (
+    has_blocks,
+    profile_block,
+    unread_block,
+    with_block,
+    without_blocks,
+)
+from context_windows.window.items import Item, window_bytes
+from context_windows.window.list_entries import is_gap_note
+from context_windows.window.synthetic_items import ListItem, RecalledItem, list_entries
+from context_windows.window.units import (
+    discounted,
+    find_claude_summary,
+)
+from context_windows.window.window import Window
+
+PAUSE_TRIGGER, PAUSE_TARGET = 0.84, 0.7
+"""Thresholds for compacting early after a pause in which the provider's prompt cache has expired.
+
+Both are fractions of the size to which a normal compaction shrinks the window. A window above
+`PAUSE_TRIGGER` of that size is shrunk to `PAUSE_TARGET` of it.
+"""
+
+EARLY_TRIGGER, LONG_QUESTION_SHARE = 0.8, 1 / 64
+"""Thresholds for compacting a nearly full chat early when an unusually long question arrives.
+
+The chat is nearly full above `EARLY_TRIGGER` of the size at which compaction normally starts. A
+question is long above `LONG_QUESTION_SHARE` of the tokens available for messages.
+"""
+
+GROWTH_SHARE, NOTES_SHARE_MIN = 0.6, 0.1
+"""Gap notes leave the window `GROWTH_SHARE` of the space that a compaction normally frees, so that
+the next one does not follow at once. They may always take half of what is free, or
+`NOTES_SHARE_MIN` of the room."""
+
+KEPT_BLOCK_SHARE, KEPT_PROFILE_SHARE = 0.95, 0.5
+"""Limits for the search results that survive a compaction, as fractions of the tokens that would be
+free if all evictable messages were removed.
+
+`KEPT_BLOCK_SHARE` applies to the results for the newest question. `KEPT_PROFILE_SHARE` applies to
+the user's profile, out of the tokens that then remain.
+"""
+
+
+def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outcome:
+    """Shrink the window in place if it has outgrown the plan's limits. The call is cheap otherwise.
+
+    After an append, pass the new message as `arrival`. A long pause before it, or an unusually long
+    question, may cause an early compaction.
+    """
+    window.settle()
+    if window.is_discount_due:
+        window.is_discount_due = False
+        if (items := after_provider_summary(window.items)) is not None:
+            window.replace_items(items)
+            outcome = compact(window, plan, arrival)
+            return outcome if outcome.changed else Outcome(changed=True, forced=False)
+    if arrival is not None and _is_due_after_pause(window, plan, arrival):
+        plan, reason = replace(plan, target_ratio=PAUSE_TARGET * plan.target_ratio), "pause"
+    elif is_due(window, plan):
+        reason = _reason(window, plan)
+    elif arrival is not None and _expects_temporary_text(window, plan, arrival.item):
+        reason = "trigger"
+    else:
+        return NOTHING
+    if has_blocks(window.items):
+        return replace(_compact_around_block(window, plan), reason=reason)
+    if plan.marks_gaps:
+        return _compact_around_notes(window, plan, reason)
+    return _compact_around_list(window, plan, reason)
+
+
+def after_provider_summary(items: Sequence[Item]) -> list[Item] | None:
+    """Return the items with no cost for what the provider ignores because of its own summary, or
+    None if no count changes."""
+    return discounted(items, find_claude_summary(items))
+
+
+def _compact_around_notes(window: Window, plan: Plan, reason: str) -> Outcome:
+    """Compact the window's messages, and then put a note into each gap."""
+    before, tokens = window.items, window.tokens
+    window.replace_items(without_lists(before))
+    room, listed = plan.room(window), tokens - window.tokens
+    reserved = min(listed, share(room, NOTES_SHARE)) + new_notes_tokens(room)
+    items_max = max(1, plan.items_max - (len(before) - window.count))
+    inner = replace(
+        plan,
+        budget=plan.budget - reserved,
+        items_max=items_max,
+        notes=list_entries(before),
+        notes_tokens=reserved,
+    )
+    outcome = compact_messages(window, inner, reason)
+    free = _free_for_list(window, plan, listed)
+    growth = share(room, GROWTH_SHARE * (1 - plan.target_ratio / plan.trigger_ratio))
+    wanted = max(free - growth, free // 2, min(free, share(room, NOTES_SHARE_MIN)))
+    _add_notes(window, plan, before, free, min(wanted, share(room, NOTES_SHARE)))
+    return replace(outcome, changed=window.items != before)
+
+
+def regroup_notes(window: Window, plan: Plan) -> None:
+    """Write the gap notes anew, because a message has returned into a gap. The window may then need
+    a compaction."""
+    before, tokens = window.items, window.tokens
+    if plan.marks_gaps and is_gap_note(list_entries(before)):
+        window.replace_items(without_lists(before))
+        wanted = tokens - window.tokens + NEW_NOTES_TOKENS_MAX
+        _add_notes(window, plan, before, wanted, wanted)
+
+
+def _add_notes(window: Window, plan: Plan, before: Sequence[Item], free: int, wanted: int) -> None:
+    """Add the gap notes to a window that has none. For the limits, see `NoteRoom`."""
+    room = plan.room(window)
+    values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX) if plan.strategy.identifiers else 0
+    limits = NoteRoom(room, free, wanted, values, plan.items_max - window.count)
+    items = with_gap_notes(before, window.items, limits, plan.count_text and cache(plan.count_text))
+    if window_bytes(items) <= plan.bytes_max:
+        known = {item.entries: item for item in before if type(item) is ListItem}
+        window.replace_items(
+            [known.get(at.entries, at) if type(at) is ListItem else at for at in items]
+        )
+
+
+def _compact_around_list(window: Window, plan: Plan, reason: str) -> Outcome:
+    """Compact the window's messages, and then rebuild the generated message that lists details from
+    evicted messages, if the strategy uses one."""
+    before = window.items
+    listed = sum([item.tokens for item in before if type(item) is ListItem])
+    if not listed and not plan.strategy.has_list:
+        return compact_messages(window, plan, reason)
+    # The list lowers the target. It never causes a message to be rejected or a question to be cut.
+    if listed:
+        window.replace_items(without_lists(before))
+    room = plan.room(window) + 1
+    ratio = plan.target_ratio * (room - min(listed, share(room, NOTES_SHARE))) / room
+    outcome = compact_messages(
+        window, replace(plan, target_ratio=ratio, list_tokens=listed), reason
+    )
+    if plan.strategy.has_list:
+        renew_list(window, plan, before)
+    changed = window.items != before
+    return replace(outcome, changed=changed, forced=changed and plan.strategy.manual)
+
+
+def _is_due_after_pause(window: Window, plan: Plan, arrival: Arrival) -> bool:
+    """Whether the provider's prompt cache has expired, and the window is large enough to be worth
+    compacting now."""
+    lifetime_ms = plan.strategy.cache_lifetime_ms
+    if not lifetime_ms or arrival.pause_ms <= lifetime_ms:
+        return False
+    return window.tokens - window.prefix_tokens > PAUSE_TRIGGER * plan.target(window)
+
+
+def _expects_temporary_text(window: Window, plan: Plan, newest: Item) -> bool:
+    """Whether to compact early because the newest user message probably contains text that the app
+    will remove later, such as retrieved documents. That is assumed if the message is unusually
+    long, and the window is nearly full and has been compacted before."""
+    # Apps add retrieved text to the last question, and remove that text in later calls. If the
+    # question's size decided whether the window is compacted, the window's beginning would move
+    # back and forth.
+    room = plan.room(window)
+    if not (plan.strategy.is_auto and newest.tokens > LONG_QUESTION_SHARE * room):
+        return False
+    earlier_tokens = window.tokens - window.prefix_tokens - newest.tokens
+    if not newest.is_question() or earlier_tokens <= EARLY_TRIGGER * plan.trigger_ratio * room:
+        return False
+    earlier = [item.tokens for item in window.items if item.is_question() and item is not newest]
+    has_list = any(type(item) is ListItem for item in window.items)
+    return has_list and 2 * max(earlier, default=0) < newest.tokens
+
+
+def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
+    """Rebuild the generated message that lists identifiers and text saved from removed messages.
+    Call this after messages were removed or edited, with the window's earlier items as `before`."""
+    # Identifiers may take half of the tokens that the messages leave free, and a list with notes
+    # two thirds. The list may always keep its previous size if that fits.
+    listed = sum([item.tokens for item in before if type(item) is ListItem])
+    if listed:
+        window.replace_items(without_lists(window.items))
+    if window.count >= plan.items_max:
+        return
+    room, free = plan.room(window), _free_for_list(window, plan, listed)
+    kept, strategy = max(0, min(listed, free)), plan.strategy
+    values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX, max(free // 2, kept))
+    notes = min(share(room, NOTES_SHARE), NOTES_TOKENS_MAX, max(2 * free // 3, kept))
+    sizes = ListRoom(values if strategy.identifiers else 0, notes if strategy.notes else 0)
+    items = with_list(before, window.items, sizes, plan.analyse(window), plan.count_text)
+    if len(items) > window.count and window_bytes(items) <= plan.bytes_max:
+        window.replace_items(items)
+
+
+def _free_for_list(window: Window, plan: Plan, listed: int) -> int:
+    """Return the tokens that lists can add to the window before a compaction is due. The window
+    must have no list, and `listed` are the tokens of those that it had."""
+    room, body = plan.room(window), window.tokens - window.prefix_tokens
+    is_triggered = plan.strategy.manual or body > share(room, plan.trigger_ratio)
+    free = room - (body if is_triggered else ceil(body / plan.trigger_ratio))
+    # The window is not sent to a model until the tool results arrive.
+    return listed if free < 0 and window.waiting else free
+
+
+def _compact_around_block(window: Window, plan: Plan) -> Outcome:
+    """Compact a window into which search results were inserted.
+
+    Old search results are removed first. If that is not enough, the messages are compacted too. The
+    user's profile and the results for an unanswered question are kept if they fit.
+    """
+    before = window.items
+    block, profile = unread_block(before), profile_block(before)
+    window.replace_items(
+        [item for item in before if type(item) is not RecalledItem or item in (block, profile)]
+    )
+    if not is_due(window, plan):
+        return Outcome(changed=window.items != before, forced=False)
+    window.replace_items(without_blocks(before))
+    trigger, kept = 1 if plan.strategy.manual else plan.trigger_ratio, []
+    for each, ratio in ((block, KEPT_BLOCK_SHARE), (profile, KEPT_PROFILE_SHARE)):
+        if each is not None and each.tokens <= share(room_for_block(window, plan), ratio):
+            kept.append(each)
+            plan = replace(
+                plan,
+                budget=plan.budget - ceil(each.tokens / trigger),
+                items_max=plan.items_max - 1,
+                bytes_max=plan.bytes_max - len(each.body),
+            )
+    outcome = compact(window, plan)
+    for each in kept:
+        window.replace_items(with_block(window.items, each))
+    return replace(outcome, changed=window.items != before)
+
+
+def _reason(window: Window, plan: Plan) -> str:
+    """Return the name of the limit that the window exceeds, for `Outcome.reason`: `items`, `bytes`,
+    `budget` or `trigger` (both for tokens), or `limit` (the strategy's maximum number of
+    messages)."""
+    if window.count > plan.items_max:
+        return "items"
+    if window.size_bytes > plan.bytes_max:
+        return "bytes"
+    if plan.strategy.manual:
+        return "budget"
+    body = window.tokens - window.prefix_tokens
+    return "trigger" if body > share(plan.room(window), plan.trigger_ratio) else "limit"
