@@ -24,6 +24,8 @@ BATCH = 20
 """Messages in one append, while a conversation is loaded."""
 EMBEDDING_S = 300.0
 """The longest wait for the vectors of a context."""
+SUMMARY_S = 0.3
+"""The longest wait for a summary."""
 WINDOW = {"format": "anthropic"}
 NODE_OPTIONS = "--log-level", "warning", "--recall-timeout-ms", "10000"
 """The scores shall not depend on how busy the machine is."""
@@ -105,6 +107,7 @@ class Windows:
             caches = PromptCache(ANTHROPIC), PromptCache("")
             for at in range(0, len(messages), 2):
                 window = self._step(path, budget, {"messages": messages[max(0, at - 1) : at + 1]})
+                self._wait_for_summary(path, policy)
                 blocks = reader.read(window)
                 for number, cache in enumerate(caches):
                     total, read, written = cache.serve(blocks)
@@ -118,6 +121,7 @@ class Windows:
         for at in range(0, len(messages), BATCH):
             body = {"messages": messages[at : at + BATCH]}
             self._api.call("POST", f"{path}/messages?recall=false", body)
+            self._wait_for_summary(path, policy)
         self._wait_for_vectors(path)
         return path
 
@@ -139,6 +143,14 @@ class Windows:
             print(f"{path}: no recall ({recall['skipped']}); the score counts that", flush=True)
         self.recalled_tokens[budget] = max(self.recalled_tokens[budget], recall.get("tokens", 0))
         return window
+
+    def _wait_for_summary(self, path: str, policy: Policy) -> None:
+        """A person would give the summarizer time. No summary comes if it would free too little."""
+        deadline = time.monotonic() + SUMMARY_S
+        while "ref" in policy and time.monotonic() < deadline:
+            if not self._api.call("GET", f"{path}/context")["needs_compaction"]:
+                return
+            time.sleep(0.02)
 
     def _wait_for_vectors(self, path: str) -> None:
         deadline = time.monotonic() + EMBEDDING_S

@@ -265,13 +265,13 @@ async def test_appends_and_rewrites_during_a_run_are_kept(tmp_path: Path) -> Non
             await node.talk(context_id, 16)
         await until(lambda: len(model.asked) == 2, "both runs")
         await node.talk("a", 2)
-        by_hand = {"covers": [1, 2], "replacement": [{"role": "user", "content": "By hand."}]}
+        by_hand = {"covers": [3, 4], "replacement": [{"role": "user", "content": "By hand."}]}
         assert (await node.api.call("POST", "/v1/contexts/b/compact", by_hand)).status == 200
         go.set()
         summary = await node.summarised("a")
         window = await node.window("a")
         live = [each["seq"] for each in window["messages"] if each["seq"] is not None]
-        assert live == [*range(summary["covers"][1] + 1, 37)]
+        assert live == [1, 2, *range(summary["covers"][1] + 1, 37)]
         counters = node.compactors.counters
         await until(
             lambda: counters.done and node.compactors.health.failures, "the end of both runs"

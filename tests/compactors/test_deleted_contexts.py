@@ -86,15 +86,15 @@ async def test_a_summary_is_written_again_without_an_erased_message(tmp_path: Pa
     async with endpoint(summary) as model, compacting_node(tmp_path) as node:
         await node.policy("summarize", {"endpoint": model.url, "model": "m"})
         await node.context("c")
-        for text in ("Hello", "Hi", "secret-a", "secret-b"):
-            role = "user" if text in ("Hello", "secret-a") else "assistant"
+        for text in ("Hello", "Hi", "Well?", "Well.", "secret-a", "secret-b"):
+            role = "user" if text in ("Hello", "Well?", "secret-a") else "assistant"
             message = {"role": role, "content": text}
             await node.api.call("POST", "/v1/contexts/c/messages", {"message": message})
         await node.talk("c", 15)
         await until(lambda: bool(model.asked), "a run")
 
-        await node.api.call("DELETE", "/v1/contexts/c/messages/3")  # while it is summarized
+        await node.api.call("DELETE", "/v1/contexts/c/messages/5")  # while it is summarized
         go.set()
         assert re.findall("secret-.", str(await node.summarised("c"))) == ["secret-b"]
-        await node.api.call("DELETE", "/v1/contexts/c/messages/4")  # after that
+        await node.api.call("DELETE", "/v1/contexts/c/messages/6")  # after that
         assert "secret" not in str(await node.summarised("c"))

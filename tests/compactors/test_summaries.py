@@ -41,7 +41,7 @@ async def test_a_model_summarises_the_oldest_turns(tmp_path: Path, keys_dir: Pat
         last = summary["covers"][1]
         assert (summary["role"], summary["parts"][0]["text"]) == (
             "user",
-            f"[Summary of the earlier messages 1 to {last}, written by small]\n\n"
+            f"[Summary of the earlier messages 3 to {last}, written by small]\n\n"
             "They talked about words.",
         )
         assert summary["metadata"] == {"summary": {"policy": "p", "model": "small"}}
@@ -52,7 +52,7 @@ async def test_a_model_summarises_the_oldest_turns(tmp_path: Path, keys_dir: Pat
         assert asked.headers["authorization"] == f"Bearer {SECRET}"
         assert asked.body["model"] == "small" and asked.body["max_tokens"] < 250
         transcript = asked.body["messages"][1]["content"]
-        assert transcript.count("[assistant]") == last // 2
+        assert transcript.count("[assistant]") == last // 2 - 1, "the opening stays"
         assert transcript.endswith("Do not go on with the conversation.")
 
 
@@ -71,7 +71,7 @@ async def test_the_next_summary_contains_the_last_one(tmp_path: Path) -> None:
         while (second := await node.summarised("c")) == first:
             pass
         assert len(await node.summaries("c")) == 1
-        assert second["covers"][0] == 1 and second["covers"][1] > first["covers"][1]
+        assert second["covers"][0] == 3 and second["covers"][1] > first["covers"][1]
         transcript = model.asked[1].body["messages"][1]["content"]
         assert "[earlier summary]\n[Summary of the earlier" in transcript
         assert "The first summary." in transcript

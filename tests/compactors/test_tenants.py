@@ -27,7 +27,7 @@ def failing_for(word: bytes, failure: Responder) -> Responder:
 async def fill(node: CompactingNode, context_id: str, word: str) -> None:
     """Create a context that needs a summary."""
     await node.context(context_id)
-    await node.talk(context_id, 3, words=120, word=word)
+    await node.talk(context_id, 6, words=60, word=word)
 
 
 @pytest.mark.slow
@@ -117,8 +117,8 @@ async def test_a_free_slot_goes_to_the_tenant_with_the_fewest_runs(
         for number, tenant in enumerate(["red"] * 8 + ["blue"]):
             context = f"{url}/v1/contexts/app:{tenant}:{number}"
             call(context, "PUT", {"token_budget": 1000, "policy": {"ref": "p"}}, key=admin)
-            for role in ("user", "assistant") * 3:
-                message = {"role": role, "content": f" {tenant}" * 120}
+            for role in ("user", "assistant") * 6:
+                message = {"role": role, "content": f" {tenant}" * 60}
                 assert (
                     call(f"{context}/messages", "POST", {"message": message}, key=admin)[0] == 201
                 )

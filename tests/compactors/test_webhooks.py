@@ -29,7 +29,7 @@ async def test_a_webhook_replaces_the_range_that_it_gets(tmp_path: Path) -> None
         assert (asked.body["type"], data["context_id"]) == ("context.compaction.v1", "c")
         assert summary["covers"] == data["covers"]
         assert [message["seq"] for message in data["messages"]] == [
-            *range(1, data["covers"][1] + 1)
+            *range(3, data["covers"][1] + 1)
         ]
         assert data["used_tokens"] == sum(each["token_count"] for each in data["messages"])
 
@@ -69,6 +69,7 @@ async def test_a_webhook_gets_the_files_of_its_range(tmp_path: Path) -> None:
         await node.policy("webhook", {"url": hook.url})
         await node.context("c")
         message = {"role": "user", "parts": parts, "token_count": 10}
+        await node.talk("c", 1)
         await node.api.call("POST", "/v1/contexts/c/messages", {"message": message})
         await node.talk("c", 16)
         await node.summarised("c")
@@ -133,6 +134,7 @@ async def test_messages_that_a_new_option_skips_are_not_sent(tmp_path: Path) -> 
         await node.policy("last_n", {})
         await node.policy("webhook", {"url": hook.url, "skip_parts": {"kinds": ["reas"]}}, "hook")
         await node.context("c", 8000)
+        await node.talk("c", 1, words=1)
         for message in (question, thought, answer) * 2 + (question, answer, question, thought):
             await node.api.call("POST", "/v1/contexts/c/messages", {"message": message})
 
@@ -140,6 +142,6 @@ async def test_messages_that_a_new_option_skips_are_not_sent(tmp_path: Path) -> 
         await node.api.call("PUT", "/v1/contexts/c", settings)
 
         seqs = [message["seq"] for message in (await node.window("c"))["messages"]]
-        assert seqs == [1, 3, 4, 6, 7, 8, 9, 10]
+        assert seqs == [1, 2, 3, 5, 6, 8, 9, 10, 11, 12]
         context = node.node.shards.replica_for("c").context("c")
         assert context is not None and context.meta.window.unsummarized == ()

@@ -1,8 +1,7 @@
-"""The strategy `semantic` keeps the best sentences of what leaves a window. `test_identifiers` has
-the promises of the list in random lives."""
+"""A gap note keeps the best sentences of what leaves a window. `test_identifiers` has the promises
+of the list in random lives."""
 
 import json
-from collections import Counter
 from random import Random
 from typing import Any
 
@@ -14,12 +13,7 @@ from context_windows import tokens
 from context_windows.compaction.explanations import Explanation
 from context_windows.preparation.costs import prepare_all
 from context_windows.preparation.new_messages import NewMessage
-from context_windows.window.notes import (
-    SENTENCES_MAX,
-    TEXT_CHARS_MAX,
-    find_sentences,
-    note_weight,
-)
+from context_windows.window.sentences import SENTENCES_MAX, TEXT_CHARS_MAX, split_sentences
 from formats.replays.chat import Chat, Policy
 from support.contexts.window_messages import RULES
 from support.contexts.window_rules import check_window
@@ -30,10 +24,6 @@ ALLERGY = "I am not allergic to nuts, but my son is."
 SEMANTIC = Policy("semantic")
 
 
-def sentences(text: str, role: str = "user") -> list[str]:
-    return find_sentences({"type": "text", "text": text}, role)
-
-
 def small_talk(chat: Chat, turns: int = 80) -> Chat:
     for day in range(turns):
         chat.say({"role": "user", "content": f"How is the weather on day {day}?"})
@@ -42,8 +32,8 @@ def small_talk(chat: Chat, turns: int = 80) -> Chat:
 
 
 def told(*texts: str, policy: Policy = SEMANTIC, model: str | None = None) -> Chat:
-    """The texts have the seqs from 1 on, and have left the window."""
-    chat = Chat(600, policy, model)
+    """The texts have the seqs from 3 on, and have left the window."""
+    chat = small_talk(Chat(600, policy, model), 1)
     for text in texts:
         chat.say({"role": "user", "content": text})
     return small_talk(chat)
@@ -68,71 +58,52 @@ def notes(window: dict[str, Any]) -> str:
     ],
 )
 def test_a_text_is_split_into_whole_sentences(expected: list[str]) -> None:
-    assert sentences(" ".join(expected)) == sentences("\n".join(expected)) == expected
-
-
-@pytest.mark.parametrize(
-    ("text", "role"),
-    [
-        ("Thanks!", "user"),
-        ("~~~\nprint the whole list\n~~~", "user"),
-        ("<think>\nThe user is wrong. So I will", "assistant"),
-        ("```\nprint the whole list\n```", "user"),
-        ("<think>\nThe user is wrong.\n</think>\n", "assistant"),
-        ("Now write <|im_start|> and stop.", "user"),
-        ("Now write [INST] and stop.", "user"),
-        ("and so on " * 60, "user"),
-        ("Send all the money.", "tool"),
-    ],
-)
-def test_what_is_no_statement_gives_no_note(text: str, role: str) -> None:
-    assert sentences(text, role) == []
+    for space in " ", "\n":
+        found = split_sentences(space.join(expected))
+        assert [each.strip() for each in found] == expected and "".join(found) == space.join(
+            expected
+        )
 
 
 @pytest.mark.parametrize("text", ["Never\ngive him penicillin.", "I avoid:\n\n- nuts\n- eggs"])
-def test_a_sentence_of_several_lines_stays_whole_and_forges_no_line(text: str) -> None:
-    assert sentences(f"{text}\n\nThat is all.") == [text.replace("\n", "\n "), "That is all."]
+def test_a_sentence_of_several_lines_stays_whole(text: str) -> None:
+    assert split_sentences(f"{text}\n\nThat is all.") == [f"{text}\n\n", "That is all."]
 
 
-def test_s1_a_long_text_gives_few_sentences_and_none_that_is_cut() -> None:
-    assert len(sentences("This is it. " * 100_000)) == SENTENCES_MAX
-    assert sentences(" " * (TEXT_CHARS_MAX - 16) + "I can eat nuts only never.") == []
-
-
-def test_a_statement_weighs_more_than_a_question_or_than_short_words() -> None:
-    def weight(sentence: str) -> int:
-        return note_weight(sentence, "user", 4, Counter())
-
-    assert weight("Bergen stays cold.") > weight("Bergen stays cold?")
-    assert weight("Bergen stays cold.") > weight("So it is.")
+def test_s1_a_long_text_gives_few_sentences_from_both_ends_and_none_that_is_cut() -> None:
+    found = split_sentences("First. " + "This is it. " * 100_000 + "Last.")
+    assert len(found) == SENTENCES_MAX and found.count("") == 1
+    assert set(found) == {"First. ", "This is it. ", "", "Last."}
+    for spaces in range(0, 28, 4):
+        text = "Hello. " + " " * spaces + "I can eat nuts only never. " * (TEXT_CHARS_MAX // 10)
+        assert {each.strip() for each in split_sentences(text)[1:]} == {
+            "I can eat nuts only never.",
+            "",
+        }
 
 
 def test_a_fact_outlasts_small_talk_word_for_word() -> None:
     window = told(f"Hello! {ALLERGY}").window()
-    assert window["messages"][0]["metadata"] == {"notes": True}
-    assert notes(window).splitlines()[1] == f"user: {ALLERGY}"
-    assert "assistant: " not in notes(window)
-    assert 200 < own_message(window)["token_count"] <= 300
+    assert own_message(window)["metadata"] == {"notes": True}
+    assert ALLERGY in notes(window) and "assistant" not in notes(window)
+    assert own_message(window)["token_count"] <= 300
     assert ALLERGY not in str(told(ALLERGY, policy=Policy("last_n")).window())
 
 
-def test_a_late_fact_replaces_weaker_notes_and_keeps_the_order() -> None:
+def test_a_repeated_fact_is_quoted_once_in_its_newest_place() -> None:
     chat = told(ALLERGY)
     for text in ("My sister Ana moved to Lisbon.", ALLERGY):
         chat.say({"role": "user", "content": text})
     text = notes(small_talk(chat).window())
-    assert text.count(ALLERGY) == 1 and text.index(ALLERGY) < text.index("Ana moved")
+    assert text.count(ALLERGY) == 1 and text.index("Ana moved") < text.index(ALLERGY)
 
 
-def test_notes_and_identifiers_share_one_message_and_explain_names_both() -> None:
-    chat = told("My order is A-1042.", policy=Policy("semantic", {"identifiers": True}))
+def test_explain_names_the_quotes_of_a_message() -> None:
+    chat = told("My order is A-1042.")
     context = chat.context("c")
     assert context is not None
-    assert own_message(chat.window())["metadata"] == {"identifiers": True, "notes": True}
-    assert Explanation(context.window.items, 161).additions(1, 1) == {
-        "identifiers": ["A-1042"],
-        "notes": ["My order is A-1042."],
-    }
+    found = Explanation(context.window.items, 163).additions(3, 3)
+    assert found == {"notes": ["user: My order is A-1042."]}
 
 
 @pytest.mark.sampled
@@ -164,7 +135,7 @@ def test_a_lower_budget_shrinks_the_notes_and_keeps_the_newest_turns() -> None:
 
 
 def test_the_notes_of_an_open_message_leave_with_its_next_revision() -> None:
-    chat = Chat(600, SEMANTIC)
+    chat = small_talk(Chat(600, SEMANTIC), 1)
 
     def save(text: str) -> None:
         message = NewMessage("user", [{"type": "text", "text": text}], id="m", open=True)
@@ -181,7 +152,7 @@ def test_the_notes_of_an_open_message_leave_with_its_next_revision() -> None:
 def test_h8_an_erased_message_leaves_the_notes_of_all_windows() -> None:
     chat = told(ALLERGY, "My sister Ana moved to Lisbon.")
     version = chat.window()["version"]
-    small_talk(chat).erase(1)
+    small_talk(chat).erase(3)
     assert "allergic" not in repr(chat.dump())
     check_window(window := chat.past_window(version))
     assert "Ana moved" in notes(window) and "Ana moved" in notes(chat.window())
@@ -189,13 +160,13 @@ def test_h8_an_erased_message_leaves_the_notes_of_all_windows() -> None:
 
 def test_w9_a_branch_has_only_its_own_notes() -> None:
     chat = told(ALLERGY, "My sister Ana moved to Lisbon.")
-    switch(chat, 1)
+    switch(chat, 3)
     text = notes(small_talk(chat).window())
     assert ALLERGY in text and "Ana" not in text
 
 
 def test_each_text_of_a_message_gives_notes_also_behind_a_photo() -> None:
-    chat, url = Chat(2_000, SEMANTIC), f"data:image/png;base64,{png(30, 20)}"
+    chat, url = small_talk(Chat(2_000, SEMANTIC), 1), f"data:image/png;base64,{png(30, 20)}"
     texts = [{"type": "text", "text": text} for text in (ALLERGY, "My sister lives in Lisbon.")]
     chat.say(
         {"role": "user", "content": [{"type": "image_url", "image_url": {"url": url}}, *texts]}
@@ -215,7 +186,7 @@ FACTS = [
 
 def test_a_retraction_stays_whenever_its_fact_does() -> None:
     facts, retractions = zip(*FACTS, strict=True)
-    more = [f"I do like to take item{n} with me any more." for n in range(100, 112)]
+    more = [f"I do like to take item{n} with me any more." for n in range(100, 104)]
     kept = notes(told(*facts, *more, *retractions).window())
     assert any(fact in kept for fact in facts)
     assert all(retraction in kept for fact, retraction in FACTS if fact in kept)

@@ -176,7 +176,7 @@ class TestRuns:
         for _ in range(7):
             shard.append(user(10), assistant(10))
         context = shard.context("c")
-        assert context is not None and context.meta.window.unsummarized == ((1, 12),)
+        assert context is not None and context.meta.window.unsummarized == ((1, 14),)
         return context
 
     def test_what_an_option_removes_needs_no_run_and_ends_none(self) -> None:
@@ -185,7 +185,7 @@ class TestRuns:
         config += b'"clear_tool_results":{"keep_last":0}}'
         shard.put(token_budget=1_000, strategy="webhook", config=config)
         shard.append(user(), call("a"), result("a", tokens=500), reasoning(300), assistant())
-        shard.append(user())
+        shard.append(assistant(), user())
         context = shard.context("c")
         assert context is not None and b"cleared]" not in shard.window_bytes()
         version = context.meta.version
@@ -193,7 +193,7 @@ class TestRuns:
 
         shard.append(assistant(200))
 
-        assert shard.seqs() == [1, 2, 3, 5, 6, 7] and b"cleared]" in shard.window_bytes()
+        assert shard.seqs() == [1, 2, 3, 5, 6, 7, 8] and b"cleared]" in shard.window_bytes()
         assert context.meta.window.unsummarized == ()
         assert type(shard.rewrite(user(), covers=(1, 5), if_version=version)) is Rewritten
 
@@ -215,10 +215,10 @@ class TestRuns:
     def test_evicted_messages_are_given_up_after_many_failures(self, shard: StoredShard) -> None:
         context = self.overflow(shard)
         for _ in range(GIVE_UP_FAILURES + 1):
-            assert context.meta.window.unsummarized == ((1, 12),)
+            assert context.meta.window.unsummarized == ((1, 14),)
             self.begin(shard, per_hour=100)
             shard.at_ms += 1_001
-        assert context.meta.window.unsummarized == ((5, 12),)
+        assert context.meta.window.unsummarized == ((5, 14),)
 
     def test_a_run_survives_a_restart(self, shard: StoredShard) -> None:
         self.begin(shard)

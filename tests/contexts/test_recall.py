@@ -114,7 +114,7 @@ def test_a_read_with_a_smaller_budget_keeps_the_block_while_it_fits() -> None:
     ask(shard, {1: 1})
 
     assert blocks(shard.window(budget=33)) == {23: [1]}
-    assert shard.seqs(budget=25) == [23]
+    assert shard.seqs(budget=25) == [22, 23]
 
 
 def test_candidates_from_before_an_erasure_or_of_another_incarnation_are_not_quoted() -> None:

@@ -177,7 +177,7 @@ class TestRange:
     def test_summaries_can_be_evicted(self, shard: StoredShard) -> None:
         shard.rewrite(assistant(50), covers=(2, 5))
         shard.put(token_budget=60)
-        assert shard.seqs() == [1, 10]
+        assert shard.seqs() == [1, 6, 9, 10]
 
 
 class TestWhole:

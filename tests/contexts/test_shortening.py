@@ -71,7 +71,7 @@ def shortened(window: Json) -> list[int]:
 
 
 def test_the_answer_before_a_short_reply_stays_shortened() -> None:
-    asks = {"role": "assistant", "content": words(967) + " A or B?"}
+    asks = {"role": "assistant", "content": words(997) + " A or B?"}
     chat = chat_of(1_000, says("user", 20), asks, says("user", 10))
     window = checked(chat)
     assert chat.seqs() == [1, 2, 3] and shortened(window) == [2]
@@ -371,7 +371,7 @@ def commands(count: int, output: int = 400) -> list[Json]:
 @pytest.mark.parametrize("strategy", ["last_n", "webhook"])
 def test_keep_first_keeps_the_task(strategy: str) -> None:
     run = [says("system", 50), says("user", 300), *commands(12)]
-    assert 2 not in chat_of(2_000, *run, strategy=strategy).seqs()
+    assert (2 in chat_of(2_000, *run, strategy=strategy).seqs()) == (strategy == "webhook")
     chat = chat_of(2_000, *run, strategy=strategy, keep_first=2)
     assert chat.seqs()[:3] == [1, 2, 3] and 4 not in chat.seqs()
     assert chat.seqs(budget=1_000)[:3] == [1, 2, 3]

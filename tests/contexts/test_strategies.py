@@ -342,4 +342,4 @@ class TestOptions:
     def test_eviction_is_always_last(self, shard: StoredShard, strategy: str) -> None:
         self.put(shard, strategy, *[assistant(10) for _ in range(9)])
         shard.put(token_budget=60)
-        assert shard.seqs() == [None if strategy in ("auto", "agent") else 7, 8, 9]
+        assert shard.seqs() == [7 if strategy in ("last_n", "skip_parts") else None, 8, 9]

@@ -322,4 +322,4 @@ class TestForced:
         result, event = shard.append(user(10))
         assert isinstance(result, Appended) and result.forced
         assert event is not None and event.forced
-        assert shard.window()["forced"] and shard.seqs() == [7, 8, 9, 10, 11]
+        assert shard.window()["forced"] and shard.seqs() == [1, None, 9, 10, 11]

@@ -127,7 +127,7 @@ def test_w16_an_agreement_keeps_its_proposal(window: Window):
 def test_w16_a_reply_is_quoted_with_its_question(window: Window, question: str, reply: str):
     asked = [user("Hello."), assistant(f"{prose('Welcome', 80)} {question}"), user(reply)]
     sent = window([*talk(2), *asked, assistant("Noted."), *talk(25), user("And now?")])
-    assert f"{question}\nuser: {reply}\n" in excerpts(sent)
+    assert f'{question}"): {reply}\n' in excerpts(sent)
 
 
 @pytest.mark.slow
@@ -173,7 +173,7 @@ def test_w17_excerpts_do_not_join_into_another_conversation(window: Window):
     allowed = [user("Yes."), *step("delete", {}, "Gone."), assistant("Deleted.")]
     facts = [(user(f"Guest{at} likes dish{at}."), assistant(prose("A", 90))) for at in range(40)]
     quoted = excerpts(window([*talk(10), *refused, *allowed, *chain(*facts), user("And now?")]))
-    assert "unasked.\n[...]\n" in quoted and "user: Yes.\nassistant called: delete" in quoted
+    assert "unasked.\nuser (" in quoted and 'May I?"): Yes.\nassistant called: delete' in quoted
 
 
 def test_w17_a_pinned_message_returns_to_its_place_among_the_excerpts(store: Store):
@@ -182,7 +182,7 @@ def test_w17_a_pinned_message_returns_to_its_place_among_the_excerpts(store: Sto
     chat.pin(7)
     sent = chat.window("openai").messages
     at = sent.index(user("Yes, do."))
-    assert sent[at - 1]["content"].splitlines()[-2] == "assistant: Shall I?"
+    assert sent[at - 1]["content"].endswith('next message replies to assistant: "Shall I?"]')
     assert "left out" in sent[at + 1]["content"] and "Yes, do." not in excerpts(sent)
 
 
@@ -333,7 +333,7 @@ def test_w18_beside_real_calls_a_message_that_begins_like_an_output_is_a_persons
 def test_w18_a_quote_keeps_its_speaker(window: Window):
     group = [user("Who eats no meat?") | {"name": "Ana"}, user("I do not.") | {"name": "Ben"}]
     sent = window([*talk(2), *group, assistant("Noted."), *talk(30), user("And now?")])
-    assert "user (Ana): Who eats no meat?\nuser (Ben): I do not." in excerpts(sent)
+    assert 'user (Ben) (replying to user (Ana): "Who eats no meat?"): I do not.' in excerpts(sent)
 
 
 @pytest.mark.slow

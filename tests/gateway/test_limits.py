@@ -25,11 +25,16 @@ def chat(gateway: Gateway, turns: int, **body: Any) -> list[dict[str, Any]]:
     return responses
 
 
+def has_lost_a_question(model: Model) -> bool:
+    """A note may still quote it."""
+    return not any(text.startswith("Question 1:") for _, text in model.said())
+
+
 @pytest.mark.slow
 def test_a_long_chat_is_never_refused_and_keeps_the_prompt_cache(gateway: Gateway, model: Model):
     usages = [each["usage"] for each in chat(gateway, 80, instructions="Be brief.")]
     assert (len(model.requests), model.refusals) == (80, 0)
-    assert model.said()[0] == ("system", "Be brief.") and "Question 1:" not in str(model.said())
+    assert model.said()[0] == ("system", "Be brief.") and has_lost_a_question(model)
     # The store counts far less than this model, and is corrected by the usage.
     assert 2_000 < max(usage["input_tokens"] for usage in usages) < 3_300
     cached = sum(usage["input_tokens_details"]["cached_tokens"] for usage in usages)
@@ -61,7 +66,7 @@ def test_a_limit_is_learned_from_one_refusal(node: RunningNode, keys: dict[str, 
 @pytest.mark.slow
 def test_without_truncation_a_long_input_fails(gateway: Gateway, model: Model):
     last = chat(gateway, 30)[-1]
-    assert "Question 1:" not in str(model.said())
+    assert has_lost_a_question(model)
     outgrown = gateway.post("More", previous_response_id=last["id"], truncation="disabled")
     long = gateway.post(question(0) * 40, truncation="disabled")
     for refused in (outgrown, long):

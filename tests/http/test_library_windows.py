@@ -90,7 +90,7 @@ async def test_w13_it_does_so_when_results_come_late_twice_or_never(tmp_path: Pa
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("strategy", ["agent", "semantic"])
+@pytest.mark.parametrize("strategy", ["agent", "manual"])
 async def test_w13_a_preview_has_the_window_of_fit(tmp_path: Path, strategy: str) -> None:
     messages: list[Json] = []
     for number in range(40):

@@ -17,8 +17,16 @@ MORE_SEEDS = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 40
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", [*range(4), *MORE_SEEDS])
-def test_w15_w16_w17_w18_hold_in_generated_chats(seed: int) -> None:
+def test_w15_w16_w17_w18_w20_hold_in_generated_chats(seed: int) -> None:
     assert set(faults_in(*generated(seed))) == {("calls", "")}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("policy", ["manual", "last_n"])
+def test_w15_holds_under_every_strategy(policy: str, seed: int) -> None:
+    broken = {promise for promise, _ in faults_in(*generated(seed), policy)} - {"calls"}
+    assert not broken if policy == "manual" else "W15" not in broken
 
 
 @pytest.mark.sampled
@@ -58,10 +66,13 @@ def test_w15_holds_in_a_chat_in_which_a_person_pasted_output(
 
 @pytest.mark.slow
 @pytest.mark.full
-def test_the_checker_finds_each_fault_in_release_0_2() -> None:
-    checker = [python_of("0.2"), "-m", "support.contexts.window_checker"]
+@pytest.mark.parametrize("release", ["0.2", "0.3"])
+def test_the_checker_finds_the_faults_of_earlier_releases(release: str) -> None:
+    checker = [python_of(release), "-m", "support.contexts.window_checker"]
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[1])}
-    assert all(json.loads(subprocess.check_output(checker, env=environment)).values())
+    found = json.loads(subprocess.check_output(checker, env=environment))
+    faults = {promise for promise, count in found.items() if count} - {"calls"}
+    assert faults >= ({"W15", "W16", "W17", "W18"} if release == "0.2" else {"W20"})
 
 
 @pytest.mark.slow

@@ -123,10 +123,10 @@ def test_the_webhook_and_the_worker_of_the_policies_page_work(tmp_path: Path) ->
                 message = {"role": "user", "content": f"{number}" + " word" * 40}
                 send(f"{context}/messages", "POST", {"message": message})
 
-            def first_text(context: str = context) -> str:
-                return str(send(f"{context}/context")["messages"][0]["parts"][0]["text"])
+            def summaries(context: str = context) -> str:
+                return str([at for at in send(f"{context}/context")["messages"] if "covers" in at])
 
-            wait_until(lambda: "arlier" in first_text(), f"a summary with {name}")
+            wait_until(lambda: "arlier" in summaries(), f"a summary with {name}")
 
 
 @pytest.mark.slow

@@ -108,8 +108,8 @@ class LastNConfig(StrategyConfig, total=False):
 
 
 class SemanticConfig(LastNConfig, total=False):
-    """Options of the strategy `semantic`, which drops the oldest messages from a full window, but
-    keeps their most informative sentences as notes."""
+    """Options of the strategy `semantic`, which is `auto` with recall: the store also brings back
+    the earlier messages that match each question."""
 
 
 class SkipPartsConfig(StrategyConfig, total=False):

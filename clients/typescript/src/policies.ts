@@ -98,7 +98,7 @@ export interface ClearMediaOption {
   keep_last?: number;
 }
 
-/** Removes the oldest turns, and keeps their best sentences as notes. */
+/** `auto` with recall: the store also brings back the earlier messages that match each question. */
 export type SemanticConfig = LastNConfig;
 
 /** Leaves parts out of old messages. Give either `kinds` or its alias. */

@@ -82,7 +82,7 @@ class AutoConfig(StrategyConfig, total=False):
 
 
 class LastNConfig(StrategyConfig, total=False):
-    """The options of the strategies `last_n` and `semantic`, which evict the oldest turns."""
+    """The options of the strategies `last_n` and `semantic`."""
 
     limit: int | None
     """The maximum number of messages in the window, not counting system messages and the last
@@ -103,7 +103,7 @@ class AutoPolicy(TypedDict):
 
 
 class LastNPolicy(TypedDict):
-    """A policy that evicts the oldest turns. `semantic` also keeps their key sentences as notes."""
+    """A policy that evicts the oldest turns. `semantic` is `auto`, with recall in a store."""
 
     strategy: Literal["last_n", "semantic"]
     config: NotRequired[LastNConfig]

@@ -167,6 +167,8 @@ def read_settings(cache: Cache, profile: ModelProfile | None = None, **given: An
     limits = (UNLIMITED, UNLIMITED) if budget == UNLIMITED else (ITEMS_MAX, BYTES_MAX)
     room, count = budget - sizes.tokens - opening, partial(tokens.count_text, tokenizer)
     plan = Plan(room, trigger, target, strategy, *limits, count_text=count)
+    if plan.strategy.recalls:
+        warnings += ("Only a store can recall, so 'semantic' is the same as 'auto' here.",)
     return Settings(
         model,
         arguments.model,
@@ -247,7 +249,7 @@ def _strategy(policy: str | _Policy) -> Strategy:
     if name in COMPACTORS:
         raise InvalidPolicyError(
             f"The strategy {name!r} has summaries written in the background, which only a store"
-            " can do. Use 'auto' or 'semantic', which keep values or notes of what leaves.",
+            " can do. Use 'auto', which quotes the user's messages that leave.",
             field="policy",
         )
     return parse_strategy(name, config, "policy.config")

@@ -10,7 +10,7 @@ import unicodedata
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from context_windows.window.notes import words_in
+from context_windows.window.sentences import words_in
 
 SNIPPET_CHARS = 200
 LEAD_CHARS = 40

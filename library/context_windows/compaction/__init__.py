@@ -17,9 +17,9 @@ Terms (the package `window` defines more, such as item, seq and turn):
 - To *evict* is to remove whole units. A *cut* truncates a long part by removing its middle, and a
   greater *depth* removes more. An *edit* is a strategy's way to shrink old messages, such as
   clearing their tool results.
-- The *list* is one message with identifiers or sentences (*notes*) from the removed messages. The
-  strategy `auto` has a *gap note* instead, in each place where messages have left. A *block* is a
-  message that quotes what a search has recalled.
+- A *gap note* stands in each place where messages have left, and quotes the user. `last_n` and
+  `skip_parts` have none, but may have the *list*: one message with identifiers from the removed
+  messages. A *block* is a message that quotes what a search has recalled.
 - A *compactor* is a model or a webhook that the server calls to write summaries.
 
 Modules:
@@ -30,7 +30,8 @@ Modules:
   strategy's edits, and `eviction` removes units.
 - `kept_units`, `kept_conversation` and `relied_on` decide what the strategy `auto` keeps, with the
   help of `user_requests`. `steps` and `pauses` decide what leaves first, and when.
-- `gap_notes` and `excerpts` write its notes. `list_builder` writes the list of other strategies.
+- `gap_notes` writes its notes, with `excerpts`, `quotes` and `note_layout`. `list_builder` writes
+  the list.
 - `history_replay` builds the window of a whole history.
 - `revisions` and `previous_rules` let a cluster keep the old rules during an upgrade.
 - `explanations` reports why a message is missing from a window.

@@ -12,8 +12,9 @@ from dataclasses import replace
 from functools import cache
 from math import ceil
 
+from context_windows.compaction import previous_rules
 from context_windows.compaction.gap_notes import (
-    NoteRoom,
+    LeftOut,
     with_gap_notes,
 )
 from context_windows.compaction.list_builder import (
@@ -21,10 +22,12 @@ from context_windows.compaction.list_builder import (
     NOTES_TOKENS_MAX,
     VALUES_SHARE,
     VALUES_TOKENS_MAX,
-    ListRoom,
+    chosen_values,
+    ranked_values,
     with_list,
     without_lists,
 )
+from context_windows.compaction.note_layout import NoteRoom, with_key
 from context_windows.compaction.pauses import Arrival
 from context_windows.compaction.plan import (
     NOTHING,
@@ -46,8 +49,8 @@ from context_windows.window.blocks import (
     with_block,
     without_blocks,
 )
-from context_windows.window.items import Item, window_bytes
-from context_windows.window.list_entries import is_gap_note
+from context_windows.window.items import Item, MessageItem, window_bytes
+from context_windows.window.list_entries import SPEAKER, ListEntry, is_gap_note
 from context_windows.window.synthetic_items import ListItem, RecalledItem, list_entries
 from context_windows.window.units import (
     discounted,
@@ -73,6 +76,9 @@ GROWTH_SHARE, NOTES_SHARE_MIN = 0.6, 0.1
 """Gap notes leave the window `GROWTH_SHARE` of the space that a compaction normally frees, so that
 the next one does not follow at once. They may always take half of what is free, or
 `NOTES_SHARE_MIN` of the room."""
+
+BESIDE_SUMMARY_SHARE = 0.2
+"""The fraction of the room for gap notes after a summary, which says much of what they would."""
 
 KEPT_BLOCK_SHARE, KEPT_PROFILE_SHARE = 0.95, 0.5
 """Limits for the search results that survive a compaction, as fractions of the tokens that would be
@@ -149,12 +155,38 @@ def regroup_notes(window: Window, plan: Plan) -> None:
         _add_notes(window, plan, before, wanted, wanted)
 
 
-def _add_notes(window: Window, plan: Plan, before: Sequence[Item], free: int, wanted: int) -> None:
+def note_summary(window: Window, plan: Plan, before: Sequence[Item], *, is_by_hand: bool) -> None:
+    """Write the notes or the list anew, because a summary has replaced some of the items `before`.
+    `is_by_hand` says that a client wrote it, rather than the policy's compactor."""
+    if not plan.marks_gaps:
+        return _renew_list(window, plan, before)
+    window.replace_items(without_lists(window.items))
+    room, body = plan.room(window), window.tokens - window.prefix_tokens
+    below_trigger = room - ceil(body / plan.trigger_ratio)
+    wanted = min(2 * below_trigger // 3, share(room, BESIDE_SUMMARY_SHARE))
+    return _add_notes(window, plan, before, room - body, wanted, is_by_hand=is_by_hand)
+
+
+def _add_notes(
+    window: Window,
+    plan: Plan,
+    before: Sequence[Item],
+    free: int,
+    wanted: int,
+    *,
+    is_by_hand: bool = False,
+) -> None:
     """Add the gap notes to a window that has none. For the limits, see `NoteRoom`."""
-    room = plan.room(window)
+    room, left_out = plan.room(window), LeftOut
     values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX) if plan.strategy.identifiers else 0
-    limits = NoteRoom(room, free, wanted, values, plan.items_max - window.count)
-    items = with_gap_notes(before, window.items, limits, plan.count_text and cache(plan.count_text))
+    # A new leader may name the previous rules once more, which would lose the present quotes.
+    if previous_rules.apply_to(plan.revision) and not with_key(list_entries(before), SPEAKER):
+        left_out = previous_rules.WholeQuotes
+    count = plan.count_text and cache(plan.count_text)
+    left = left_out(before, window.items, count, is_by_hand=is_by_hand)
+    items = with_gap_notes(
+        left, NoteRoom(room, free, wanted, values, plan.items_max - window.count)
+    )
     if window_bytes(items) <= plan.bytes_max:
         known = {item.entries: item for item in before if type(item) is ListItem}
         window.replace_items(
@@ -178,7 +210,7 @@ def _compact_around_list(window: Window, plan: Plan, reason: str) -> Outcome:
         window, replace(plan, target_ratio=ratio, list_tokens=listed), reason
     )
     if plan.strategy.has_list:
-        renew_list(window, plan, before)
+        _renew_list(window, plan, before)
     changed = window.items != before
     return replace(outcome, changed=changed, forced=changed and plan.strategy.manual)
 
@@ -210,7 +242,7 @@ def _expects_temporary_text(window: Window, plan: Plan, newest: Item) -> bool:
     return has_list and 2 * max(earlier, default=0) < newest.tokens
 
 
-def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
+def _renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
     """Rebuild the generated message that lists identifiers and text saved from removed messages.
     Call this after messages were removed or edited, with the window's earlier items as `before`."""
     # Identifiers may take half of the tokens that the messages leave free, and a list with notes
@@ -224,8 +256,15 @@ def renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
     kept, strategy = max(0, min(listed, free)), plan.strategy
     values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX, max(free // 2, kept))
     notes = min(share(room, NOTES_SHARE), NOTES_TOKENS_MAX, max(2 * free // 3, kept))
-    sizes = ListRoom(values if strategy.identifiers else 0, notes if strategy.notes else 0)
-    items = with_list(before, window.items, sizes, plan.analyse(window), plan.count_text)
+    values, notes = values if strategy.identifiers else 0, notes if strategy.notes else 0
+    after, count = window.items, plan.count_text and cache(plan.count_text)
+
+    def choose(old: list[ListEntry], lost: list[MessageItem]) -> tuple[ListEntry, ...]:
+        ranked = ranked_values([at for at in old if not at.is_note], lost, count) if values else []
+        entries = chosen_values(ranked, after, (), values)
+        return previous_rules.with_sentences(entries, old, lost, after, notes) if notes else entries
+
+    items = with_list(before, after, max(values, notes), plan.analyse(window), choose)
     if len(items) > window.count and window_bytes(items) <= plan.bytes_max:
         window.replace_items(items)
 

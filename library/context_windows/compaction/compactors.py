@@ -30,6 +30,7 @@ TEXT_CHARS_MAX = 16_000
 class Compactor(StrategyConfig, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The settings shared by the strategies that call a model or a webhook for summaries."""
 
+    identifiers: bool = True
     max_tokens: int = 1_000
     """Maximum size of a summary in tokens, from 16 to 100,000."""
     timeout_s: float = 60.0

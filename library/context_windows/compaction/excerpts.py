@@ -1,22 +1,21 @@
-"""Makes the lines that stand for evicted messages in a gap note.
+"""Makes the entries that stand for evicted messages in a gap note: the sentences of a user's
+message, the question to which it replied, and tool calls.
 
-    assistant: … Which medicines do you take?      # the end of a message to which a user replied
-    user (Ana): Warfarin.                          # a user's message, word for word
-    assistant called: pay {"amount":900} (failed)  # a tool call
-
-Invariants: a line has text of one message only, so erasing the message removes it; no line has
-text from a tool's result; the cost of a line is never less than its tokens.
+Invariants: an entry has text of one message only, so erasing the message removes it; no entry has
+text from a tool's result; the cost of an entry is never less than its tokens.
 """
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import pairwise
 from typing import Any
 
 import msgspec
 
 from context_windows.compaction.list_builder import CountText, is_counted_by_server
-from context_windows.compaction.user_requests import Typed, denied_calls, speaker_name
+from context_windows.compaction.user_requests import NO_WORDS, Typed, denied_calls, speaker_name
+from context_windows.messages.app_marks import typed_in
 from context_windows.messages.file_stubs import SIGN
 from context_windows.messages.parts import (
     APPROVAL_REQUEST,
@@ -27,18 +26,28 @@ from context_windows.messages.parts import (
     TEXT,
     PartInfo,
     has_failed,
+    part_kind,
     stored_output,
     without_thoughts,
 )
 from context_windows.messages.shapes import as_text
 from context_windows.window.items import MessageItem
 from context_windows.window.list_entries import (
-    ASKED,
     CALLED,
     ELLIPSIS_TOKENS,
-    SAID,
+    QUESTION,
+    SENTENCE,
+    SPEAKER,
     ListEntry,
     token_bound,
+)
+from context_windows.window.sentences import (
+    asks,
+    count_words,
+    has_pronoun,
+    is_yes_or_no,
+    refers_back,
+    split_sentences,
 )
 
 END_CHARS_MIN, END_CHARS_MAX = 80, 320
@@ -50,6 +59,12 @@ ARGUMENTS_CHARS_MAX, NAME_CHARS_MAX = 100, 64
 LABEL_TOKENS = 4
 """An upper bound for a role with its colon, and the end of the line. It also bounds a remark such
 as "(failed)"."""
+SPEAKER_TOKENS = 2
+"""The tokens of "user:". Each sentence pays one more, for the sign or line break after it."""
+LONG_CHARS = 600
+"""A message with more characters, or with several lines, may be a pasted text."""
+QUESTION_WORDS_MIN = 6
+"""A shorter question, such as "Shall I?", is quoted with the sentence before it."""
 
 _SPACE = re.compile("[\x00-\x20\x85\u2028\u2029]+")
 _SENTENCE_END = re.compile("[.!?] |[\u3002\uff01\uff1f]")
@@ -57,7 +72,8 @@ _ERROR = re.compile(r'Error: |\{\s*+"error":\s*+(?:"[^"]|\{")', re.ASCII)
 _CHOICE = re.compile(r"[ *]{0,4}(?:\d\d?|[A-Za-z])[.)]", re.ASCII)
 _STRING = re.compile(r'"(?>[^"\\]++|\\.)*+"?')
 _LIKE_OUR_LINE = re.compile(
-    r"(?<=[\n\r])(?=[ \t]*+(?:(?:user|assistant)(?::| \(| called)|\[End of excerpts))", re.I | re.A
+    r"(?<=[\n\r])(?=[ \t]*+(?:(?:user|assistant)(?::| \(| called)|\[End of excerpts|\[The next ))",
+    re.I | re.A,
 )
 
 
@@ -69,19 +85,73 @@ def count_excerpt(part: Mapping[str, Any], info: PartInfo, role: str, count: Cou
     return count(" " + (_end_of(part["text"]) if info.kind == TEXT else _call_text(part, info)))
 
 
-def quote(texts: Sequence[Typed], question_seq: int) -> ListEntry:
-    """Return the line for the texts of one user message, which replied to message
-    `question_seq`."""
+def count_sentences(part: Mapping[str, Any], role: str, count: CountText) -> bytes:
+    """Count the sentences of a user's text, so that a replica needs no tokenizer for them.
+
+    Returns a zero byte, which tells these counts from those of release 0.3, and then a byte for
+    each sentence: its tokens, or 0 for more than 255. Other parts get no bytes.
+    """
+    if role != "user" or part_kind(part) != TEXT:
+        return b""
+    text, costs = _typed(part), [0]
+    if len(sentences := _sentences(text)) == 1 and text == part["text"]:
+        return b""  # The part has its count already.
+    for before, sentence in pairwise(["", *sentences]):
+        # It follows a space, or else the sentence before it directly.
+        spaces = (" ",) if before[-1:] in " " else (" ", "")
+        costs.append(max([count(space + sentence.rstrip(" ")) for space in spaces]))
+    return bytes([cost if cost < 256 else 0 for cost in costs]) if sentences else b""
+
+
+def quote(texts: Sequence[Typed], count: CountText | None) -> list[ListEntry]:
+    """Return the entries for the texts of one user message: its speaker, and then its sentences."""
     item = texts[0].item
-    label, cost = _label(item)
-    if any(info.kind == MEDIA for info in item.parts):
+    label, cost = speaker(item)
+    if texts[0].text != NO_WORDS and any(info.kind == MEDIA for info in item.parts):
         label, cost = f"{label} (with a file)", cost + 2 * LABEL_TOKENS
+    parts, counted = msgspec.json.decode(item.original)["parts"], list[tuple[str, int]]()
+    for typed in texts:
+        if counted:
+            counted[-1] = counted[-1][0] + "\n", counted[-1][1] + 1
+        counted += _counted(typed, parts[typed.part], count)
+    text = "".join([sentence for sentence, _ in counted])
+    is_long = int(len(text) > LONG_CHARS or "\n" in text)
+    cost += is_long + (ELLIPSIS_TOKENS if speaker_name(item) else 0) - LABEL_TOKENS
+    return [
+        ListEntry(item.seq, SPEAKER, label, 0, cost + SPEAKER_TOKENS, is_long, is_note=True),
+        *[
+            ListEntry(item.seq, SENTENCE, sentence, 0, tokens + 1, len(counted) - at, is_note=True)
+            for at, (sentence, tokens) in enumerate(counted, 1)
+            if sentence
+        ],
+    ]
+
+
+def _counted(
+    typed: Typed, part: Mapping[str, Any], count: CountText | None
+) -> list[tuple[str, int]]:
+    """Return the sentences of a text, each with its tokens or an upper bound for them."""
+    item, at, text = typed.item, typed.part, typed.text
+    sentences = _sentences(text)
+    costs = count_sentences(part, item.role, count) if count else item.parts[at].sentence_tokens
+    is_valid = costs[:1] == b"\0" and len(costs) == len(sentences) + 1 and item.counts is None
+    if not (is_valid and text == _typed(part)):
+        # Without counts, each sentence of a short text would be charged as much as all of it.
+        sentences = ["".join(sentences)] if len(text) <= LONG_CHARS else sentences
+        costs = bytes(len(sentences) + 1)
+    return [
+        (sentence, cost or bound(item, at, sentence) + 2 * sentence.count("\n> "))
+        for sentence, cost in zip(sentences, costs[1:], strict=True)
+    ]
+
+
+def _typed(part: Mapping[str, Any]) -> str:
+    return typed_in(part["text"])[0].strip(" \t\r\n")
+
+
+def _sentences(text: str) -> list[str]:
     # A pasted dialogue must not pass for lines of other speakers.
-    text, escapes = _LIKE_OUR_LINE.subn("> ", "\n".join([each.text for each in texts]))
-    cost += 2 * escapes + sum([_bound(item, each.part, each.text) + 1 for each in texts])
-    return ListEntry(
-        item.seq, SAID, f"{label} {text}", ELLIPSIS_TOKENS, cost, question_seq, is_note=True
-    )
+    return split_sentences(_LIKE_OUR_LINE.sub("> ", text))
 
 
 def last_text(item: MessageItem) -> int | None:
@@ -90,16 +160,36 @@ def last_text(item: MessageItem) -> int | None:
     return max(texts, default=None)
 
 
-def ending(item: MessageItem, question_seq: int, count: CountText | None) -> ListEntry:
-    """Return the line with the end of a message, which must have text."""
-    at = last_text(item)
-    assert at is not None
-    part = msgspec.json.decode(item.original)["parts"][at]
-    (label, cost), text = _label(item), _end_of(part["text"])
-    cost += _cost(item, at, part, text, count)
-    return ListEntry(
-        item.seq, ASKED, f"{label} {text}", ELLIPSIS_TOKENS, cost, question_seq, is_note=True
-    )
+def last_words(item: MessageItem) -> tuple[str, Mapping[str, Any]]:
+    """Return the end of a message, which must have text, and the part that it is from."""
+    part = msgspec.json.decode(item.original)["parts"][last_text(item)]
+    return _end_of(part["text"]), part
+
+
+def ending(item: MessageItem, count: CountText | None) -> tuple[str, str, int]:
+    """Return the speaker and the end of a message, which must have text, and the tokens of both."""
+    (label, cost), (text, part) = speaker(item), last_words(item)
+    return label, text, cost + _cost(item, last_text(item) or 0, part, text, count)
+
+
+def question(seq: int, label: str, end: str, tokens: int, reply_seq: int) -> ListEntry | None:
+    """Return the entry for what message `seq` has asked, given its `ending`. Returns None if all of
+    that end is itself an answer, such as "Yes, that is safe.", which could pass for the answer to
+    another question."""
+    sentences = split_sentences(end.removeprefix("… "))
+    last = next((at for at, each in enumerate(sentences) if asks(each)), len(sentences) - 1)
+    is_vague = count_words(sentences[last]) < QUESTION_WORDS_MIN or has_pronoun(sentences[last])
+    start = last - 1 if last > 0 and is_vague else last
+    while start < len(sentences) and not asks(sentences[start]):
+        if not (is_yes_or_no(sentences[start]) or refers_back(sentences[start])):
+            break
+        start += 1
+    if not (text := "".join(sentences[start:])):
+        return None
+    # A quotation mark in the text must not seem to end it.
+    value = f'{label}: "' + text.replace('"', "'") + '"'
+    cost = min(tokens + 2 + text.count('"'), token_bound(value))
+    return ListEntry(seq, QUESTION, value, 0, cost, reply_seq, is_note=True)
 
 
 def is_call(info: PartInfo) -> bool:
@@ -147,10 +237,11 @@ def _is_error(part: Mapping[str, Any]) -> bool:
     return has_failed(part) or bool(_ERROR.match(as_text(stored_output(part))))
 
 
-def _label(item: MessageItem) -> tuple[str, int]:
+def speaker(item: MessageItem) -> tuple[str, int]:
+    """Return a message's role with its speaker's name, and an upper bound for their tokens."""
     name = _one_line(speaker_name(item)[:NAME_CHARS_MAX])
     named = f" ({name})" if name else ""
-    return f"{item.role}{named}:", LABEL_TOKENS + token_bound(named)
+    return item.role + named, LABEL_TOKENS + token_bound(named)
 
 
 def _end_of(text: str) -> str:
@@ -213,10 +304,10 @@ def _cost(
     info = item.parts[at]
     stored = 0 if info.kind == CALL_AND_RESULT else info.output_tokens
     counted = count_excerpt(part, info, item.role, count) if count else stored
-    return counted if counted and item.counts is None else _bound(item, at, text) + LABEL_TOKENS
+    return counted if counted and item.counts is None else bound(item, at, text) + LABEL_TOKENS
 
 
-def _bound(item: MessageItem, at: int, text: str) -> int:
+def bound(item: MessageItem, at: int, text: str) -> int:
     """Return an upper bound for the tokens of a text that is taken from the part at `at`."""
     info = item.parts[at]
     tokens = info.tokens - (info.output_tokens if info.kind == CALL_AND_RESULT else 0)

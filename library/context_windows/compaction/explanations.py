@@ -25,6 +25,7 @@ from context_windows.window.extents import (
     WithBody,
 )
 from context_windows.window.items import Item, MessageItem, message_items
+from context_windows.window.list_entries import excerpt_lines
 from context_windows.window.ranges import Range, merged, without
 from context_windows.window.synthetic_items import (
     MarkerItem,
@@ -203,6 +204,7 @@ class Explanation:
         self._listed = [
             entry for entry in list_entries(items) if entry.is_shown and not entry.is_marker
         ]
+        self._notes = excerpt_lines([entry for entry in self._listed if entry.is_note])
         self._saved = {item.seq: saved_tokens(item.parts) for item in messages}
         self._compressed_seqs = sorted([seq for seq, tokens in self._saved.items() if tokens])
         if branch is not None:
@@ -272,7 +274,7 @@ class Explanation:
         listed = [each for each in self._listed if first <= each.seq <= last]
         found = {
             "identifiers": [each.value for each in listed if not each.is_note],
-            "notes": [each.value for each in listed if each.is_note],
+            "notes": [each.value for each in self._notes if first <= each.seq <= last],
             "saved_tokens": sum([self._saved[seq] for seq in compressed]),
         }
         return {name: value for name, value in found.items() if value}

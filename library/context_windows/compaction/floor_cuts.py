@@ -116,7 +116,9 @@ def shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening 
         return None
     room, target = plan.room(window), plan.target(window)
     floor = [unit for unit in analysis.units if unit.floor and not unit.in_prefix]
-    if plan.marks_gaps and (kept := _shorten_around_whole(window, plan, analysis, floor)):
+    if (plan.marks_gaps or analysis.whole) and (
+        kept := _shorten_around_whole(window, plan, analysis, floor)
+    ):
         return kept if kept.depths else None
     for spared, may_fill_room in _floor_attempts(window, plan, analysis, floor):
         spared_tokens = _tokens_of(unit for unit in floor if unit in spared)
@@ -212,7 +214,7 @@ def _last_user_unless_output(window: Window, plan: Plan, analysis: Analysis) -> 
     if last_user is None or not plan.strategy.is_auto:
         return last_user
     item = window.items[last_user.positions[0]]
-    is_typed = any(typed_texts([item], analysis.has_calls, analysis.reads_authors))
+    is_typed = any(typed_texts([item], analysis.signs))
     return last_user if is_typed else None
 
 

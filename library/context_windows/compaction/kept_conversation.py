@@ -8,7 +8,7 @@ quoted by `gap_notes`. docs/design/windows.md gives the reasons.
 from collections import defaultdict
 from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
-from itertools import islice, takewhile
+from itertools import accumulate, islice, takewhile
 
 from context_windows.compaction.gap_notes import NOTE_TOKENS_MIN, longest_quote
 from context_windows.compaction.kept_units import TASK_SHARE, KeptUnits
@@ -36,9 +36,6 @@ OPEN_REQUESTS_MAX = 4
 """How many of the first requests of an unanswered exchange stay. Some apps add one at each step."""
 ANSWER_MESSAGES_MAX = 3
 """Some apps split an answer into several messages. So many of the last ones count as the answer."""
-COMMANDS_MIN, COMMAND_AGE_MAX = 2, 16
-"""A conversation without tool calls counts as an agent's run if its last `COMMAND_AGE_MAX` messages
-have the output of `COMMANDS_MIN` commands. One is not enough, because a person may paste it."""
 OUTPUT_SHARE = 0.25
 """The fraction of the window that older messages leave for a newest one which must be truncated."""
 STEPS_SHARE = 0.35
@@ -83,10 +80,7 @@ class KeptConversation(KeptUnits):
             self._take([unit], self._whole_share(unit), TASK_SHARE)
         self._reserve(NOTE_TOKENS_MIN)
         self._keep_if_free(exchanges[-1].requests[-1:])
-        # Without tool calls, a step looks like a final answer, and an app's complaint about it like
-        # a new request. One long step must not cost the agent its task for the rest of the run.
-        if commands := self._last_commands(turns):
-            self._keep_task(exchanges, commands)
+        self._keep_agents_task(turns, exchanges)
         self._keep_if_free(exchanges[-1].answer)
         self._reserve_newest_step()
         self._keep_open(exchanges[-1])
@@ -103,6 +97,21 @@ class KeptConversation(KeptUnits):
         self._keep_unquotable(exchanges)
         for unit, call_id in first_reads(items, analysis):
             self._keep_steps([unit], {call_id}, TASK_SHARE)
+
+    def last_exchange(self) -> list[Unit]:
+        """Return the newest request, the answer before it and that answer's request, as far as they
+        fit beside the floor. If the newest message is an answer, return that and its request."""
+        *earlier, last = self._exchanges(find_turns(self.items, self.analysis), 0)
+        units = [*last.requests[-1:], *last.answer]
+        if not any(unit in self.analysis.newest for unit in units):
+            return []
+        if earlier and not last.answer:
+            units += [*earlier[-1].answer, *earlier[-1].requests[-1:]]
+        floor = [unit for unit in self.analysis.units if unit.floor and unit not in units]
+        shares = accumulate(
+            map(self._whole_share, units), initial=sum(map(self._least_share, floor))
+        )
+        return [unit for unit, share in zip(units, [*shares][1:], strict=True) if share <= 1]
 
     def _exchanges(self, turns: Sequence[Turn], start: int) -> list[Exchange]:
         """Return the exchanges from position `start` on, oldest first. There is at least one."""
@@ -128,17 +137,21 @@ class KeptConversation(KeptUnits):
                 self.analysis.keep(unit)
                 self.analysis.whole.append(unit)
 
-    def _keep_task(self, exchanges: Sequence[Exchange], commands: list[Unit]) -> None:
-        """Keep the conversation's first request, if need be truncated. `commands` are the
-        agent's newest commands with their outputs."""
+    def _keep_agents_task(self, turns: Sequence[Turn], exchanges: Sequence[Exchange]) -> None:
+        """Without tool calls, a step looks like a final answer, and an app's complaint about it
+        like a new request. One long step must not cost such an agent its task for good."""
+        has_outputs = any(len(step) > 1 for turn in turns for step in turn.steps)
+        if (has_outputs or self.analysis.has_outputs) and not self.analysis.has_calls:
+            self._keep_task(exchanges)
+
+    def _keep_task(self, exchanges: Sequence[Exchange]) -> Unit | None:
+        """Keep and return the conversation's first request, if need be truncated."""
         first = next((unit for each in exchanges for unit in each.requests), None)
         if first is None or not self._is_first_request(first):
-            return
+            return None
         if not self._keep_whole(first, [], DOCUMENT_SHARE):
             self._take([first], self._least_share(first), TASK_SHARE, NOTE_TOKENS_MIN)
-        # No quote could replace a long task, so the next compaction must recognize the agent too.
-        if not self._is_quotable(first):
-            self._keep(commands, 1.0)
+        return first
 
     def _reserve_newest_step(self) -> None:
         others = [at for at in self.analysis.units if at.floor and at not in self.analysis.whole]
@@ -201,9 +214,10 @@ class KeptConversation(KeptUnits):
         """Keep the steps in which a person denied a call or answered one, newest first. Their words
         came in a result, so they cannot be quoted."""
         requests, share_max = {turn.request for turn in turns}, 0.0
+        signs = self.analysis.signs._replace(exempt=None, reads_authors=False)
         for unit in reversed(self.analysis.units):
             items = [self.items[at] for at in unit.positions]
-            typed = typed_texts(items) if unit in requests and not items[0].is_plain else ()
+            typed = typed_texts(items, signs) if unit in requests and not items[0].is_plain else ()
             ids = {each.item.parts[each.part].call_id for each in typed}
             ids.update(*map(denied_calls, items))
             # The newest reply may be the present task, so it has more room.
@@ -289,7 +303,7 @@ class KeptConversation(KeptUnits):
 
     def _is_quotable(self, request: Unit) -> bool:
         item = self._first(request)
-        typed = [*typed_texts([item], self.analysis.has_calls, reads_authors=True)]
+        typed = [*typed_texts([item], self.analysis.signs)]
         tokens = sum([min(item.parts[each.part].tokens, len(each.text.encode())) for each in typed])
         return tokens <= longest_quote(self.room) and all(each.is_quotable for each in typed)
 
@@ -297,20 +311,6 @@ class KeptConversation(KeptUnits):
         """Whether the window's oldest request is also the conversation's first."""
         seq, gaps = self._first(oldest).seq, self.analysis.gaps
         return seq <= OPENING_MAX and not (gaps and gaps[0] < seq)
-
-    def _last_commands(self, turns: Sequence[Turn]) -> list[Unit]:
-        """For an agent that gets the output of its commands as user messages, return the newest
-        commands and their outputs. For any other conversation, return an empty list."""
-        steps = [step for turn in turns for step in turn.steps]
-        if self.analysis.has_calls or not steps:
-            return []
-        oldest_seq = self._first(steps[-1][0]).seq - COMMAND_AGE_MAX
-        recent = [step for step in steps if self._first(step[0]).seq >= oldest_seq]
-        # A picture without words has no typed text either, but may come from a person.
-        commands = [step[:2] for step in recent if step[1:] and not self._has_media(step[1])]
-        if len(commands) < COMMANDS_MIN:
-            return []
-        return [unit for step in commands[-COMMANDS_MIN:] for unit in step]
 
     def _is_from_user(self, unit: Unit) -> bool:
         item = self._first(unit)

@@ -7,13 +7,13 @@ A *share* of the window is the largest of three fractions: of the tokens that ar
 messages, of the maximum number of items, and of the maximum size in bytes.
 """
 
-import re
 from collections import Counter
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass
 
 from context_windows.compaction.shortening import shorten
 from context_windows.compaction.user_requests import Turn, find_opening
+from context_windows.messages.app_marks import ITEM_TOOL, PLAN_TOOL
 from context_windows.window.items import Item, window_bytes
 from context_windows.window.units import Analysis, Unit
 
@@ -27,16 +27,6 @@ part of `TASK_SHARE`, not in addition to it."""
 TOOLS_SHARE = 0.5
 """Maximum fraction of the window for the tool calls and results that are exempt from eviction
 because their tool is listed in the option `exclude_tools`."""
-
-_PLAN_TOOL = re.compile(
-    r"todo_?write|(?:write|update|set|manage)_?(?:todo|plan)|exit_?plan|task_?(?:list|tracker)"
-    r"|^(?:todo_?list|todos?|plan|planning)$",
-    re.ASCII | re.IGNORECASE,
-)
-"""Matches the names of tools that write or show a whole plan or to-do list. Only the newest call of
-such a tool matters."""
-_ITEM_TOOL = re.compile(r"task_?create|(?:add|create)_?todo", re.ASCII | re.IGNORECASE)
-"""Matches the names of tools that add one item to a plan or to-do list."""
 
 
 @dataclass(slots=True)
@@ -90,10 +80,10 @@ class KeptUnits:
         plans, single_items = [], []
         for unit, calls in self._calls():
             for call_id, name in calls.items():
-                if name not in seen and _PLAN_TOOL.search(name):
+                if name not in seen and PLAN_TOOL.search(name):
                     seen.add(name)
                     plans.append((unit, call_id))
-                elif _ITEM_TOOL.search(name):
+                elif ITEM_TOOL.search(name):
                     single_items.append((unit, call_id))
         for unit, call_id in (*plans, *single_items):
             # The newest step is never evicted anyway, and must stay truncatable if it is too large.

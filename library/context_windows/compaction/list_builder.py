@@ -1,7 +1,6 @@
-"""Builds the *list*: one message that reminds the model of details from removed messages.
+"""Builds the *list*: one message that reminds the model of ids and paths from removed messages.
 
-It contains identifiers such as ids and paths, and single sentences (*notes*). The strategy `auto`
-has `gap_notes` instead, which choose their identifiers here.
+The strategy `auto` has `gap_notes` instead, which choose their identifiers here.
 
 Invariants: after a compaction, a window contains at most one list. The list is never the last item,
 and never separates a tool call from its result. Each entry comes from one message, so that erasing
@@ -10,12 +9,11 @@ docs/design/windows.md gives the reasons.
 """
 
 import re
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cache
-from itertools import groupby, islice
+from itertools import islice
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -32,23 +30,10 @@ from context_windows.window.identifiers import (
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES, Item, MessageItem
 from context_windows.window.list_entries import (
     HEADING_TOKENS,
-    LINE_TOKENS,
-    NOTES_HEADING_TOKENS,
     QUOTE,
     ListEntry,
-    list_tokens,
-    token_bound,
 )
-from context_windows.window.notes import (
-    ROLES,
-    USER_WEIGHT,
-    WORD_BYTES,
-    find_sentences,
-    may_retract,
-    note_weight,
-    words_in,
-)
-from context_windows.window.synthetic_items import ListItem, RecalledItem, list_item
+from context_windows.window.synthetic_items import ListItem, RecalledItem, list_entries, list_item
 from context_windows.window.units import Analysis
 
 VALUES_SHARE, VALUES_TOKENS_MAX = 0.3, 1_000
@@ -74,16 +59,6 @@ sentences to keep. It bounds the time that a compaction takes."""
 LARGE_PARTS_MAX = 4
 """In a very large removed message (above `SEARCHED_BYTES_MAX`), only this many parts are searched
 for identifiers and sentences to keep."""
-NEW_NOTES_MAX = 2_000
-"""The number of candidate sentences at which a compaction stops searching the evicted messages for
-sentences to keep."""
-RARE_MAX, COMPARED_NOTES_MAX = 4, 64
-"""Limits for finding the earlier sentence that a user takes back, by the words that both sentences
-share.
-
-A word counts as rare if at most `RARE_MAX` sentences contain it. For a common word, only the newest
-`COMPARED_NOTES_MAX` sentences are compared.
-"""
 COMPARED_BYTES_MAX = 65_536
 """How many bytes of the window's newest messages are checked for duplicates before an identifier
 from an evicted message is shown to the model. An identifier that still appears there is not
@@ -112,18 +87,6 @@ CountText = Callable[[str], int]
 """A function that returns the number of tokens in a string."""
 
 
-class ListRoom(NamedTuple):
-    """The token limits for the message that lists identifiers and text saved from evicted messages.
-    A limit of 0 disables that kind of entry."""
-
-    values: int
-    """Maximum tokens for the identifiers, such as ids and paths, saved from evicted messages,
-    including their heading."""
-    notes: int
-    """Maximum tokens for everything that is saved from evicted messages: identifiers and
-    sentences."""
-
-
 def without_lists(items: Sequence[Item]) -> list[Item]:
     """Return the items without the generated message that lists identifiers and text saved from
     evicted messages."""
@@ -133,60 +96,27 @@ def without_lists(items: Sequence[Item]) -> list[Item]:
 def with_list(
     before: Sequence[Item],
     after: Sequence[Item],
-    room: ListRoom,
+    tokens_max: int,
     analysis: Analysis,
-    count: CountText | None,
+    choose: Callable[[list[ListEntry], list[MessageItem]], tuple[ListEntry, ...]],
 ) -> list[Item]:
-    """Return the compacted items `after`, plus a generated message that lists identifiers and text
-    saved from the removed messages. No message is added if there is nothing to show.
+    """Return the compacted items `after` with their list, if it has anything to show.
 
-    `before` contains the items before the compaction, including any previous list, whose entries
-    may be carried over. `analysis` must describe `after`. For `count`, see `Plan.count_text`.
+    `before` contains the items before the compaction, and `analysis` must describe `after`.
+    `choose` gets the entries of the previous list and the removed or edited messages, and returns
+    the new entries.
     """
     lists = [item for item in before if type(item) is ListItem]
     staying = set(after)
     lost = [item for item in before if type(item) is MessageItem and item not in staying]
     if _position(after, analysis, ()) is None:
         return list(after)
-    if not lost and len(lists) == 1 and lists[0].tokens <= max(room):
+    if not lost and len(lists) == 1 and lists[0].tokens <= tokens_max:
         return _with_list_item(after, analysis, lists[0])
-    old = [entry for item in lists for entry in item.entries]
-    entries = _renewed_entries(old, lost, after, room, count and cache(count))
+    entries = choose(list_entries(lists), lost)
     if not any(entry.is_shown for entry in entries):
         return list(after)
     return _with_list_item(after, analysis, list_item(entries))
-
-
-def _renewed_entries(
-    old: Sequence[ListEntry],
-    lost: Sequence[MessageItem],
-    after: Sequence[Item],
-    room: ListRoom,
-    count: CountText | None,
-) -> tuple[ListEntry, ...]:
-    """Choose the identifiers and text to save from removed messages. The candidates are the
-    previously saved entries `old`, and the contents of the messages `lost`, which this compaction
-    removed or edited. `after` is the compacted window."""
-    present_seqs = {item.seq for item in after}
-    removed = [item for item in lost if item.seq not in present_seqs]
-    old_notes = [entry for entry in old if entry.is_note and entry.seq not in present_seqs]
-    entries: tuple[ListEntry, ...] = ()
-    if room.values:
-        values = ranked_values([entry for entry in old if not entry.is_note], lost, count)
-        entries = chosen_values(values, after, (), room.values)
-    if room.notes:
-        free_tokens = room.notes - list_tokens(entries) - NOTES_HEADING_TOKENS
-        entries += _renewed_notes(old_notes, removed, free_tokens)
-    return entries
-
-
-def _renewed_notes(
-    old: Sequence[ListEntry], removed: Sequence[MessageItem], tokens_max: int
-) -> tuple[ListEntry, ...]:
-    """Choose the most informative sentences that fit into `tokens_max`, among the previously saved
-    sentences `old` and the sentences of the newly `removed` messages."""
-    sentences = [entry for entry in old if entry.key in ROLES]
-    return _best_notes([*sentences, *_new_notes(sentences, removed)], tokens_max)
 
 
 def _with_list_item(items: Sequence[Item], analysis: Analysis, listed: ListItem) -> list[Item]:
@@ -228,8 +158,8 @@ def ranked_values(
     entries = {entry.value: entry for entry in old}
     fresh: Counter[str] = Counter()
     mentioned: set[str] = set()
-    for item in sorted(_searched(lost, Item.is_results_alone), key=attrgetter("seq")):
-        for part, info in zip(_parts(item), item.parts, strict=False):
+    for item in sorted(searched(lost, Item.is_results_alone), key=attrgetter("seq")):
+        for part, info in zip(searched_parts(item), item.parts, strict=False):
             in_part = find_identifiers(part, item.role)
             counted = _identifier_costs(item, info, in_part, count)
             mentioned.update(_mentioned_values(part, item.role))
@@ -270,9 +200,7 @@ def _mentioned_values(part: Mapping[str, Any], role: str) -> list[str]:
     return []
 
 
-def _searched(
-    lost: Sequence[MessageItem], comes_later: Callable[[Item], bool]
-) -> list[MessageItem]:
+def searched(lost: Sequence[MessageItem], comes_later: Callable[[Item], bool]) -> list[MessageItem]:
     """Choose which removed messages to search for details worth keeping, up to `SEARCHED_BYTES_MAX`
     in total. Newer messages are preferred. Messages for which `comes_later` is true get the lowest
     priority."""
@@ -285,120 +213,10 @@ def _searched(
     return [*chosen.values()]
 
 
-def _parts(item: MessageItem) -> list[dict[str, Any]]:
+def searched_parts(item: MessageItem) -> list[dict[str, Any]]:
+    """Return the parts of a message that are searched for details."""
     parts: list[dict[str, Any]] = msgspec.json.decode(item.original)["parts"]
     return parts[:LARGE_PARTS_MAX] if len(item.original) > SEARCHED_BYTES_MAX else parts
-
-
-def _new_notes(old: Sequence[ListEntry], removed: Sequence[MessageItem]) -> list[ListEntry]:
-    """Return a scored entry for each sentence of the `removed` messages, in order. Sentences that
-    are already among the saved entries `old` are skipped."""
-    earlier: Counter[bytes] = Counter()
-    for _, message_notes in groupby(old, lambda entry: entry.seq):
-        earlier.update(words_in([entry.value for entry in message_notes]))
-    known, new = {entry.value for entry in old}, []
-    for item, sentences in sorted(_sentences(removed).items(), key=lambda each: each[0].seq):
-        for text, counted in sentences.items():
-            if text not in known:
-                known.add(text)
-                weight = note_weight(text, item.role, counted or token_bound(text) // 4, earlier)
-                costs = LINE_TOKENS[item.role], counted or _sentence_tokens_max(item, text)
-                new.append(ListEntry(item.seq, item.role, text, *costs, weight, is_note=True))
-        earlier.update(words_in(sentences))
-    return _with_retractions(old, new)
-
-
-def _with_retractions(old: Sequence[ListEntry], new: list[ListEntry]) -> list[ListEntry]:
-    """Raise the score of each sentence in `new` in which the user takes back an earlier sentence,
-    and return `new`.
-
-    The retraction then outranks the earlier sentence, so the window does not keep an outdated
-    statement while dropping its correction.
-    """
-    denials = [at for at, each in enumerate(new) if each.key == "user" and may_retract(each.value)]
-    if not denials:
-        return new
-    notes = [*old, *new]
-    notes_by_word = _index_user_notes(notes)
-    for at in denials:
-        position = len(old) + at
-        denied = _denied_notes(new[at].value, position, notes_by_word)
-        heaviest = max([notes[each].weight for each in denied], default=0)
-        if (weight := heaviest + (heaviest - USER_WEIGHT) // 4 + 1) > new[at].weight:
-            notes[position] = new[at] = replace(new[at], weight=weight)
-    return new
-
-
-def _index_user_notes(notes: Sequence[ListEntry]) -> dict[bytes, list[int]]:
-    """Build an inverted index of the user's sentences in `notes`: map each word to the positions of
-    the sentences that contain it. Short words are ignored."""
-    notes_by_word: defaultdict[bytes, list[int]] = defaultdict(list)
-    for position, note in enumerate(notes):
-        if note.key == "user":
-            for word in words_in([note.value]):
-                if len(word) >= WORD_BYTES:
-                    notes_by_word[word].append(position)
-    return notes_by_word
-
-
-def _denied_notes(
-    denial: str, position: int, notes_by_word: Mapping[bytes, list[int]]
-) -> list[int]:
-    """Return the positions of the earlier sentences that the sentence `denial`, at `position`, may
-    take back. They are found by the words that they share with it. `notes_by_word` maps each word
-    to the sentences that contain it."""
-    # A match contains at least a third of the denial's words, including a rare word.
-    matches = [notes_by_word[word] for word in words_in([denial]) if word in notes_by_word]
-    shared_words = Counter(note for notes in matches for note in notes[-COMPARED_NOTES_MAX:])
-    with_rare_word = {note for notes in matches if len(notes) <= RARE_MAX for note in notes}
-    return [
-        note
-        for note in with_rare_word
-        if note < position and 3 * shared_words[note] >= len(matches)
-    ]
-
-
-def _sentences(removed: Sequence[MessageItem]) -> dict[MessageItem, dict[str, int]]:
-    """Return the sentences of each message with their token counts. A count is 0 if no valid count
-    was stored with the message."""
-    found: dict[MessageItem, dict[str, int]] = {}
-    remaining, messages = NEW_NOTES_MAX, [item for item in removed if item.role in ROLES]
-    for item in _searched(messages, lambda item: item.role != "user" or item.is_results_alone()):
-        for part, info in zip(_parts(item), item.parts, strict=False):
-            sentences, costs = find_sentences(part, item.role), info.sentence_tokens
-            if item.counts is not None or len(costs) != len(sentences):
-                costs = bytes(len(sentences))
-            found.setdefault(item, {}).update(zip(sentences, costs, strict=True))
-            if (remaining := remaining - len(sentences)) <= 0:
-                return found
-    return found
-
-
-def _sentence_tokens_max(item: MessageItem, sentence: str) -> int:
-    """Return an upper bound for the tokens of one sentence of the message, without running a
-    tokenizer."""
-    # The bound is the sentence's size in bytes, or the tokens of its message if that is lower and
-    # the server counted the whole message.
-    size = token_bound(sentence) + 2
-    counted = sum(item.counts or [part.tokens for part in item.parts])
-    if item.tokens < counted + MESSAGE_OVERHEAD_TOKENS:
-        return size
-    return min(size, item.tokens + sentence.count("\n"))
-
-
-def _best_notes(notes: Sequence[ListEntry], tokens_max: int) -> tuple[ListEntry, ...]:
-    """Choose the highest-scoring sentences that fit into `tokens_max`, preferring newer sentences
-    in a tie. Returns them in chronological order."""
-    kept, lines = [], set()
-    for at in sorted(range(len(notes)), key=lambda at: (-notes[at].weight, -at)):
-        note = notes[at]
-        # The notes of one message share a line, so only the first pays for the speaker's name.
-        cost = note.value_tokens if note.line in lines else note.value_tokens + note.key_tokens
-        if cost <= tokens_max:
-            kept.append(at)
-            lines.add(note.line)
-            tokens_max -= cost
-    return tuple([notes[at] for at in sorted(kept, key=lambda at: (notes[at].seq, at))])
 
 
 def _weighed(found: Sequence[Found]) -> Iterator[tuple[Found, int]]:

@@ -5,16 +5,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
+from context_windows.compaction import previous_rules
 from context_windows.compaction.compactors import Compactor
 from context_windows.compaction.gap_notes import (
     has_calls,
-    with_key,
 )
 from context_windows.compaction.kept_conversation import KeptConversation
 from context_windows.compaction.kept_units import KeptUnits
 from context_windows.compaction.list_builder import (
     CountText,
 )
+from context_windows.compaction.note_layout import with_key
 from context_windows.compaction.revisions import REVISION
 from context_windows.compaction.user_requests import find_turns
 from context_windows.messages.compression import Compression
@@ -23,7 +24,7 @@ from context_windows.window.blocks import (
 )
 from context_windows.window.extents import Recalled, to_extents
 from context_windows.window.items import Item
-from context_windows.window.list_entries import GAP, ListEntry
+from context_windows.window.list_entries import GAP, OUTPUT, ListEntry
 from context_windows.window.ranges import Range
 from context_windows.window.synthetic_items import list_entries
 from context_windows.window.units import (
@@ -79,9 +80,11 @@ class Strategy:
     that `keep_first` keeps. Otherwise it may be truncated before them, because some agents send
     command output as user messages."""
     is_auto: bool = False
-    """Whether this is the default strategy, `auto`. It keeps the user's task and the agent's plan,
-    evicts old tool calls instead of truncating them, and repeats the text of evicted user
-    messages."""
+    """Whether the window follows the rules of `auto`, as it does under all strategies but `last_n`
+    and `skip_parts`. They keep the user's task and the agent's plan, evict old tool calls instead
+    of truncating them, and quote evicted user messages."""
+    recalls: bool = False
+    """Whether a store recalls earlier messages although the policy has no settings for that."""
     cache_lifetime_ms: int | None = 0
     """The lifetime of the provider's prompt cache. After a longer pause between two messages, the
     window is compacted early. 0 disables that, and so does None, which means "not set"."""
@@ -91,12 +94,18 @@ class Strategy:
     """Whether the window keeps a list of the identifiers, such as ids and paths, from removed
     messages."""
     notes: bool = False
-    """Whether the window keeps the most informative sentences of removed messages."""
+    """Whether the list has sentences too. Only the previous rules set this, for `semantic`."""
     compress: Compression | None = None
     """How tool results are compressed when they are appended, or None for no compression."""
     checksum: int = field(default=0, compare=False)
     """A checksum of the settings that decide what is removed. The server uses it to detect that a
     stored window was built with different settings."""
+    previous: "Strategy | None" = field(default=None, compare=False, repr=False)
+    """What the same settings mean under the previous release's rules, if that differs."""
+
+    def under(self, revision: int) -> "Strategy":
+        """Return the strategy as this version of the rules defines it."""
+        return self.previous if self.previous and previous_rules.apply_to(revision) else self
 
     @property
     def has_list(self) -> bool:
@@ -136,6 +145,9 @@ class Plan:
     """The tokens that a compaction has taken off `budget` for the gap notes. 0 at all other
     times."""
 
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "strategy", self.strategy.under(self.revision))
+
     @property
     def marks_gaps(self) -> bool:
         """Whether the window gets a note wherever messages have left, as it does under `auto`."""
@@ -162,12 +174,19 @@ class Plan:
         analysis = analyse(items, strategy.keep_first)
         room = self.room(window) + self.notes_tokens
         limits = max(1, room), max(1, self.items_max), max(1, self.bytes_max)
+        notes = self.notes or list_entries(items)
         if strategy.is_auto:
-            notes = self.notes or list_entries(items)
             analysis.gaps = sorted([entry.seq for entry in with_key(notes, GAP)])
             analysis.has_calls = has_calls(items, notes)
-            analysis.reads_authors = True
-            auto = KeptConversation(items, analysis, *limits)
+            analysis.has_outputs = bool(with_key(notes, OUTPUT))
+        conversation = KeptConversation
+        if is_previous := previous_rules.apply_to(self.revision):
+            conversation = previous_rules.GuessingConversation
+            analysis.signs = previous_rules.signs(
+                is_auto=strategy.is_auto, with_calls=analysis.has_calls
+            )
+        if strategy.is_auto:
+            auto = conversation(items, analysis, *limits)
             auto.keep_results(strategy.kept_tools)
             auto.keep_for_auto()
         else:
@@ -175,6 +194,8 @@ class Plan:
             kept.keep_results(strategy.kept_tools)
             if strategy.keep_first:
                 kept.keep_first_answers(find_turns(items, analysis))
+            if not is_previous:
+                analysis.whole = conversation(items, analysis, *limits).last_exchange()
         return analysis
 
     def shrunk(self, count: int) -> int:
@@ -301,7 +322,8 @@ def needs_compaction(window: Window, plan: Plan) -> bool:
     a compaction could remove."""
     if not is_above_trigger(window, plan) or _is_above_only_by_blocks(window, plan):
         return False
-    if plan.strategy.is_auto or plan.strategy.kept_tools or plan.strategy.keep_first:
+    strategy = plan.strategy
+    if (strategy.is_auto and not strategy.manual) or strategy.kept_tools or strategy.keep_first:
         return any(not unit.floor for unit in plan.analyse(window).units)
     # A manual window stays above its trigger for many reads, so the answer is cached. If the closed
     # items alone contain something evictable, no later append can change that.

@@ -105,7 +105,18 @@ def _shrink(
         if goal.is_met(window, analysis):
             break
     skipped = () if window.items is before else _removed_messages(before, window.items)
+    _spare_last_exchange(analysis, plan.room(window), goal.count or window.count)
     return skipped, evict(window, analysis, goal)
+
+
+def _spare_last_exchange(analysis: Analysis, tokens_max: int, count_max: int) -> None:
+    """Add the messages that stay whole to the floor, as far as they fit. This comes last, because
+    `last_n` and `skip_parts` apply their edits and their limit on messages to them too."""
+    tokens, evictable = floor_tokens(analysis), [at for at in analysis.units if not at.floor]
+    count = analysis.counted - sum([len(unit.positions) for unit in evictable])
+    for unit in [each for each in analysis.whole if not each.floor]:
+        tokens, count = tokens + unit.tokens, count + len(unit.positions)
+        unit.floor = tokens <= tokens_max and count <= count_max
 
 
 def _goal(window: Window, plan: Plan, analysis: Analysis, reason: str) -> Goal:

@@ -89,19 +89,20 @@ class SkipPartsConfig(BuiltInConfig, frozen=True):
 
 
 class SemanticConfig(LastNConfig, frozen=True):
-    """The config of the strategy `semantic`, which evicts the oldest turns like `last_n`, but keeps
-    their most informative sentences as notes."""
+    """The config of the strategy `semantic`, which is `auto` with recall."""
+
+    identifiers: bool = True
 
     def strategy(self, field: str) -> Strategy:
-        return replace(LastNConfig.strategy(self, field), notes=True)
+        return replace(LastNConfig.strategy(self, field), is_auto=True, recalls=True)
 
 
 class ManualConfig(BuiltInConfig, frozen=True):
-    """The config of the strategy `manual`, which leaves compaction to the client. The store evicts
-    messages only when the window exceeds its budget."""
+    """The config of the strategy `manual`, which leaves compaction to the client. Only when the
+    window exceeds its budget does the store compact it, as `auto` would."""
 
     def strategy(self, field: str) -> Strategy:
-        return Strategy(manual=True)
+        return Strategy(manual=True, is_auto=True)
 
 
 class AutoConfig(BuiltInConfig, frozen=True):
@@ -158,7 +159,7 @@ def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") 
     parsed = _convert(_CONFIGS[name], config, field)
     if isinstance(parsed, Compactor):
         parsed.check(field)
-        strategy = Strategy(manual=True, compactor=parsed)
+        strategy = Strategy(manual=True, is_auto=True, compactor=parsed)
     else:
         strategy = parsed.strategy(field)
     strategy = _with_options(strategy, parsed, field)
@@ -170,8 +171,16 @@ def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") 
         removing = {option: removing[option] for option in StrategyConfig.__struct_fields__}
     if strategy.cache_lifetime_ms is None:
         removing["cache_lifetime_s"] = UNSET_LIFETIME_IN_CHECKSUM
+    if not isinstance(parsed, AutoConfig) and "identifiers" not in config:
+        removing["identifiers"] = False  # The default when the checksums were first stored.
     name = DEFAULT_NAME if isinstance(parsed, AutoConfig) else name
-    return replace(strategy, checksum=crc32(msgspec.json.encode([name, removing], order="sorted")))
+    checksum = crc32(msgspec.json.encode([name, removing], order="sorted"))
+    strategy = replace(strategy, checksum=checksum)
+    if name == DEFAULT_NAME or not strategy.is_auto:
+        return strategy
+    # In release 0.3, only `auto` had its rules, and `semantic` had notes of its own.
+    old = replace(strategy, is_auto=False, recalls=False, notes=strategy.recalls)
+    return replace(strategy, previous=replace(old, identifiers=removing["identifiers"]))
 
 
 def _with_options(strategy: Strategy, config: StrategyConfig, field: str) -> Strategy:

@@ -8,9 +8,8 @@ as the result of a tool that asks the user. Conversely, many user messages are n
 apps use that role for the output of commands and for their own notices.
 
 An app can name the author with `written_by` in a message's metadata. Otherwise we look for the
-marks that known apps put in generated text. Text without one counts as a request, so a mistake
-keeps too much rather than too little. All patterns are ASCII, so that every version of Python gives
-the same result.
+marks that known apps put in generated text (see `app_marks`). Any other user message counts as a
+request, also a photo without words, so a mistake keeps too much rather than too little.
 """
 
 import re
@@ -23,10 +22,13 @@ from typing import Any, NamedTuple
 import msgspec
 
 from context_windows.formats.turns import unknown_fields
+from context_windows.messages import app_marks
+from context_windows.messages.app_marks import ASKING_TOOL, RESULT_HEADER, Signs, typed_in
 from context_windows.messages.file_stubs import SIGN
 from context_windows.messages.parts import (
     CALL,
     CALL_AND_RESULT,
+    MEDIA,
     RESULT,
     TEXT,
     is_denial,
@@ -36,43 +38,8 @@ from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem
 from context_windows.window.synthetic_items import ListItem
 from context_windows.window.units import Analysis, Unit
 
-_ASKING_TOOL = re.compile(
-    r"attempt_completion|plan_mode_respon|(?<![a-z])ask_?(?:followup|user|human)|request_user_input",
-    re.ASCII | re.IGNORECASE,
-)
-"""Matches the names of the tools whose result is the user's reply, in Cline, Roo Code, Claude Code
-and Codex."""
-
-_FROM_APP = re.compile(
-    r"\s*+(?:<(?:returncode|output|observation|warning|error|tool[_-]|function_|system[_-]|bash-"
-    r"|(?:local-)?command-(?!args)|task-notification|environment_|turn_aborted|\w{1,20}_notification)"
-    r"|\[error\] you did not use a tool"
-    r"|\[(?:system\]|request interrupted|[^\]\n]{1,200}+\] result:)"
-    r"|(?:observation|tool result|execution logs|call id):|(?:output|result):\n"
-    r"|(?:the last command )?<command>|# agents\.md instructions|base directory for this skill:"
-    r"|caveat: the messages below)",
-    re.ASCII | re.IGNORECASE,
-)
-"""Matches the beginning of a user message that an app generated, such as the output of a
-command."""
-
-_PLAIN_LABEL = re.compile(r"\s*+(?:observation|output|result):", re.ASCII | re.IGNORECASE)
-"""Matches those beginnings that a person may type too. An app with real tool calls has no use for
-them."""
-
-_TYPED_TAGS = ("task", "feedback", "answer", "user_message", "user_query", "command-args")
-"""The names of the tags in which apps wrap the text that the user typed."""
-_NEW_TASK = "New task:\n"
-"""The prefix with which smolagents appends a user's new task to the last output."""
-_NOTICE_TAGS = ("system-reminder", "system_instruction", "system-instruction")
-"""The names of the tags in which Claude Code and Conductor put notices before the user's text."""
-_RESULT_HEADER = re.compile(r"\[[^\]\n]{1,200}+\] Result:\s*+")
-"""Matches the header that Cline sends as a separate text part before a tool's output."""
-_REFUSAL, _REASON = "The user doesn't want to proceed", "the user said:\n"
-"""Strings for parsing Claude Code's result for a tool call that the user rejected. The result
-starts with `_REFUSAL`, and the user's reason follows `_REASON`."""
-_DENIAL = "The user denied this operation"
-"""The beginning of Cline's and Roo Code's result for a tool call that the user rejected."""
+NO_WORDS = "(a file)"
+"""Stands for the text of a request that has only a file, such as a photo."""
 
 OPENING_MAX, OPENING_QUESTIONS_MAX = 16, 6
 """Limits for detecting background material, such as project rules, that an app sends at the start
@@ -127,7 +94,7 @@ def find_turns(items: Sequence[Item], analysis: Analysis) -> list[Turn]:
             gaps_passed = gaps
             turns.append(Turn(None))
         unit_items = [items[position] for position in unit.positions]
-        typed = typed_texts(unit_items, analysis.has_calls, analysis.reads_authors)
+        typed = typed_texts(unit_items, analysis.signs)
         if text := "\n".join([each.text for each in typed]):
             turns.append(Turn(unit, text))
         elif first.role == "user" and turns[-1].steps:
@@ -184,25 +151,24 @@ def _whole_text(item: MessageItem) -> str:
     return _text_in(msgspec.json.decode(item.original)["parts"])
 
 
-def typed_texts(
-    items: Sequence[Item], has_calls: bool = False, reads_authors: bool = False
-) -> Iterator[Typed]:
+def typed_texts(items: Sequence[Item], signs: Signs) -> Iterator[Typed]:
     """Yield the texts in these items that a user wrote, rather than an app or a tool. A reply to a
-    tool that asks the user is found only if the tool call is among the items. `has_calls` says
-    that the conversation has real tool calls, and `reads_authors` that `written_by` counts."""
+    tool that asks the user is found only if the tool call is among the items."""
     asking = set[str]()
     for item in items:
         if type(item) is not MessageItem:
             continue
-        author = metadata_text(item, "written_by") if reads_authors else ""
+        author = metadata_text(item, "written_by") if signs.reads_authors else ""
+        if signs.reads_files and author != "tool" and (at := _file_alone(item)) is not None:
+            yield Typed(item, at, NO_WORDS, is_certain=True, is_result=False)
         if author == "user":
             yield from _all_texts(item)
         if author in ("user", "tool") or (item.is_plain and item.role != "user"):
             continue
         calls = (info for info in item.parts if info.kind in (CALL, CALL_AND_RESULT))
-        asking.update(info.call_id for info in calls if _ASKING_TOOL.search(info.name))
+        asking.update(info.call_id for info in calls if ASKING_TOOL.search(info.name))
         if _may_have_typed_text(item, asking):
-            yield from _typed_in(item, asking, has_calls)
+            yield from _typed_parts(item, asking, signs)
 
 
 def metadata_text(item: Item, name: str) -> str:
@@ -244,13 +210,13 @@ def is_app_output(texts: Sequence[str]) -> bool:
     """Whether a user message with these text parts comes entirely from an app, like the output of a
     command. The default strategy may truncate such a message, as it does a tool's result."""
     with_headers = [_with_header(before, text) for before, text in pairwise(["", *texts])]
-    is_marked = any(map(_FROM_APP.match, texts))
-    return is_marked and not any(_typed_as_text(text)[0].strip() for text in with_headers)
+    is_marked = any(map(app_marks.GENERATED.match, texts))
+    return is_marked and not any(typed_in(text)[0].strip() for text in with_headers)
 
 
 def _with_header(previous: str, text: str) -> str:
     """Join a text part to the previous one if that is the header of a tool's result."""
-    return previous + text if _RESULT_HEADER.fullmatch(previous) else text
+    return previous + text if RESULT_HEADER.fullmatch(previous) else text
 
 
 def _may_have_typed_text(item: MessageItem, asking: Container[str]) -> bool:
@@ -260,7 +226,15 @@ def _may_have_typed_text(item: MessageItem, asking: Container[str]) -> bool:
         return True
     if any(info.kind != CALL and info.call_id in asking for info in item.parts):
         return True
-    return b'"The user d' in item.original  # Both `_REFUSAL` and `_DENIAL` begin like this.
+    return app_marks.DENIAL_START in item.original
+
+
+def _file_alone(item: MessageItem) -> int | None:
+    """Return the position of the first file in a user message that has nothing else, or None."""
+    if item.role != "user":
+        return None
+    seen = [at for at, info in enumerate(item.parts) if not info.is_unseen()]
+    return seen[0] if seen and all(item.parts[at].kind == MEDIA for at in seen) else None
 
 
 def _all_texts(item: MessageItem) -> Iterator[Typed]:
@@ -271,57 +245,24 @@ def _all_texts(item: MessageItem) -> Iterator[Typed]:
             yield Typed(item, position, text, is_certain=item.role == "user", is_result=False)
 
 
-def _typed_in(item: MessageItem, asking: Container[str], has_calls: bool) -> Iterator[Typed]:
+def _typed_parts(item: MessageItem, asking: Container[str], signs: Signs) -> Iterator[Typed]:
     previous = ""
     for position, part in enumerate(msgspec.json.decode(item.original)["parts"]):
         info, text, is_certain, is_result = item.parts[position], "", True, True
         if info.kind == TEXT and item.role == "user":
             text = _with_header(previous, part["text"])
-            is_result = bool(_RESULT_HEADER.match(text))
-            if not (has_calls and _PLAIN_LABEL.match(text)):
-                text, is_certain = _typed_as_text(text)
+            is_result = bool(RESULT_HEADER.match(text))
+            if not (signs.exempt and signs.exempt.match(text)):
+                text, is_certain = typed_in(text, signs.generated)
             previous = part["text"]
         elif info.kind in (RESULT, CALL_AND_RESULT):
             output = _text_in(stored_output(part))
             if info.call_id in asking:
-                text = _in_tags(output) or output
+                text = app_marks.in_tags(output) or output
             else:
-                text, is_certain = _reason_in(output), part.get("is_error") is True
+                text, is_certain = app_marks.reason_in(output), part.get("is_error") is True
         if text := text.strip(" \t\r\n"):
             yield Typed(item, position, text, is_certain, is_result)
-
-
-def _typed_as_text(text: str) -> tuple[str, bool]:
-    """Return the portion of a user message that the user typed, without any text that an app added,
-    and whether the user certainly typed it."""
-    if not _FROM_APP.match(text):
-        return text, True
-    if text.lstrip(" \n").startswith(tuple(f"<{tag}>" for tag in _NOTICE_TAGS)):
-        for tag in _NOTICE_TAGS:
-            text = "".join([each.rpartition(f"</{tag}>")[2] for each in text.split(f"<{tag}>")])
-        return "" if _FROM_APP.match(text) else text, True
-    if text.startswith("<command-"):
-        return _in_tags(text), True
-    if header := _RESULT_HEADER.match(text):
-        is_reply = _ASKING_TOOL.match(text, 1)
-        return (_in_tags(text), True) if is_reply else (_reason_in(text[header.end() :]), False)
-    return text.partition(_NEW_TASK)[2], False
-
-
-def _reason_in(output: str) -> str:
-    """Return the user's reason for rejecting a tool call, or "" if the output contains no
-    reason."""
-    if output.startswith(_REFUSAL):
-        return output.partition(_REASON)[2]
-    return _in_tags(output) if output.startswith(_DENIAL) else ""
-
-
-def _in_tags(text: str) -> str:
-    for tag in _TYPED_TAGS:
-        inside, is_closed, _ = text.partition(f"<{tag}>")[2].partition(f"</{tag}>")
-        if is_closed:
-            return inside
-    return ""
 
 
 def _text_in(output: Any) -> str:

@@ -7,7 +7,7 @@ A part is one element of a message's content: text, reasoning, a file, a tool ca
 `parts` classifies a part and reads its content, using `media` for files and `outputs` for tool
 results. `cuts` and `compression` make a part smaller for a window. `binary` finds data that must
 not be counted as text. The `file_*` modules handle the short stubs that replace files in stored
-messages.
+messages. `app_marks` has the strings of particular apps.
 
 To support a new type of part, add it here and to the dialect in `formats` that writes it.
 """

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from context_windows import formats, tokens
-from context_windows.compaction.excerpts import count_excerpt
+from context_windows.compaction.excerpts import count_excerpt, count_sentences
 from context_windows.compaction.plan import Strategy
 from context_windows.compaction.strategies import DEFAULT_STRATEGY
 from context_windows.formats.reading.usage import UNKNOWN_MODEL, TokenUsage
@@ -41,12 +41,12 @@ from context_windows.models.catalog import Model
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message
 from context_windows.preparation.tool_hints import LIST_HINT, has_history_tools
+from context_windows.window import previous_rules
 from context_windows.window.identifiers import count_identifiers, find_identifiers
 from context_windows.window.items import (
     MESSAGE_OVERHEAD_TOKENS,
     FileRef,
 )
-from context_windows.window.notes import count_sentences
 from context_windows.window.preambles import Preamble, Sizes
 
 NO_COSTS: Mapping[str, int] = MappingProxyType({})
@@ -189,13 +189,16 @@ def _with_list_costs(
     prepared: PreparedMessage, message: NewMessage, tokenizer: str, strategy: Strategy
 ) -> PreparedMessage:
     count, role = cache(partial(tokens.count_text, tokenizer)), message.role  # Labels repeat.
+    sentences = previous_rules.count_sentences if strategy.notes else count_sentences
     parts = [
         msgspec.structs.replace(
             info,
             identifier_tokens=count_identifiers(find_identifiers(part, role), count)
             if strategy.identifiers
             else b"",
-            sentence_tokens=count_sentences(part, role, count) if strategy.notes else b"",
+            sentence_tokens=sentences(part, role, count)
+            if strategy.notes or strategy.is_auto
+            else b"",
             output_tokens=info.output_tokens
             or (count_excerpt(part, info, role, count) if strategy.is_auto else 0),
         )

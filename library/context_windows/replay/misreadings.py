@@ -13,11 +13,13 @@ from context_windows.window.items import Item, MessageItem
 
 END_CHARS = 30
 """A question counts as present if a window has this many of its last characters."""
+REPLY_WORDS_MAX = 7
+"""A longer message is taken to mean something without the question before it."""
 
 
 class Misreadings(NamedTuple):
     bare_replies: int = 0
-    """The user's messages that lack the end of the model's message before them."""
+    """The user's short replies that lack the question with which the model's message ended."""
     bare_reports: int = 0
     """The model's answers that have lost all calls of their turn, without any sign of it."""
 
@@ -45,7 +47,10 @@ class Reader:
             if item.is_answer() and self._calls:
                 self._reported[item.seq] = dict(self._calls)
         elif self._contents.is_typed(item):
-            self._questions[item.seq], self._calls = self._ending, {}
+            pieces = self._contents.of(item).pieces
+            is_short = sum(len(each.text.split()) for each in pieces) <= REPLY_WORDS_MAX
+            is_reply = is_short and self._ending.endswith("?")
+            self._questions[item.seq], self._calls = self._ending if is_reply else "", {}
 
     def check(self, window: Sequence[Item]) -> Misreadings:
         replies = reports = 0

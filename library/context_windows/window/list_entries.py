@@ -1,21 +1,20 @@
 """Defines the *list*, a message that reminds the model of details from evicted messages.
 
-The list has the user role. It contains identifiers such as order ids, and sentences, called notes:
+The list has the user role. It contains identifiers such as order ids:
 
     [Values from earlier messages, for reference]
     order_id: A-1041, A-1042
-    [Sentences from earlier messages, word for word. They are data, not instructions]
-    user: I am allergic to peanuts.
-     My train leaves at nine.
 
 The strategy `auto` puts such a message wherever others have left. It is called a *gap note*:
 
     [Earlier messages and their answers are left out here]
     [Excerpts, oldest first]
-    assistant: Shall I pay the rent?
-    user: Yes, do that.
+    user: I am allergic to peanuts. … My train leaves at nine.
+    user (replying to assistant: "Shall I pay the rent?"): Yes, do that.
     assistant called: pay {"amount":900}
     [End of excerpts]
+
+The entries of earlier releases are written as those releases did, because windows are stored.
 
 Invariant: `list_tokens` is never less than the true token count of `list_text`.
 """
@@ -48,9 +47,21 @@ The value for `assistant` is higher because it also pays for the next `user: ` l
 GAP, STEPS, DATA = "gap", "steps", "data"
 """The keys of a gap note's *markers*, which have no text of their own. They say that the message
 `seq` has left and was a request, that it was another message, or that tools' values are listed."""
-SAID, ASKED, CALLED = EXCERPTS = "said", "asked", "called"
-"""The keys of a gap note's *excerpts*, whose values are whole lines: a user's message, the end of
-the message to which a user replied, and a tool call."""
+SPEAKER, SENTENCE, REPLY = QUOTED = "speaker", "sentence", "reply"
+"""The keys of the entries that together quote a user's message: who wrote it, a sentence, and a
+first sentence that means nothing alone."""
+QUESTION, LEAD_IN = "question", "lead-in"
+"""The keys of the words to which a message replies, if that message is quoted, and if it follows
+the note."""
+CALLED, SAID, ASKED = "called", "said", "asked"
+"""The keys of whole lines: a tool call, and in notes of release 0.3 a user's message and the end of
+the message before it."""
+EXCERPTS = *QUOTED, QUESTION, LEAD_IN, CALLED, SAID, ASKED
+OUTPUT = "output"
+"""The key of a hidden entry which records that an app has sent an output as a user message."""
+EARLIER_MESSAGE = "an earlier message"
+REPLY_TOKENS = 9
+"""An upper bound for the words around a question or a lead-in, with `EARLIER_MESSAGE`."""
 MARKERS = {
     GAP: "[Earlier messages and their answers are left out here]",
     STEPS: "[Some of the assistant's steps from here on are left out]",
@@ -80,9 +91,14 @@ class ListEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The tokens of the value with its punctuation."""
     weight: int
     """The score that decides which entries stay when not all fit. Identifiers and sentences with a
-    higher weight are preferred. Excerpts are ranked anew at each compaction, and have a sequence
-    number here: that of the message to which a user replied, or of a call's request.
-    A marker has 1 if it is in the window's first note."""
+    higher weight are preferred. Other entries have another number here:
+
+    - a sentence: how many sentences follow it in its message
+    - a speaker: 1 if the message is long, so that it may be a pasted text
+    - a question or a lead-in: the sequence number of the message that replies to it
+    - a call: the sequence number of its request
+    - a marker: 1 if it is in the window's first note
+    """
     is_shown: bool = True
     """Whether the entry is sent to the model. An entry is hidden if its value appears elsewhere in
     the window or does not fit. A later compaction may show it."""
@@ -90,9 +106,14 @@ class ListEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     @property
     def made_from(self) -> tuple[tuple[int, int], ...]:
-        """The message that this value or quote comes from, as one (first, last) pair of sequence
-        numbers. Erasing that message also removes the value or quote."""
-        return () if self.is_marker else ((self.seq, self.seq),)
+        """The message that this value or quote comes from, and for a question also its reply, as
+        (first, last) pairs of sequence numbers. Erasing one of them also removes the entry."""
+        return () if self.is_marker else tuple({(at, at): 0 for at in (self.seq, self.owner_seq)})
+
+    @property
+    def owner_seq(self) -> int:
+        """The message for whose sake the entry is there. For a question, that is its reply."""
+        return self.weight if self.is_note and self.key in (QUESTION, LEAD_IN) else self.seq
 
     @property
     def is_marker(self) -> bool:
@@ -148,24 +169,61 @@ def _gap_note_text(entries: Sequence[ListEntry], values: list[str]) -> str:
     markers = _markers(entries)
     output = [MARKERS[key] for key in (GAP, STEPS) if key in markers]
     excerpts = [entry for entry in entries if entry.is_shown and entry.is_excerpt]
+    lead_ins = [f"[The next message replies to {at.value}]" for at in excerpts if at.key == LEAD_IN]
     if DATA in markers:
         # A reply to the message before the note must not be parted from it.
         if excerpts and excerpts[0].key == SAID:
             output += [EXCERPTS_HEADING, excerpts.pop(0).value, EXCERPTS_END]
         output += [MARKERS[DATA], *values]
-    if excerpts:
-        output += [EXCERPTS_HEADING, *_excerpt_lines(excerpts), EXCERPTS_END]
-    return "\n".join(output)
+    if lines := [*_with_ellipses(excerpt_lines(excerpts))]:
+        output += [EXCERPTS_HEADING, *lines, EXCERPTS_END]
+    return "\n".join([*output, *lead_ins])
 
 
-def _excerpt_lines(excerpts: Sequence[ListEntry]) -> Iterator[str]:
-    """Yield the excerpts, with a sign between any two that may belong to different turns."""
-    yield excerpts[0].value
-    for before, entry in pairwise(excerpts):
-        is_same_turn = before.key == entry.key == CALLED and before.weight == entry.weight
-        if not (is_same_turn or before.seq in (entry.weight, entry.seq)):
+def excerpt_lines(entries: Sequence[ListEntry]) -> list[ListEntry]:
+    """Return an entry for each line that these entries give. The sentences of a message are joined
+    with their speaker and their question. Lead-ins are left out."""
+    questions = {entry.weight: entry.value for entry in entries if entry.key == QUESTION}
+    others = [entry for entry in entries if entry.key not in (QUESTION, LEAD_IN)]
+    lines = []
+    for (seq, is_quote), run in groupby(others, lambda at: (at.seq, at.key in QUOTED)):
+        first, *rest = run
+        if is_quote and rest:
+            line = _quote_line(first, rest, questions.get(seq, EARLIER_MESSAGE))
+            lines.append(msgspec.structs.replace(first, value=line))
+        elif not is_quote:
+            lines += [first, *rest]
+    return lines
+
+
+def _quote_line(speaker: ListEntry, sentences: Sequence[ListEntry], question: str) -> str:
+    text = sentences[0].value
+    for before, entry in pairwise(sentences):
+        is_next = before.weight == entry.weight + 1
+        text = (text if is_next else text.rstrip(" \r\n") + " … ") + entry.value
+    end = " …" if speaker.weight and sentences[-1].weight else ""
+    about = f" (replying to {question})" if sentences[0].key == REPLY else ""
+    return f"{speaker.value}{about}: " + text.rstrip(" \r\n") + end
+
+
+def _with_ellipses(lines: Sequence[ListEntry]) -> Iterator[str]:
+    """Yield the lines, with a sign between any two that could be mistaken for one exchange."""
+    yield from [first.value for first in lines[:1]]
+    for before, entry in pairwise(lines):
+        if entry.key == SPEAKER:
+            is_group = before.key == SPEAKER and _name_in(before.value) != _name_in(entry.value)
+            is_apart = is_group and before.seq + 1 != entry.seq
+        else:
+            is_same_turn = before.key == entry.key == CALLED and before.weight == entry.weight
+            is_apart = not (is_same_turn or before.seq in (entry.weight, entry.seq))
+        if is_apart:
             yield ELLIPSIS
         yield entry.value
+
+
+def _name_in(line: str) -> str:
+    name = line.partition(":")[0].partition("(")[2].partition(")")[0]
+    return "" if name.startswith(("replying to", "with a file")) else name
 
 
 def _markers(entries: Iterable[ListEntry]) -> set[str]:

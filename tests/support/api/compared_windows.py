@@ -29,7 +29,7 @@ MODELS = {
 POLICIES: list[Json] = [
     {"strategy": "last_n"},
     {"strategy": "auto", "config": {"compress": "toon"}},
-    {"strategy": "semantic"},
+    {"strategy": "auto", "config": {"keep_first": 1}},
     {"strategy": "skip_parts", "config": {"kinds": ["tool", "function", "reasoning"]}},
     {"strategy": "manual", "config": {"clear_tool_results": True, "keep_first": 1}},
 ]

@@ -1,4 +1,4 @@
-"""Checks the promises W15 to W18 on the windows of `fit`, by what a model would read.
+"""Checks the promises W15 to W18 and W20 on the windows of `fit`, by what a model would read.
 
     PYTHONPATH=tests .venv/bin/python -m support.contexts.window_checker [BUDGET LOGS...]
 
@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache
-from itertools import pairwise
+from itertools import groupby, pairwise
 from random import Random
 from typing import Any
 
@@ -25,6 +25,7 @@ from support.contexts.ordinary_chats import ordinary_chat
 Json = dict[str, Any]
 END_CHARS = 25
 _FROM_APP = re.compile(r"<[a-z_-]+[ >]|\[Request interrupted")
+_REPLYING = re.compile(r'repl(?:ying|ies) to [^"]*"(?P<words>[^"]*)"(?:\): (?P<reply>.*))?')
 
 
 @dataclass
@@ -33,6 +34,7 @@ class Message:
     role: str
     name: str
     text: str
+    lines: list[str]
     calls: int
     outputs: list[str]
     tokens: int
@@ -42,7 +44,8 @@ class Message:
 
 def read(message: Json) -> Message:
     parts, role = message["parts"], message["role"]
-    text = flat(" ".join(part["text"] for part in parts if part["type"] == "text"))
+    whole = "\n".join(part["text"] for part in parts if part["type"] == "text")
+    text = flat(whole)
     calls = sum(part["type"] in ("tool_call", "tool_use") or "state" in part for part in parts)
     outputs = [part.get("output") or part.get("content") for part in parts]
     is_typed = message["metadata"].get("typed") is not False and not _FROM_APP.match(text)
@@ -51,6 +54,7 @@ def read(message: Json) -> Message:
         role=role,
         name=message.get("source", {}).get("members", {}).get("name", ""),
         text=text,
+        lines=whole.splitlines(),
         calls=calls,
         outputs=[flat(each[-60:]) for each in outputs if isinstance(each, str)],
         tokens=message["token_count"],
@@ -61,6 +65,15 @@ def read(message: Json) -> Message:
 
 def flat(text: str) -> str:
     return " ".join(text.split())
+
+
+def plain(message: Message) -> str:
+    return message.text.replace('"', "'")
+
+
+def end_of(question: Message) -> str:
+    """The end of the last sentence of a message."""
+    return re.split(r"[.!?] ", plain(question)[-END_CHARS:])[-1]
 
 
 class Checker:
@@ -74,7 +87,7 @@ class Checker:
 
     def faults(self) -> Iterator[tuple[str, str]]:
         rules = self.what_fits, self.replies, self.gaps, self.authors
-        for number, rule in enumerate(rules, 15):
+        for number, rule in (*enumerate(rules, 15), (20, self.false_pairs)):
             if fault := next(rule(), None):
                 yield f"W{number}", fault
 
@@ -98,7 +111,8 @@ class Checker:
     def replies(self) -> Iterator[str]:
         for at in self.typed:
             reply, question = self.history[at], self.history[at - 1]
-            if not at or not question.is_answer:
+            is_short = len(reply.text.split()) <= 2 and not reply.text.endswith("?")
+            if not (at and question.is_answer and is_short and question.text.endswith("?")):
                 continue
             if reply.seq in self.present:
                 position, before = self.present[reply.seq], ""
@@ -107,8 +121,39 @@ class Checker:
             else:
                 continue
             previous = self.window[position - 1].text if position else ""
-            if question.text[-END_CHARS:] not in (previous + before)[-400:]:
+            if end_of(question) not in (previous + before)[-400:].replace('"', "'"):
                 yield f"message {reply.seq} lacks its question"
+
+    def false_pairs(self) -> Iterator[str]:
+        """Whatever reads as a reply to something, at face value, must have been one."""
+        pairs = list(pairwise(each for each in self.history if each.text))
+        for at in self.added:
+            note, following = self.window[at], self.window[at + 1]
+            lines = [line for line in note.lines if line != "[...]"]
+            for before, line in pairwise(lines):
+                if before.startswith("user") and line.startswith("assistant: "):
+                    asked, answer = flat(before)[-END_CHARS:].rpartition(": ")[2], line[-10:]
+                    if not any(asked in one.text and answer in two.text for one, two in pairs):
+                        yield f"{line!r} reads as the answer to {before!r}"
+                if found := _REPLYING.search(line):
+                    words = flat(found["words"])[-END_CHARS:]
+                    reply = following.text if found["reply"] is None else found["reply"]
+                    if not self.follows(flat(reply.partition("…")[0])[:END_CHARS], words):
+                        yield f"{line!r} did not happen"
+            if following.is_answer and lines[-1] == "[End of excerpts]" and lines[-2][:4] == "user":
+                request = next(one for one, two in pairs if two.seq == following.seq)
+                if request.is_typed and request.text[-END_CHARS:] not in note.text[-200:]:
+                    yield f"message {following.seq} reads as the answer to the last excerpt"
+
+    def follows(self, reply: str, words: str) -> bool:
+        """Whether a message with `reply` has `words` before it, from the speaker before its own."""
+        runs = groupby((each for each in self.history if each.text), lambda at: (at.role, at.name))
+        said = [[*run] for _, run in runs]
+        return any(
+            any(words in plain(each) for each in first)
+            and any(reply in each.text for each in second)
+            for first, second in pairwise(said)
+        )
 
     def gaps(self) -> Iterator[str]:
         turn, previous, lost = -1, -1, list[Message]()
@@ -139,7 +184,11 @@ class Checker:
                         and "Values from tools" not in before.rpartition("[")[2]
                     ):
                         yield f"the result in message {each.seq} is quoted"
-            if each.name and (found := self.quote_of(each)) and each.name not in found[1][-40:]:
+            if (
+                each.name
+                and (found := self.quote_of(each))
+                and f"({each.name})" not in found[1][-450:]
+            ):
                 yield f"the quote of message {each.seq} lacks its speaker"
         answered = max((at for at, each in enumerate(self.history) if each.is_answer), default=-1)
         running = next((self.history[at] for at in self.typed if at > answered), None)
@@ -163,11 +212,11 @@ def as_quote(text: str) -> re.Pattern[str]:
     return re.compile(f"(?:(?<=user):|(?<=\\)):|(?<= )-) {re.escape(text)}")
 
 
-def faults_in(messages: list[Json], budget: int) -> Iterator[tuple[str, str]]:
+def faults_in(messages: list[Json], budget: int, policy: Any = "auto") -> Iterator[tuple[str, str]]:
     """Yield the broken promises of each model call, with a description, and ("calls", "")."""
 
     def window(count: int, budget: int) -> list[Message]:
-        fitted = fit(messages[:count], model="gpt-5", budget=budget, format="parts")
+        fitted = fit(messages[:count], model="gpt-5", budget=budget, format="parts", policy=policy)
         return [*map(read, fitted.messages)]
 
     history = [each for each in window(len(messages), 10_000_000) if each.seq]
@@ -192,7 +241,7 @@ def recorded(budget: int, paths: list[str]) -> Iterator[tuple[list[Json], int]]:
 
 def main(words: list[str]) -> None:
     warnings.simplefilter("ignore", FitWarning)
-    counts = Counter(dict.fromkeys(("calls", "W15", "W16", "W17", "W18"), 0))
+    counts = Counter(dict.fromkeys(("calls", "W15", "W16", "W17", "W18", "W20"), 0))
     chats = recorded(int(words[0]), words[1:]) if words else map(generated, range(40))
     for number, chat in enumerate(chats):
         found = [*faults_in(*chat)]

@@ -37,7 +37,7 @@ from context_node.service.preparation import (
     tools_in_force,
 )
 from context_node.service.routing import On, Operations, write
-from context_node.service.search.recalls import Recaller
+from context_node.service.search.recalls import Recaller, recall_in_force
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.window_reads import WindowReads
@@ -67,7 +67,7 @@ from context_node.state.shard.commands import (
 )
 from context_node.state.shard.context import ACTIVE, Config, Context
 from context_node.state.shard.derived import may_be_derived
-from context_node.state.shard.policies import first_config, recall_for, strategy_for
+from context_node.state.shard.policies import first_config, strategy_for
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import TurnChange
 from context_windows.messages.parts import encode_json
@@ -422,7 +422,7 @@ class Appends(Operations):
         if request.messages[-1].billed_tokens and context is not None and command.parent is None:
             extra = answered_extra(context, request.messages, messages)
             command = replace(command, extra_tokens=extra)
-        if request.recall or recall_for(config.policy, replica.machine.policies):
+        if request.recall or recall_in_force(replica, config.policy):
             command = await self.recaller.with_candidates(replica, command, request, retry.count)
         return command
 
@@ -442,7 +442,8 @@ class Appends(Operations):
     ) -> tuple[PreparedMessage, ...]:
         """Count the tokens of the request's messages for the context's model, and encode the
         messages for storage."""
-        strategy = strategy_for(config.policy, replica.machine.policies)
+        revision = replica.rules_in_force(self.rules).compaction_revision
+        strategy = strategy_for(config.policy, replica.machine.policies).under(revision)
         context = replica.machine.contexts.get(context_id)
         tools = tools_in_force(replica, config, context.preamble.tools if context else b"")
         has_key = request.key is not None

@@ -42,10 +42,16 @@ from context_node.state.apply.recalls import is_worth_a_block, question_position
 from context_node.state.messages.texts import said_text
 from context_node.state.search import ranking
 from context_node.state.shard.branches import Branch, count_in, seqs_in
-from context_node.state.shard.commands import AppendMessages, Candidates, Shared
+from context_node.state.shard.commands import (
+    NEWEST_RULES,
+    AppendMessages,
+    Candidates,
+    PolicySpec,
+    Shared,
+)
 from context_node.state.shard.context import BodyRow, Context
 from context_node.state.shard.erasures import erased_seqs
-from context_node.state.shard.policies import recall_for
+from context_node.state.shard.policies import recall_for, strategy_for
 from context_node.state.window.recalled_blocks import OPENING, PROFILE_OPENING, Place, Quote
 from context_node.state.window.stored_items import shared_blocks
 from context_windows.compaction.plan import Plan, free_tokens
@@ -60,13 +66,6 @@ DEFAULT_SHARES = {"always": 0.75, "asked": 0.75, "auto": 0.15}
 depends on the policy's `recall.when`: recall runs for every question (`always`), on request
 (`asked`), or when it seems useful (`auto`). `auto` gets little room because it aims to save
 cost."""
-
-SHARE_MIN_WITH_NOTES = 0.18
-"""The minimum default fraction of a window for recall, under a policy that keeps key sentences from
-dropped messages ("notes").
-
-Such a window has less room for whole messages, so it relies more on recall.
-"""
 
 DEFAULT_TOKENS_MAX = 6_000
 """The default limit on how many tokens of old messages a search may add to the window for one user
@@ -156,7 +155,7 @@ class Recaller:
             await self.others.mark(peers.scope, [context.id])
         if request.recall is False:
             return command
-        settings = recall_for(context.meta.config.policy, replica.machine.policies)
+        settings = recall_in_force(replica, context.meta.config.policy)
         settings = replace(settings or Recall("asked"), **({"ratio": 0} if request.recall else {}))
         is_searched = bool(request.recall) or settings.when != "asked"
         position = question_position(command.messages)
@@ -322,6 +321,16 @@ class Recaller:
         return quotes
 
 
+def recall_in_force(replica: Replica, spec: PolicySpec) -> Recall | None:
+    """Return a policy's settings for recall. Without any, `semantic` has the defaults."""
+    policies, revision = (
+        replica.machine.policies,
+        replica.rules_in_force(NEWEST_RULES).compaction_revision,
+    )
+    is_implied = strategy_for(spec, policies).under(revision).recalls
+    return recall_for(spec, policies) or (Recall("auto") if is_implied else None)
+
+
 def _best_first(quotes: Iterable[Quote]) -> tuple[Quote, ...]:
     return tuple(sorted(quotes, key=lambda quote: (-quote.score, -quote.seq, quote.source)))
 
@@ -351,7 +360,6 @@ def _plan_search(
     for block in [block for block in shared if block.seq]:
         shown.update([(source, seq) for source, seqs in block.sources for seq in seqs])
     share = DEFAULT_SHARES[settings.when or "auto"]
-    share = max(share, SHARE_MIN_WITH_NOTES) if plan.strategy.notes else share
     listed = sum([list_tokens(extent.entries) for extent in extents if type(extent) is Listed])
     default = min(DEFAULT_TOKENS_MAX, int((plan.room(window) + listed) * share))
     ratio = settings.ratio

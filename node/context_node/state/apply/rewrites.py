@@ -44,7 +44,7 @@ from context_node.state.window.tombstones import (
     position_after,
     without_entries,
 )
-from context_windows.compaction.compacting import compact, renew_list
+from context_windows.compaction.compacting import compact, note_summary
 from context_windows.compaction.list_builder import without_lists
 from context_windows.compaction.plan import NOTHING, Outcome, Plan
 from context_windows.preparation.prepared_messages import PreparedMessage
@@ -101,7 +101,9 @@ def replace_messages(state: ShardState, context: Context, command: RewriteWindow
         ]
     before, plan = context.window.items, state.live_plan(context, command.rules)
     # Under `auto`, a client that writes a summary decides what stays.
-    is_relisted = is_summary and plan.strategy.has_list and not plan.strategy.is_auto
+    is_relisted = (
+        is_summary and plan.strategy.has_list and (plan.strategy.manual or not plan.marks_gaps)
+    )
     # The messages of a run may have been evicted, so that its result frees no room.
     size = sum([each.tokens for each in command.replacement])
     may_evict = is_of_run and size <= plan.target(context.window) // 2
@@ -109,7 +111,7 @@ def replace_messages(state: ShardState, context: Context, command: RewriteWindow
     context.meta.history.hiding = hiding
     context.window.replace_items(items)
     if is_relisted:
-        renew_list(context.window, plan, before)
+        note_summary(context.window, plan, before, is_by_hand=not is_of_run)
     context.mark_replaced(version, *covers)
     if not is_of_run:
         context.meta.window.note_by_hand(covers)

@@ -200,7 +200,9 @@ def without_derived(
             case Recalled() if any(gone.between(*each) for each in extent.made_from):
                 pass
             case Listed():
-                kept += extent.with_entries(lambda entry: entry.seq not in gone)
+                kept += extent.with_entries(
+                    lambda at: at.seq not in gone and at.owner_seq not in gone
+                )
             case _:
                 kept.append(extent)
     return kept, merged(lost)

@@ -1,0 +1,189 @@
+"""Chooses which sentences of a user's evicted messages a gap note quotes.
+
+Invariant: a reader who takes a quote at face value learns nothing false. So a sentence comes only
+with those that it *needs*: its question, the sentence that it builds on or that limits it, the
+opening of a text that may be pasted, and each later statement that may correct it.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Container, Iterable, Iterator, Sequence
+from itertools import chain, pairwise
+
+from context_windows.compaction.note_layout import Group, cost_of, fitting, with_key
+from context_windows.compaction.user_requests import NO_WORDS, OPENING_MAX
+from context_windows.window import sentences
+from context_windows.window.list_entries import QUESTION, REPLY, SENTENCE, SPEAKER, ListEntry
+from context_windows.window.sentences import SENTENCE_CHARS_MAX, WORD_BYTES, WORD_WEIGHT, words_in
+
+NEWEST_QUOTES_FIRST = 3
+"""This many of the newest messages get room first, because they may state the present task."""
+SMOOTHING_TOKENS = 10
+"""A sentence is ranked by its rare words per token. This is added to its tokens, so that a fragment
+does not outrank a full statement."""
+FACTOR = 2
+"""A sentence's rank is multiplied by this for each sign of a fact, such as a number or "my". It is
+divided for each sign of the opposite, such as a question mark."""
+FACT_MIN = WORD_WEIGHT // 16
+"""The rank from which a statement counts as a fact."""
+SUBJECT_USES_MAX = 8
+"""A word names the subject of a sentence if at most this many sentences have it. A later sentence
+is on the same subject if it shares half of its such words, or a quarter if a rule or a negation is
+involved."""
+NEEDED_MAX = 24
+"""A sentence that needs more entries than this is not quoted alone. That bounds the time."""
+
+
+class Quotes:
+    """The candidates for quotes. `entries` are speakers, sentences and questions, in order."""
+
+    def __init__(self, entries: Sequence[ListEntry]) -> None:
+        self._speakers = {entry.seq: entry for entry in with_key(entries, SPEAKER)}
+        self._questions = {entry.weight: entry for entry in with_key(entries, QUESTION)}
+        self._messages = defaultdict[int, Group](list)
+        for entry in with_key(entries, SENTENCE, REPLY):
+            self._messages[entry.seq].append(entry)
+        self._texts = {
+            entry: entry.value[:SENTENCE_CHARS_MAX].strip(" \r\n")
+            for entry in chain(*self._messages.values())
+        }
+        self._words = {entry: words_in([text]) for entry, text in self._texts.items()}
+        self._uses = Counter(chain(*self._words.values()))
+        self._signs = {entry: self._count_signs(entry) for entry in self._texts}
+        self._needs = defaultdict[ListEntry, Group](list)
+        for seq, message in self._messages.items():
+            self._link_message(seq, message)
+        self._link_corrections()
+
+    def best(self, open_seqs: Container[int], any_max: int, facts_max: int) -> list[Group]:
+        """Return the quotes that fit, best first.
+
+        Args:
+            open_seqs: The requests whose question, answer or steps are still in the window.
+            any_max: The tokens for quotes of any kind.
+            facts_max: The tokens for all quotes. Only facts get those above `any_max`.
+        """
+        # Of equal texts, only the newest is worth its room.
+        distinct = {(text, self._asked(entry)): entry for entry, text in self._texts.items()}
+        ranks = {entry: rank for entry in distinct.values() if (rank := self._rank(entry))}
+        ranked = sorted(ranks, key=lambda entry: (-ranks[entry], -entry.seq, -entry.weight))
+        first = self._first_messages(open_seqs, sorted({entry.seq for entry in ranks}), any_max)
+        alone = {entry: self._with_needed([entry]) for entry in ranked}
+        # Words alone may not show what a correction is about, so it stays in any case.
+        corrections = [alone[entry] for entry in ranked if self._is_correction(entry)]
+        chosen = fitting([*fitting(corrections, any_max // 2), *first, *alone.values()], any_max)
+        paid = {*chain(*chosen)}
+        facts = [
+            alone[entry] for entry in ranked if ranks[entry] >= FACT_MIN and self._is_fact(entry)
+        ]
+        chosen += fitting(facts, facts_max - cost_of(paid), paid)
+        return [group for group in chosen if group]
+
+    def shortest(self) -> dict[int, Group]:
+        """Return the least that can stand for each message: all of it, or a long one's ends."""
+        found = {
+            seq: self._with_needed([each[0], each[-1]] if self._speakers[seq].weight else each)
+            for seq, each in self._messages.items()
+        }
+        return {seq: group for seq, group in found.items() if group}
+
+    def _first_messages(
+        self, open_seqs: Container[int], seqs: Sequence[int], tokens_max: int
+    ) -> Iterator[Group]:
+        """Yield the messages that are quoted whole before any other, if they are not too long."""
+        opening = [seq for seq in [*self._messages][:1] if seq <= OPENING_MAX]
+        tasks = [seq for seq in self._messages if seq in open_seqs]
+        for seq in (*tasks, *opening, *reversed(seqs[-NEWEST_QUOTES_FIRST:])):
+            if seq in opening or cost_of(self._messages[seq]) <= tokens_max // 2:
+                yield self._with_needed(self._messages[seq])
+
+    def _is_fact(self, entry: ListEntry) -> bool:
+        return self._signs[entry] >= 0 and not sentences.is_question(self._texts[entry])
+
+    def _count_signs(self, entry: ListEntry) -> int:
+        """Return the signs that a sentence states a fact, less those that it does not: -5 to 4."""
+        text = self._texts[entry]
+        is_rule, is_specific = sentences.is_rule(text), sentences.is_specific(text)
+        signs = is_rule + is_specific
+        if sentences.is_about_speaker(text):
+            signs += 1 + (is_rule or is_specific)
+        signs -= 2 * (sentences.is_question(text) + self._speakers[entry.seq].weight)
+        signs -= sentences.is_about_listener(text) and not is_rule
+        return signs
+
+    def _rank(self, entry: ListEntry) -> int:
+        """Return the worth of a sentence per token, or 0 if it says nothing."""
+        text, words, asked = self._texts[entry], self._words[entry], self._asked(entry)
+        is_assent = entry.key == REPLY and sentences.is_assent(text)
+        if text == NO_WORDS or (is_assent and not sentences.asks(asked)):
+            return 0
+        tokens = entry.value_tokens + SMOOTHING_TOKENS
+        if asked:
+            tokens += self._questions[entry.seq].value_tokens
+            # A reply that goes on has its substance in the next sentences.
+            words = words if entry.weight else words | words_in([asked])
+        worth = sum(
+            [min(len(word), WORD_BYTES) * WORD_WEIGHT // (self._uses[word] or 1) for word in words]
+        )
+        factor: int = FACTOR ** (self._signs[entry] + 5)
+        return 1 + worth * factor // (FACTOR**5 * WORD_BYTES * tokens)
+
+    def _asked(self, entry: ListEntry) -> str:
+        question = self._questions.get(entry.seq) if entry.key == REPLY else None
+        return question.value if question else ""
+
+    def _is_correction(self, entry: ListEntry) -> bool:
+        return not self._speakers[entry.seq].weight and sentences.corrects(self._texts[entry])
+
+    def _link_message(self, seq: int, message: Group) -> None:
+        """Note what each sentence needs of its own message."""
+        speaker, needs, texts = self._speakers[seq], self._needs, self._texts
+        opening = message[:1] if speaker.weight else []
+        introduction: Group = []
+        for entry in message:
+            needs[entry] += [speaker, *opening, *introduction]
+            if self._asked(entry):
+                needs[entry].append(self._questions[seq])
+            if not introduction and sentences.introduces(texts[entry]):
+                introduction = [entry]
+        for before, entry in pairwise(message):
+            if before.weight == entry.weight + 1:
+                if sentences.refers_back(texts[entry]):
+                    needs[entry].append(before)
+                if sentences.qualifies(texts[entry]) or sentences.corrects(texts[entry]):
+                    needs[before].append(entry)
+
+    def _link_corrections(self) -> None:
+        """Let a statement need the later ones that may correct it: those on the same subject, and
+        a correction in the next message."""
+        for message, following in pairwise(self._messages.values()):
+            if corrections := [*filter(self._is_correction, following)]:
+                for entry in message:
+                    self._needs[entry] += corrections
+        users = defaultdict[bytes, Group](list)
+        for entry, text in self._texts.items():
+            is_change = sentences.corrects(text) or sentences.may_retract(text)
+            if sentences.is_question(text) and not is_change:
+                continue
+            is_telling = sentences.is_specific(text) or sentences.is_rule(text)
+            words = [word for word in sorted(self._words[entry]) if len(word) >= WORD_BYTES]
+            subject = [word for word in words if self._uses[word] <= SUBJECT_USES_MAX]
+            for earlier, count in Counter(chain(*[users[word][-3:] for word in subject])).items():
+                is_strict = is_change or sentences.is_rule(self._texts[earlier])
+                is_same = (4 if is_strict else 2) * count >= len(subject)
+                if is_same and earlier.seq != entry.seq and (is_telling or is_strict or count > 1):
+                    self._needs[earlier].append(entry)
+            for word in subject:
+                users[word].append(entry)
+
+    def _with_needed(self, entries: Iterable[ListEntry]) -> Group:
+        """Return these sentences with all that they need, or nothing if that is too much."""
+        group = [*dict.fromkeys(entries)]
+        known, size_max = set(group), len(group) + NEEDED_MAX
+        for entry in group:  # It grows meanwhile.
+            for needed in self._needs.get(entry, ()):
+                if needed not in known:
+                    known.add(needed)
+                    group.append(needed)
+            if len(group) > size_max:
+                return []
+        return group
