@@ -75,7 +75,7 @@ def test_messages_are_found_in_one_conversation_and_in_many(node: RunningNode) -
 
 
 def test_a_fork_without_a_title_is_listed_with_its_first_question(node: RunningNode) -> None:
-    call(f"{node.url}/v1/contexts/chat/fork", "POST", {"metadata": {}})
+    call(f"{node.url}/v1/contexts/chat/fork", "POST", {"metadata": {"title": None}})
     (line,) = output(node, "list", "--where", "forked_from=chat").splitlines()
     assert line.endswith("Question 1 about an order that has not come yet")
 

@@ -21,7 +21,7 @@ from support.nodes.processes import RunningNode, running_node
 
 
 def follower(after_seq: int = 0, format: str = "parts") -> Follower:
-    return Follower(Exchange(Nodes(["http://n"]), {}, 60.0), "/c", after_seq, format, "inline")
+    return Follower(Exchange(Nodes(["http://n"]), {}, 60.0), "/c", after_seq, format, "inline", {})
 
 
 def event(name: str, **data: Any) -> bytes:

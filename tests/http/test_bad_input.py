@@ -99,7 +99,7 @@ def with_part(text: bytes) -> bytes:
         (b'{"message":{"role":"user","parts":[{"type":"text"}]}}', "message.parts[0].text"),
         (b'{"message":{"role":"user","parts":[{"type":"text","text":null}]}}',
         "message.parts[0].text"),
-        (b'{"message":{"role":"a","parts":[{"type":"tool_call","name":"f"}]}}',
+        (b'{"message":{"role":"assistant","parts":[{"type":"tool_call","name":"f"}]}}',
         "message.parts[0].tool_call_id"),
         (b'{"message":{"role":"","parts":[{"type":"x"}]}}', "message.role"),
         (b'{"message":{"role":"User","parts":[{"type":"x"}]}}', "message.role"),

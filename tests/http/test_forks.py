@@ -48,7 +48,7 @@ async def test_a_fork_copies_the_history_and_goes_its_own_way(tmp_path: Path) ->
             response = await api.call("POST", f"{fork}/messages", {"message": message})
             assert response.json["seq"] == seq
         second = await api.call("POST", f"{fork}/fork", {"metadata": {}})
-        metadata = {"forked_from": first.json["id"], "forked_at_seq": 13}
+        metadata |= {"forked_from": first.json["id"], "forked_at_seq": 13}
         assert (second.json["last_seq"], second.json["metadata"]) == (13, metadata)
 
         for body, status in (({"seq": 99}, 404), ({"id": "c1"}, 409), ({"seq": -1}, 400)):

@@ -104,7 +104,7 @@ async def test_a_tenant_erases_and_sees_only_its_own_even_above_its_limit(tmp_pa
     ):
         for name in ("acme:1", "other:1", "other:2"):
             await store.context(name, metadata={"user": 42}).update()
-        fork = await store.context("acme:1").fork()
+        fork = await store.context("acme:1").fork(id="copy")
         await store.erase("other:2")
 
         assert (await tenant.erase(metadata={"user": 42})).ids == ["1"]

@@ -238,6 +238,7 @@ class AsyncStore:
         Args:
             user: None for a visitor who is not signed in.
             access: `read` is also granted to everybody if the metadata has `visibility: "public"`.
+                Such a visitor can only read the visible conversation, without its metadata.
                 `create` is like `write`, but also begins a missing chat, which the user then owns.
             settings: As for `context`.
 
@@ -1027,7 +1028,7 @@ class AsyncContext:
             branch: As in `history`.
         """
         common = self._store._shared
-        query = {"limit": limit, "branch": branch}
+        query = {"limit": limit, "branch": branch, **self._calls.view}
         return await self._store._run(
             searches.in_context(common.exchange, common.prefix, self._calls.path, text, query)
         )
@@ -1162,7 +1163,14 @@ class AsyncContext:
                         yield message
 
     def _follower(self, after_seq: int, format: str, media: Media) -> Follower:
-        return Follower(self._store._shared.exchange, self._calls.path, after_seq, format, media)
+        return Follower(
+            self._store._shared.exchange,
+            self._calls.path,
+            after_seq,
+            format,
+            media,
+            self._calls.view,
+        )
 
     async def _frames(self, follower: Follower) -> AsyncGenerator[Frame, None]:
         timeout = self._store._shared.stream_timeout
@@ -1292,9 +1300,8 @@ class AsyncContext:
             seq: The last message to copy, which may be on any branch. The default is the current
                 end of the chat.
             id: The id of the fork; by default a generated one.
-            metadata: The fork's metadata, instead of a copy of this context's. Include the field
-                that identifies the user, so that `erase` finds the fork. The server adds
-                `forked_from` and `forked_at_seq`.
+            metadata: Changes to this context's metadata, as in `update`. The fork keeps all other
+                fields, such as its owner. The server adds `forked_from` and `forked_at_seq`.
 
         Raises:
             NotFound: The context does not exist.

@@ -316,9 +316,13 @@ export class Context {
   forCall(call: Settings): Context {
     const context = new Context(this.shared, this.id, call);
     const { model = call.model } = this.settings;
+    context.view = this.view;
     context.settings = { ...this.settings, ...context.settings, ...(model ? { model } : {}) };
     return context;
   }
+
+  /** @internal The query of all requests. With a visitor's, the node refuses most calls. */
+  view: Record<string, string> = {};
 
   /** @internal Return a copy whose requests time out after `ms`, including retries. */
   within(ms: number): Context {
@@ -527,7 +531,7 @@ export class Context {
   ): AsyncGenerator<Formatted<F>, void, undefined> {
     checkOptions(options, FOLLOW_OPTIONS);
     const { exchange, ticket } = this.shared;
-    yield* follow(exchange, this.path, ticket && (() => ticket(this.id)), options);
+    yield* follow(exchange, this.path, ticket && (() => ticket(this.id)), options, this.view);
   }
 
   /**
@@ -610,8 +614,8 @@ export class Context {
    *     const copy = await chat.fork({ seq: 4 });
    *
    * @param options - `seq` is the last message of the fork, by default the head. `id` is its id,
-   *   by default a generated one. `metadata` replaces that of this context in the fork. Keep the
-   *   field by which you `erase` the user. The server adds `forked_from` and `forked_at_seq`.
+   *   by default a generated one. `metadata` has changes, as in `update`: the fork keeps all other
+   *   fields, such as its owner. The server adds `forked_from` and `forked_at_seq`.
    * @throws `NotFound` if the context does not exist, and `Conflict` if another one has this `id`.
    */
   async fork(
@@ -643,9 +647,8 @@ export class Context {
     const { model_family, ...fields } = toApiFields(settings);
     const context = this.shared.prefix + this.id;
     const body = encode({ context, ...fields, model: model_family ?? fields.model });
-    return read(
-      await this.shared.exchange.send({ method: "POST", path: "/v1/policies/preview", body }),
-    );
+    const path = `/v1/policies/preview${buildQuery(this.view)}`;
+    return read(await this.shared.exchange.send({ method: "POST", path, body }));
   }
 
   /**
@@ -818,7 +821,7 @@ export class Context {
   ): Request {
     return {
       method,
-      path: this.path + path + buildQuery(query),
+      path: this.path + path + buildQuery({ ...query, ...this.view }),
       body: body && encode(body),
       key,
       timeoutMs,

@@ -70,6 +70,7 @@ export async function* follow<F extends Format>(
   path: string,
   ticket: (() => Promise<string>) | undefined,
   options: FollowOptions<F>,
+  view: Record<string, string> = {},
 ): AsyncGenerator<Formatted<F>, void, undefined> {
   const { format, media, signal, onDelta, onBranch, onMetadata, onErased, onHidden } = options;
   /** The highest seq that the app has. */
@@ -100,7 +101,7 @@ export async function* follow<F extends Format>(
     let failure: Unavailable | undefined;
     let busyMs = 0;
     try {
-      const query = new URLSearchParams({ cursor: `${cursor}`, format: format ?? "parts" });
+      const query = new URLSearchParams({ cursor: `${cursor}`, format: format ?? "parts", ...view });
       if (media) query.set("media", media);
       if (ticket) query.set("ticket", await ticket());
       const response = await within(

@@ -159,6 +159,8 @@ class ContextCalls:
         self._prefix = prefix
         self._id = context_id
         self._windows = windows
+        self.view: dict[str, str] = {}
+        """The query parameters of all requests. With a visitor's, the node refuses most calls."""
         self._has_read = False
         """Whether the app has read a window through this object, which proves that the chat
         existed.
@@ -407,8 +409,10 @@ class ContextCalls:
             with suppress(Deleted):
                 info = yield from self.update({})
         if info is not None and info.status == "active":
-            is_shared = access == "read" and info.metadata.get("visibility") == "public"
-            if is_shared or (user and info.metadata.get("user") == user):
+            if user and info.metadata.get("user") == user:
+                return
+            if access == "read" and info.metadata.get("visibility") == "public":
+                self.view = {"visitor": "true"}
                 return
         raise NotFound("There is no such chat.", code="context_not_found", status=404)
 
@@ -456,7 +460,8 @@ class ContextCalls:
 
     def preview_policy(self, settings: Mapping[str, Any]) -> Steps[PolicyPreview]:
         body = encode({"context": self._prefix + self._id, **settings})
-        response = yield from self.exchange.send(Request("POST", "/v1/policies/preview", body))
+        path = "/v1/policies/preview" + ("?visitor=true" if self.view else "")
+        response = yield from self.exchange.send(Request("POST", path, body))
         return parse_response(PolicyPreview, response.json())
 
     def message(self, message: MessageName, media: str = "inline") -> Steps[JsonObject]:
@@ -542,7 +547,7 @@ class ContextCalls:
         timeout_s: float | None = None,
     ) -> Steps[Response]:
         """Send a request to `path`, which is relative to the context's URL."""
-        given = _given(query or {})
+        given = _given(query or {}) | self.view
         path = self.path + path + ("?" + urlencode(given) if given else "")
         return self.exchange.send(
             Request(method, path, None if body is None else encode(body), key, timeout_s=timeout_s)

@@ -47,7 +47,13 @@ class Follower:
     """
 
     def __init__(
-        self, exchange: Exchange, path: str, after_seq: int, format: str, media: str
+        self,
+        exchange: Exchange,
+        path: str,
+        after_seq: int,
+        format: str,
+        media: str,
+        view: Mapping[str, str],
     ) -> None:
         self.is_over = False
         """Whether the stream has ended for good, because its context was permanently deleted."""
@@ -74,6 +80,7 @@ class Follower:
         its changes, which are applied to this copy."""
         self._format = format
         self._media = media
+        self._view = "".join(f"&{name}={value}" for name, value in view.items())
         self._lines = Lines()
 
     def request(self) -> Send:
@@ -86,7 +93,8 @@ class Follower:
         # The leader has live text first. If that connection fails, any node will do.
         leader = self._exchange.leader_url(self._path) if self._is_first else None
         self._is_first, self._is_direct = False, leader is not None
-        url = f"{leader or self._exchange.nodes.urls[self._node]}{self._path}/stream?{query}"
+        node = leader or self._exchange.nodes.urls[self._node]
+        url = f"{node}{self._path}/stream?{query}{self._view}"
         headers = {**self._exchange.headers, "Accept": "text/event-stream"}
         return Send("GET", url, headers, None)
 

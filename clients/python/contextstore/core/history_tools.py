@@ -95,6 +95,8 @@ def run(history: History, name: str, given: Any, chars_max: int) -> Steps[str]:
     if chars_max < 1:
         raise ValueError("chars_max must be positive.")
     try:
+        if history.calls.view:
+            raise _Mistake("A visitor of a shared chat cannot use this tool.")
         if name == SEARCH:
             return (yield from _search(history, _arguments(given)))
         if name == READ:

@@ -33,7 +33,8 @@ const EVENT_HEADERS = {
  *
  *     export const GET = async (request) => follow(await openChat(request), request);
  *
- * @param chat - Check yourself who may read it. They get all its messages with their metadata.
+ * @param chat - Check yourself who may read it. They get all its messages with their metadata,
+ *   unless `openChat` has opened it for a visitor.
  * @throws `Unavailable` if the store does not respond within `timeoutMs`.
  */
 export async function follow(
@@ -88,7 +89,7 @@ async function relay(
   const { exchange } = chat.shared;
   const url = exchange.leaderUrl(chat.path) ?? exchange.urls[exchange.current];
   const { ok, body, status } = await exchange.runtime.fetch(
-    `${url}${chat.path}/stream?cursor=${cursor}&media=${media}`,
+    `${url}${chat.path}/stream?${new URLSearchParams({ cursor, media, ...chat.view })}`,
     { headers: { ...exchange.headers, Accept: "text/event-stream" }, signal, cache: "no-store" },
   );
   if (!ok) return new Response(body, { status });

@@ -7,7 +7,7 @@ import { loadInfo } from "./history.js";
 
 /**
  * Return a chat if this user may use it. Its owner is the `user` in its metadata, and everybody may
- * read it if that has `visibility: "public"`.
+ * read it if that has `visibility: "public"`. Such a visitor gets only the visible conversation.
  *
  * @param user - Undefined for a visitor who is not signed in.
  * @param access - `create` is like `write`, but also begins a missing chat, which the user then owns.
@@ -26,6 +26,8 @@ export async function openChat(
   const chat = store.context(id, { ...settings, metadata: { ...settings.metadata, user } });
   const info = (await loadInfo(chat)) ?? (user && access === "create" && (await chat.update()));
   if (!info || info.status !== "active") return undefined;
-  const isShared = access === "read" && info.metadata.visibility === "public";
-  return isShared || (user && info.metadata.user === user) ? chat : undefined;
+  if (user && info.metadata.user === user) return chat;
+  if (access !== "read" || info.metadata.visibility !== "public") return undefined;
+  chat.view = { visitor: "true" };
+  return chat;
 }

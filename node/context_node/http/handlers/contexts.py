@@ -21,6 +21,7 @@ from context_node.base.durations import (
 from context_node.base.security.key_format import Identity
 from context_node.http import auth
 from context_node.http.calls import Call, valid_id
+from context_node.http.handlers.visitors import context_for_visitor
 from context_node.http.routing import (
     CONTEXT,
     HANDLER,
@@ -42,7 +43,7 @@ from context_node.http.schema.bodies import (
     SettingsBody,
 )
 from context_node.http.schema.parsing import check_metadata
-from context_node.http.schema.queries import DeleteQuery, ListQuery, ReadQuery
+from context_node.http.schema.queries import ContextQuery, DeleteQuery, ListQuery
 from context_node.http.schema.responses import ContextsResponse
 from context_node.service.contexts.writes import GENERATED_ID_BYTES
 from context_node.state.api.errors import InvalidRequest, TooLarge, Unavailable
@@ -81,11 +82,11 @@ async def put_context(
 
 
 @routes.add("GET", CONTEXT, READ, PATH, errors=(404,))
-async def get_context(call: Call, context_id: str, query: ReadQuery) -> ContextView:
+async def get_context(call: Call, context_id: str, query: ContextQuery) -> ContextView:
     """Show a context."""
     view = await call.service.reads.get_context(context_id, query.local)
     check_min_version(query.min_version, view.version)
-    return shown_context(call, view)
+    return context_for_visitor(view) if query.visitor else shown_context(call, view)
 
 
 @routes.add("DELETE", CONTEXT, WRITE, PATH, errors=(404,))
@@ -166,6 +167,10 @@ async def fork_context(call: Call, context_id: str, body: ForkBody, key: str | N
         if given is not None:
             raise InvalidRequest("Give either id or prefix, not both.", field="prefix")
         prefix = valid_id(body.prefix, max(0, limits.id_bytes_max - GENERATED_ID_BYTES), "prefix")
+    # An erasure of `user-42:` must find the forks of `user-42:chat` too.
+    own = context_id[: context_id.rfind(":") + 1]
+    if own.startswith(prefix) and len(own.encode()) + GENERATED_ID_BYTES <= limits.id_bytes_max:
+        prefix = own
     auth.check_context(identity, given or prefix)
     fork_id = given or call.service.writes.new_id(prefix, f"{identity.key_id} {context_id}", key)
     operation, on_progress = Fork(body.seq, body.metadata, key), call.environment.renew_deadline

@@ -26,6 +26,7 @@ from context_node.http.calls import Call, pre_encoded
 from context_node.http.environment import STREAMED_BYTES
 from context_node.http.responses import RangeNotSatisfiable, error_response
 from context_node.http.routing import CONTEXT, PATH, READ, Routes
+from context_node.http.schema.queries import FileQuery
 from context_node.jobs.backup.file_contents import PIECE_BYTES
 from context_node.service.files.files import AHEAD_FILES_MAX, file_not_found
 from context_node.service.reads.reads import EXPORT_BYTES
@@ -69,7 +70,9 @@ _window = msgspec.json.Decoder(_Window).decode
 @routes.add(
     "GET", CONTEXT + "/files/{sha256}", READ, PATH, statuses=(200, 206, 304), errors=(404, 416)
 )
-async def get_file(call: Call, context_id: str, digest: bytes) -> web.StreamResponse:
+async def get_file(
+    call: Call, context_id: str, digest: bytes, query: FileQuery
+) -> web.StreamResponse:
     """Download a file that is attached to a message of the context.
 
     Images, audio, video and plain text are served for display in a browser. Other files are served

@@ -22,6 +22,7 @@ from context_node.http.handlers.media import (
     metadata_keys,
     with_fitting_files,
 )
+from context_node.http.handlers.visitors import page_for_visitor
 from context_node.http.routing import (
     CONTEXT,
     HANDLER,
@@ -83,6 +84,8 @@ async def get_messages(call: Call, context_id: str, query: PageQuery) -> web.Res
     branch = _shown_branch(query)
     other = query.other_context or context_id
     is_other = other != context_id
+    if is_other and query.visitor:
+        raise InvalidRequest("A visitor reads only the chat that is shared.", field="visitor")
     if is_other:
         peers = await call.service.searches.check_in_scope(context_id, other)
         await call.service.other_contexts.mark(peers.scope, [other])
@@ -301,6 +304,10 @@ def _shown_branch(query: PageQuery | TailQuery | SearchQuery) -> Shown:
     """
     if query.through is not None and query.branch != "active":
         raise InvalidRequest("Give either through or branch, not both.", field="through")
+    if not isinstance(query, SearchQuery) and query.visitor:
+        if query.through:
+            raise InvalidRequest("A visitor reads only the active branch.", field="visitor")
+        return "active" if query.branch == "all" else query.branch
     return query.through or query.branch
 
 
@@ -346,6 +353,8 @@ async def _page_response(
     If the attached files are too large for one response, the page is shortened. It keeps its first
     messages, or its last ones if `is_from_end` is true.
     """
+    if query.visitor:
+        page = await in_thread(page_for_visitor, page)
     keys = file_keys(page.messages)
     if keys and query.media == "inline":
         page = with_fitting_files(page, keys, is_from_end)

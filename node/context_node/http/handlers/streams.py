@@ -21,6 +21,7 @@ from context_node.http.auth import chosen_protocols
 from context_node.http.calls import TICKET, Call
 from context_node.http.environment import Slot
 from context_node.http.handlers.media import json_for_clients, message_as, metadata_keys
+from context_node.http.handlers.visitors import VisitorEvents
 from context_node.http.routing import CONTEXT, EVENTS, PATH, READ, Routes
 from context_node.http.schema.queries import StreamQuery
 from context_node.http.schema.responses import TicketResponse
@@ -91,6 +92,8 @@ async def stream_context(call: Call, context_id: str, query: StreamQuery) -> web
             "Open a WebSocket, or request Server-Sent Events with `Accept: text/event-stream`.",
             field="Accept",
         )
+    if query.visitor and query.format != "parts":
+        raise InvalidRequest("A visitor's stream has the format parts.", field="format")
     with call.environment.streams.slot(call.identity, request.get(TICKET)) as slot:
         source = _Source(call, context_id, query, slot.memory)
         await source.open(cursor)
@@ -137,6 +140,7 @@ class _Source:
         self._context_id = context_id
         self._format, self._media = query.format, query.media
         self._ticket = call.request.get(TICKET)
+        self._visitor = VisitorEvents() if query.visitor else None
         self._subscription: FrameSource | None = None
 
     async def open(self, cursor: int) -> None:
@@ -168,7 +172,7 @@ class _Source:
             frame = await self._pull(self._subscription, timeout_s)
         if self._ticket is not None:
             self._tickets.check_not_ended(self._ticket)
-        return frame
+        return self._visitor.filter(frame) if frame and self._visitor else frame
 
     async def data(self, frame: Frame) -> AsyncGenerator[bytes, None]:
         """Yield the JSON payload of a stream event in chunks. Messages are converted to the format

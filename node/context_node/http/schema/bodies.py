@@ -279,7 +279,8 @@ class ForkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A prefix for the new context's generated id, such as `acme:`. For a tenant's API key, it
     defaults to the tenant's prefix."""
     metadata: MetadataObject | None = None
-    """The metadata of the new context. By default it is copied from the original."""
+    """Changes to the original's metadata, as a JSON merge patch. The fork keeps all other fields,
+    such as its owner. `null` removes a field."""
 
 
 class PatchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

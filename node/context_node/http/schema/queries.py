@@ -39,6 +39,13 @@ Media = Annotated[
     Literal["inline", "reference"],
     Meta(description="Files as they were sent, or as their paths below `/files`."),
 ]
+Visitor = Annotated[
+    bool,
+    Meta(
+        description="Read for a visitor of a shared chat: only the active branch, without hidden"
+        " and system messages, metadata or settings."
+    ),
+]
 Prefix = Annotated[str, Meta(max_length=256, description="Beginning of the id.")]
 Cursor = Annotated[str, Meta(max_length=4096, description="`next_cursor` of the last response.")]
 Name = Annotated[str, Meta(max_length=4096)]
@@ -66,6 +73,14 @@ class ReadQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         version of the context that the client accepts.
         """
         return (self.min_version or 0) if self.consistency == "local" else None
+
+
+class ContextQuery(ReadQuery, frozen=True):
+    visitor: Visitor = False
+
+
+class FileQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    visitor: Visitor = False
 
 
 class MessageQuery(ReadQuery, frozen=True):
@@ -161,6 +176,7 @@ class PageQuery(MessageQuery, frozen=True):
     direction: Literal["asc", "desc"] = "asc"
     branch: Branches = "active"
     through: Through | None = None
+    visitor: Visitor = False
     other_context: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
     """The id of another chat to read instead of the one in the URL, so that a model's tools can
     look up the user's earlier chats. The request fails unless both chats have the same user, so it
@@ -174,6 +190,7 @@ class TailQuery(MessageQuery, frozen=True):
     limit: Limit = 100
     branch: Branches = "active"
     through: Through | None = None
+    visitor: Visitor = False
 
 
 class WindowQuery(MessageQuery, frozen=True):
@@ -227,6 +244,7 @@ class StreamQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     events only. The `Last-Event-ID` header overrides this."""
     format: Format = "parts"
     media: Media = "inline"
+    visitor: Visitor = False
     ticket: Annotated[str, Meta(max_length=512)] | None = None
     """A short-lived token from `POST /v1/contexts/{id}/stream-ticket`, for browsers that cannot
     send an API key in a header."""

@@ -39,7 +39,7 @@ from context_node.state.api.errors import (
     StorageLimitExceeded,
     TooLarge,
 )
-from context_node.state.api.patched_metadata import PatchedRow
+from context_node.state.api.patched_metadata import PatchedRow, merged
 from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, Fork
 from context_node.state.api.views import ContextView
 from context_node.state.apply.checks import check_basis, check_seq, model_basis
@@ -281,7 +281,9 @@ class Forks(Operations):
         check_basis(_unchanged(replica, source_id, point), model_basis(old.config))
         meta = _fork_meta(old, point, prompt_seq)
         meta.rows.preamble_revision = int(preamble != NO_PREAMBLE)
-        given = msgspec.json.decode(old.metadata) if request.metadata is None else request.metadata
+        # A copy of a shared chat is private, unless the caller shares it too.
+        patch = {"visibility": None, **(request.metadata or {})}
+        given = merged(msgspec.json.decode(old.metadata), patch)
         meta.metadata = _fork_metadata(given, source_id, seq, self.rules.metadata_bytes_max)
         # The fork lacks the rewrites after `version`, and all if the source was restored later.
         lacks_from = version + 1 if past.next_known_version(0) <= version else 0

@@ -235,7 +235,7 @@ class Fork(msgspec.Struct, frozen=True):
     """A request to copy a conversation, up to message `seq`, into a new context. If `seq` is None,
     the copy ends at the last message of the current branch.
 
-    If `metadata` is given, the copy gets it instead of the original's metadata. The fields
+    `metadata` is a JSON merge patch for the original's metadata, so the copy keeps its owner.
     `forked_from` and `forked_at_seq` are added to say where the copy came from.
     """
 

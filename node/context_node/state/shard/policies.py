@@ -8,6 +8,7 @@ Policies are stored cluster-wide, and shards keep copies. Each change increments
 number, its *generation*, so that a shard never replaces its copy with an older one.
 """
 
+import re
 from dataclasses import dataclass, field
 from functools import lru_cache
 from hashlib import sha256
@@ -25,7 +26,7 @@ from context_node.state.api.errors import (
     Unprocessable,
 )
 from context_node.state.api.patched_metadata import merged
-from context_node.state.api.requests import FOLLOW_POLICY
+from context_node.state.api.requests import FOLLOW_POLICY, FORKED_AT_SEQ, FORKED_FROM
 from context_node.state.api.searches import Recall
 from context_node.state.records import record_encoder
 from context_node.state.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
@@ -40,6 +41,14 @@ from context_windows.compaction.strategies import (
 )
 from context_windows.messages.parts import encode_json
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
+
+OWNER_FIELDS = re.compile(
+    rf"(?i)(adk_)?user|(user|owner|customer|resource)_?id|{FORKED_FROM}|{FORKED_AT_SEQ}"
+)
+"""The fields of metadata by which an erasure finds a context, as clients and imports name them.
+They leave only if a request sets them to null."""
+OWNER_LEVEL = 4
+"""The revision of the rules from which that holds."""
 
 
 @dataclass(slots=True, eq=False)
@@ -456,13 +465,21 @@ def _checked(config: Config, policies: dict[str, Policy]) -> Config:
 def changed_metadata(old: bytes, command: PutConfig) -> bytes:
     """Return a context's metadata after applying `command`.
 
-    `command.metadata`, if given, replaces `old`. Then `command.default_metadata` fills in any
-    missing fields. Raises `TooLarge` if these defaults push the result over the size limit.
+    `command.metadata`, if given, replaces `old`, except for the `OWNER_FIELDS` that it lacks. Then
+    `command.default_metadata` fills in any missing fields. Raises `TooLarge` if these additions
+    push the result over the size limit.
     """
     metadata = old if command.metadata is None else command.metadata
-    if command.default_metadata is None:
+    if command.default_metadata is None and command.metadata is None:
         return metadata
-    present, defaults = msgspec.json.decode(metadata), msgspec.json.decode(command.default_metadata)
+    present = msgspec.json.decode(metadata)
+    defaults = msgspec.json.decode(command.default_metadata or b"{}")
+    if command.rules.compaction_revision >= OWNER_LEVEL:
+        defaults |= {
+            name: at
+            for name, at in msgspec.json.decode(old).items()
+            if OWNER_FIELDS.fullmatch(name)
+        }
     missing = {name: value for name, value in defaults.items() if name not in present}
     return checked_metadata(encode_json(present | missing), command.rules) if missing else metadata
 
