@@ -11,6 +11,7 @@ import pytest
 from context_windows.errors import InvalidFileError
 from context_windows.formats.reading.usage import read_usage
 from context_windows.readers.files import Conversation, ConversationFile, open_conversations
+from support.formats.said_texts import check_nothing_is_lost
 
 Json = dict[str, Any]
 TIME = "2026-03-01T10:00:00.000Z"
@@ -21,6 +22,7 @@ def read(*lines: Json | list[Json] | str) -> Conversation:
     file = ConversationFile(io.BufferedReader(io.BytesIO(text.encode())), None)
     (entry,) = iter(file.next, None)
     assert entry.conversation, entry.problem
+    check_nothing_is_lost([each for each in lines if not isinstance(each, str)], entry.conversation)
     return entry.conversation
 
 

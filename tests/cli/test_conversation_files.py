@@ -20,6 +20,7 @@ from context_windows.readers.files import (
     parse_entry,
     parse_record,
 )
+from support.formats.said_texts import check_nothing_is_lost
 
 HI = [{"role": "user", "content": "Hi"}]
 TWO = [{"id": "a", "messages": HI}, {"id": "b", "messages": HI}]
@@ -151,6 +152,7 @@ def test_a_chatgpt_export_has_all_branches_and_the_shown_one_is_active() -> None
         "regenerated": gpt_node("question", "assistant", {"parts": ["3"]}, create_time=1.8e9),
     }
     found = parse_record({"id": "g", "title": "Sums", "mapping": mapping, "current_node": "last"})
+    check_nothing_is_lost(mapping, found)
     assert outline(found) == [
         ("user", "text", "[file not imported: sediment://1]\n\nSum?"),
         ("assistant", "reasoning", "Add them."),
@@ -180,7 +182,9 @@ def test_an_answer_of_claude_is_split_at_its_results() -> None:
         {**answer, "uuid": "new", "created_at": "2026-02-02", "content": blocks, "text": "partial"},
         {**answer, "uuid": "old", "created_at": "2026-01-01", "text": "No idea."},
     ]
-    assert outline(parse_record({"uuid": "c", "chat_messages": messages})) == [
+    found = parse_record({"uuid": "c", "chat_messages": messages})
+    check_nothing_is_lost(messages, found)
+    assert outline(found) == [
         ("user", "text", "[file: notes.txt]\nmilk"),
         ("user", "text", "Price?"),
         ("assistant", "text", "No idea."),

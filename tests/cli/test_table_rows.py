@@ -137,7 +137,7 @@ def test_the_one_user_of_the_rows_becomes_metadata_of_their_chat() -> None:
     "content",
     [
         "session_id,user_id,role,content\n1,ana,user,Hi\n1,ben,user,Hi\n2,ben,user,Hi\n",
-        "session_id,user_id,customer_id,role,content\n1,7,ana,user,Hi\n1,7,ben,user,Hi\n2,7,,user,Hi",
+        "session_id,customer_id,role,content\n1,ana,user,Hi\n1,ben,user,Hi\n2,,user,Hi",
         json.dumps(
             [
                 {"id": "1", "userId": "ben", "messages": [{**HI, "user_id": "ana"}]},
@@ -155,9 +155,10 @@ def test_a_conversation_with_the_rows_of_two_users_is_refused(content: str) -> N
     assert "'ana' and 'ben'" in refused.problem and "its own id" in refused.problem
 
 
-def test_an_exported_message_keeps_a_role_of_its_app() -> None:
+def test_an_exported_message_keeps_a_role_of_its_app_but_is_hidden() -> None:
     message = {"role": "bot", "parts": [{"type": "text", "text": "Hi"}], "inserted_at": NOON}
-    assert chat({**message, "seq": 1}).messages == [message]
+    found = chat({**message, "seq": 1})
+    assert found.messages == [{**message, "hidden": True}] and "'bot'" in str(found.notes)
 
 
 def test_sharegpt_keeps_times_and_other_fields_and_lists_unknown_speakers() -> None:

@@ -110,6 +110,9 @@ def read_chatgpt(record: dict[str, Any]) -> Transcript:
     """Read one conversation from the conversations.json of a ChatGPT export."""
     chat = msgspec.convert(record, _GptChat)
     transcript = Transcript(title=chat.title, created_at=timestamp(chat.create_time))
+    transcript.note_unread([record], _GptChat, "conversations", "id", "conversation_id")
+    given = [node.get("message") for node in record["mapping"].values()]
+    transcript.note_unread(given, _GptMessage, "messages")
     parents = {key: node.parent for key, node in chat.mapping.items()}
     messages = {key: node.message for key, node in chat.mapping.items() if node.message}
     leaf = chat.current_node
@@ -211,6 +214,8 @@ def read_claude(record: dict[str, Any]) -> Transcript:
     """Read one conversation from the conversations.json of a Claude export."""
     chat = msgspec.convert(record, _ClaudeChat)
     transcript = Transcript(title=chat.name, created_at=timestamp(chat.created_at))
+    transcript.note_unread([record], _ClaudeChat, "conversations", "uuid")
+    transcript.note_unread(record["chat_messages"], _ClaudeMessage, "messages")
     for message in _claude_messages(transcript, chat):
         role = "user" if message.sender == "human" else message.sender
         transcript.begin(timestamp(message.created_at))
@@ -229,15 +234,14 @@ def read_claude(record: dict[str, Any]) -> Transcript:
 def _claude_messages(transcript: Transcript, chat: _ClaudeChat) -> Iterator[_ClaudeMessage]:
     """Iterate over the chat's messages, moving the `transcript` to the parent of each. Older
     exports do not record parents, so their messages form a single branch."""
-    messages = {each.uuid: each for each in chat.chat_messages if each.uuid}
+    messages = {each.uuid or str(at): each for at, each in enumerate(chat.chat_messages)}
     parents = {key: each.parent_message_uuid for key, each in messages.items()}
-    if not any(parent in messages for parent in parents.values()):
-        return iter(chat.chat_messages)
     leaf = chat.current_leaf_message_uuid
-    times = {key: each.created_at for key, each in messages.items()}
+    times = {key: timestamp(each.created_at) for key, each in messages.items()}
     if leaf not in messages:
         leaf = newest_leaf(parents, times)
-    return (messages[key] for key in walk(transcript, parents, times, leaf))
+    answers = {key for key, each in messages.items() if each.sender != "human"}
+    return (messages[key] for key in walk(transcript, parents, times, leaf, answers))
 
 
 def _add_claude_block(transcript: Transcript, role: str, block: dict[str, Any]) -> None:

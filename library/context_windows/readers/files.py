@@ -38,7 +38,7 @@ from context_windows.errors import InvalidFileError, InvalidInputError
 from context_windows.formats import FormatError
 from context_windows.formats.writing.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.shapes import object_or_empty, without_lone_surrogates
-from context_windows.preparation.new_messages import read_message
+from context_windows.preparation.new_messages import SENT_ROLES, read_message
 from context_windows.readers import (
     chat_apps,
     claude_code,
@@ -56,6 +56,7 @@ from context_windows.readers.rows import (
     TEXTS,
     InvalidRecord,
     RowReader,
+    ambiguous_columns,
     column,
     keep_in_metadata,
 )
@@ -237,6 +238,8 @@ class ConversationFile:
                     f"The table was not read. In {entry.location}: {problem}\nEach row of a table"
                     f" must be one message with a `{id_name}`. With psql, use -At, not \\copy."
                 )
+            if question := ambiguous_columns(row):
+                raise InvalidFileError(f"The table was not read. {question}")
             rows = chats.setdefault(str(row.pop(id_name)), [])
             rows.append(msgspec.json.encode(row))
             if (size := size + len(rows[-1])) > DOCUMENT_BYTES_MAX:
@@ -247,7 +250,12 @@ class ConversationFile:
         for number, (chat_id, rows) in enumerate(chats.items(), 1):
             self._share = number / len(chats)
             record = {"id": chat_id, "messages": [msgspec.json.decode(row) for row in rows]}
-            yield _entry(f"{id_name} {chat_id}", record, self._roles)
+            entry = _entry(f"{id_name} {chat_id}", record, self._roles)
+            if entry.conversation:
+                entry.conversation.notes[
+                    f"Conversations by the column {id_name!r}, in the file's order"
+                ] += 1
+            yield entry
 
     def _read(self) -> Iterator[Entry]:
         magic = self._file.peek(4)
@@ -609,7 +617,13 @@ def _renumbered(
     seqs = {old: new for new, old in given_seqs if type(old) is int}
     if any(old != new for old, new in seqs.items()):
         notes["Conversations whose messages have other seqs than in the file"] += 1
-    return [_as_new(message, seq, seqs) for seq, message in enumerate(messages, 1)], seqs
+    new = [_as_new(message, seq, seqs) for seq, message in enumerate(messages, 1)]
+    for given, message in zip(messages, new, strict=True):
+        # An earlier release has accepted any role, so its exports may have one that no model knows.
+        if "seq" in given and (role := message.get("role", "user")) not in SENT_ROLES:
+            notes[f"Messages in the role {role!r}, which are hidden from the model"] += 1
+            message["hidden"] = True
+    return new, seqs
 
 
 def _pop_head_seq(fields: dict[str, Any], seqs: dict[int, int], seq_max: int) -> int | None:

@@ -46,16 +46,17 @@ def read(record: dict[str, Any]) -> Transcript:
     transcript.id = string_or_empty(record.get("conversationId"))
     options = object_or_empty(record.get("options"))
     transcript.instructions = string_or_empty(options.get("promptPrefix"))
-    found = msgspec.convert(record.get("messagesTree") or record.get("messages"), list[_Message])
+    given = record.get("messagesTree") or record.get("messages")
+    found = msgspec.convert(given, list[_Message])
+    transcript.note_unread(objects(given), _Message, "messages", "conversationId")
     for message in found:  # Children are appended to the list, so the loop visits them too.
+        transcript.note_unread(message.children or [], _Message, "messages", "conversationId")
         for child in msgspec.convert(message.children or [], list[_Message]):
             found.append(msgspec.structs.replace(child, parent_message_id=message.message_id))
     if user := next((message.user for message in found if message.user), None):
         transcript.metadata["user_id"] = user
     messages = {message.message_id: message for message in found}
     parents = {key: message.parent_message_id for key, message in messages.items()}
-    if not any(parents.values()):
-        parents = dict(zip(messages, [None, *messages], strict=False))
     times = {key: timestamp(message.created_at) for key, message in messages.items()}
     for key in walk(transcript, parents, times, newest_leaf(parents, times)):
         transcript.begin(times[key], model=messages[key].model)

@@ -29,6 +29,7 @@ _ATTRIBUTE = re.compile(r' (id|name|arguments|result|output)="([^"]*+)"')
 class _Message(msgspec.Struct, rename="camel"):
     role: str
     parent_id: str | None = None
+    children_ids: list[str] | None = None
     content: str | None = None
     timestamp: float | None = None
     model: str | None = None
@@ -40,7 +41,7 @@ class _Message(msgspec.Struct, rename="camel"):
 
 
 class _History(msgspec.Struct, rename="camel"):
-    messages: dict[str, _Message]
+    messages: dict[str, Any]
     current_id: str | None = None
 
 
@@ -63,15 +64,30 @@ def read(record: dict[str, Any]) -> Transcript:
     created_at = timestamp(msgspec.convert(record.get("created_at"), float | str | None))
     transcript = Transcript(title=chat.title, created_at=created_at, user_id=record.get("user_id"))
     transcript.instructions = string_or_empty((chat.params or {}).get("system"))
-    messages, leaf = chat.history.messages, chat.history.current_id
-    parents = {key: message.parent_id for key, message in messages.items()}
+    transcript.note_unread([record.get("chat", record)], _Chat, "conversations", "id", "messages")
+    transcript.note_unread(chat.history.messages.values(), _Message, "messages", "id")
+    messages = {key: _read_node(transcript, key, at) for key, at in chat.history.messages.items()}
+    leaf = chat.history.current_id
+    # A damaged node may lack its parent too, which would cut the messages before it off the branch.
+    listed = {child: key for key, each in messages.items() for child in each.children_ids or ()}
+    parents = {key: message.parent_id or listed.get(key) for key, message in messages.items()}
     times = {key: timestamp(message.timestamp) for key, message in messages.items()}
     for key in walk(
         transcript, parents, times, leaf if leaf in messages else newest_leaf(parents, times)
     ):
-        transcript.begin(times[key], model=messages[key].model)
-        _add_message(transcript, messages[key])
+        if messages[key].role:
+            transcript.begin(times[key], model=messages[key].model)
+            _add_message(transcript, messages[key])
     return transcript
+
+
+def _read_node(transcript: Transcript, key: str, given: Any) -> _Message:
+    """Return a node of the tree. One that cannot be read is reported, and has no role."""
+    try:
+        return msgspec.convert(given, _Message)
+    except msgspec.ValidationError as error:
+        transcript.left_out[f"the message {key!r:.60} ({error})"] += 1
+        return _Message("", string_or_empty(object_or_empty(given).get("parentId")))
 
 
 def _add_message(transcript: Transcript, message: _Message) -> None:

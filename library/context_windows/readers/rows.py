@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from context_windows.errors import InvalidInputError
 from context_windows.formats import PARTS, FormatError, recognise
 from context_windows.formats.reading.message_fields import (
     CALL_FIELDS,
@@ -22,15 +23,16 @@ from context_windows.formats.reading.message_fields import (
     format_fields,
 )
 from context_windows.formats.turns import message_fields
-from context_windows.messages.shapes import object_or_empty
-from context_windows.preparation.new_messages import MessageBody
+from context_windows.messages.parts import CALL, RESULT, part_kind
+from context_windows.messages.shapes import object_or_empty, string_or_empty
+from context_windows.preparation.new_messages import MessageBody, parse_message
 from context_windows.readers.chat_apps import read_sharegpt
-from context_windows.readers.transcripts import timestamp
+from context_windows.readers.transcripts import objects, timestamp
 
 # Recognized column names, in order of preference. Case and underscores are ignored, so `chatId`
 # matches `chat_id`.
 CHAT_IDS = ("conversation_id", "chat_id", "thread_id", "session_id", "context_id")
-USER_IDS = ("user_id", "owner_id", "customer_id")
+USER_IDS = ("user_id", "owner_id", "customer_id", "resource_id", "user")
 TIMES = (
     *("inserted_at", "created_at", "sent_at", "timestamp", "created", "created_on"),
     *("create_time", "datetime", "time", "date", "ts"),
@@ -55,6 +57,8 @@ _COMMON_FIELDS = frozenset({"id", "role", "metadata", "usage", "pinned", "hidden
 
 _SDK_MESSAGE_COLUMNS = ("message", "message_data")
 """The columns in which LangChain and OpenAI's Agents SDK store a whole message as JSON."""
+_PART_TYPES = ("text", "image", "image_url", "file", "thinking", "tool_use", "tool_result")
+_REPEATED_IN_PARTS = ("format", "content", "toolInvocations", "reasoning")
 _PARENT_IDS = ("parent_message_id", "parent_id")
 _ZONE = re.compile(r":[^:]*[Z+-]|UTC$")
 _METADATA_BYTES_MAX = 16 * 1024
@@ -105,12 +109,9 @@ class RowReader:
                 messages[number] = {**message, "inserted_at": last}
             else:
                 self.notes["Messages without a time, dated now"] += 1
-        parents = [str(row[name]) for row in rows if (name := column(row, _PARENT_IDS))]
-        if len(set(parents)) < len(parents):
-            self.notes["Conversations whose messages share a parent id, read as one branch"] += 1
         if times != sorted(times):
             self.notes[GOES_BACKWARDS] += 1
-        return messages
+        return self._with_branches(rows, messages)
 
     def user(self, chat: Mapping[str, Any]) -> dict[str, Any]:
         """Return the user id that was found in the rows, as a field for the context's metadata. The
@@ -137,6 +138,45 @@ class RowReader:
                 self.notes["Unknown speakers, read as the user (see --role)"] += 1
         return messages
 
+    def _with_branches(
+        self, rows: list[dict[str, Any]], messages: list[dict[str, Any]]
+    ) -> list[dict[str, Any]]:
+        """Give a `parent` to each message whose row names another than the row before it."""
+        names = [str(row[name]) if (name := column(row, _PARENT_IDS)) else "" for row in rows]
+        if not any(names):
+            return messages
+        ids = [str(row.get(column(row, ("id", "message_id", "uuid")))) for row in rows]
+        seqs = {id: seq for seq, id in enumerate(ids, 1)}
+        if not seqs.keys() & names and len(set(filter(None, names))) < sum(map(bool, names)):
+            self.notes["Conversations whose messages share a parent id, read as one branch"] += 1
+        read = [stored_form(message) for message in messages]
+        kinds = [{part_kind(part) for part in message["parts"]} for message in read]
+        start = next((at for at, each in enumerate(read) if each["role"] != "system"), 0)
+        asked = [names[at] for at in range(start + 1, len(read)) if read[at]["role"] == "user"]
+        # In other tables only answers have a parent, or it names a message that the user quotes.
+        is_tree = 2 * sum(name in seqs for name in asked) >= max(1, len(asked))
+        for before, name in enumerate(names):
+            is_question = read[before]["role"] == "user"
+            is_root = is_question and not name and before > start and names[start + 1] in seqs
+            parent = seqs.get(name, start if is_root else before)
+            if parent > before:
+                raise InvalidRecord(
+                    f"Message {before + 1} comes before its parent. Order the rows by time."
+                )
+            # All results may name their call, and all steps of an answer its question.
+            is_step = RESULT in kinds[before] or (
+                not is_tree and kinds[before - 1] & {CALL, RESULT}
+            )
+            if parent == before or is_step:
+                continue
+            if is_question and not is_tree:
+                if name:
+                    self.notes["Questions with an earlier parent, read as the next message"] += 1
+            else:
+                messages[before] = {**read[before], "parent": parent}
+                self.notes["Messages that begin a branch, by their parent id"] += 1
+        return messages
+
     def _message(self, given: dict[str, Any]) -> dict[str, Any]:
         row, others = _without_nulls(given), {}
         time = self._take_time(row)
@@ -154,6 +194,7 @@ class RowReader:
         if "role" in row:
             if "parts" not in row:
                 self._rename(row, column(row, TEXTS), "content")
+                self._unpack_content(row, others)
             if row.keys() & {"content", "parts"} and row.get("type", "message") != "message":
                 others["type"] = row.pop("type")  # It would be mistaken for an SDK's item type.
         for name in CALL_FIELDS:
@@ -162,6 +203,32 @@ class RowReader:
         if type(row.get("id")) is int:
             row["id"] = str(row["id"])
         return self._with_metadata(row, others) | time
+
+    def _unpack_content(self, row: dict[str, Any], others: dict[str, Any]) -> None:
+        """Read content that is a message's parts as JSON, as in Mastra's table, and not as text."""
+        content = _decoded(row.get("content"))
+        parts = content.get("parts") if isinstance(content, dict) else content
+        if content is row.get("content") and parts is content:
+            return
+        if not isinstance(parts, list) or not all("type" in object_or_empty(at) for at in parts):
+            return
+        if parts is content:  # A person may paste a list too, but hardly one with a text part.
+            is_known = all(str(part["type"]) in _PART_TYPES for part in parts)
+            if is_known and any(part["type"] == "text" and "text" in part for part in parts):
+                row["content"] = parts
+                self.notes["Contents in JSON, read as parts"] += 1
+            return
+        if content.get("format") != 2:
+            return
+        del row["content"]
+        text = {"type": "text", "text": string_or_empty(content.get("content"))}
+        row["parts"] = [_current_ui_part(part) for part in parts] or [text]
+        self.notes["Contents in JSON, read as parts"] += 1
+        for name in content.keys() - {"parts"}:
+            if name in _REPEATED_IN_PARTS:
+                self.notes[f"Left out fields {name!r} of contents, which the parts repeat"] += 1
+            elif content[name]:
+                others[f"content_{name}"] = content[name]
 
     def _note_user(self, row: dict[str, Any]) -> None:
         self._check_user(row)
@@ -241,6 +308,49 @@ class RowReader:
             kept = others.keys() & fields["metadata"].keys()
             self.notes.update(f"Fields {name!r} kept as message metadata" for name in sorted(kept))
         return message
+
+
+def _current_ui_part(part: dict[str, Any]) -> dict[str, Any]:
+    """Convert a part of version 4 of the AI SDK, which Mastra stores, to that of later versions."""
+    if part["type"] == "reasoning" and "text" not in part:
+        details = [string_or_empty(each.get("text")) for each in objects(part.get("details"))]
+        return {"type": "reasoning", "text": part.get("reasoning") or "".join(details)}
+    if part["type"] != "tool-invocation" or not (
+        call := object_or_empty(part.get("toolInvocation"))
+    ):
+        return part
+    named = {name: call.get(name) for name in ("toolCallId", "toolName")}
+    end = {"state": "output-available", "output": call["result"]} if "result" in call else {}
+    return {
+        "type": "dynamic-tool",
+        **named,
+        "input": call.get("args"),
+        "state": "input-available",
+        **end,
+    }
+
+
+def stored_form(message: dict[str, Any]) -> dict[str, Any]:
+    """Convert a message to the store's format, which has `parent`. Raises `InvalidRecord`."""
+    try:
+        body = parse_message(msgspec.Raw(msgspec.json.encode(message)), None, "message")
+    except InvalidInputError as error:
+        raise InvalidRecord(str(error)) from None
+    return {name: at for name, at in msgspec.to_builtins(body).items() if at is not None}
+
+
+def ambiguous_columns(row: Mapping[str, Any]) -> str:
+    """Return a question if two columns of a row could name its chat, its user or its time."""
+    spellings = {_folded(name): name for name, value in row.items() if value is not None}
+    for what, known in ("chat", CHAT_IDS), ("user", USER_IDS), ("time", TIMES):
+        names = [spellings[name] for name in map(_folded, known) if name in spellings]
+        read = column_time if known is TIMES else str
+        if len(names) > 1 and len({read(row[name]) for name in names} - {None}) > 1:
+            return (
+                f"Which column names the {what}: {' or '.join(f'`{name}`' for name in names)}?"
+                f" Rename the other with AS, or leave it out, as in to_jsonb(m) - '{names[-1]}'."
+            )
+    return ""
 
 
 def column(row: Mapping[str, Any], names: Iterable[str]) -> str:

@@ -2,12 +2,14 @@
 `walk` traverses a tree of messages."""
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from heapq import heapify, heappop, heappush
 from typing import Any, NamedTuple
+
+import msgspec
 
 from context_windows.formats.reading.usage import read_usage
 from context_windows.formats.rules.media_rules import unix_s
@@ -176,6 +178,15 @@ class Transcript:
         self.left_out["files (a note stands in their place)"] += 1
         return f"[file not imported: {name}]"
 
+    def note_unread(
+        self, records: Iterable[Any], shape: type[msgspec.Struct], what: str, *known: str
+    ) -> None:
+        """Report the fields of an export's `records` that neither `shape` nor `known` names."""
+        read = {*known, *[field.encode_name for field in msgspec.structs.fields(shape)]}
+        for record in map(object_or_empty, records):
+            unread = [name for name, value in record.items() if value and name not in read]
+            self.notes.update(f"Left out fields {name!r} of {what}" for name in unread)
+
     def _add(self, role: str, part: Part) -> None:
         if not self._is_message_open or self.messages[-1]["role"] != role:
             if role != "tool":
@@ -208,13 +219,20 @@ def walk(
     parents: Mapping[str, str | None],
     times: Mapping[str, str | None],
     leaf: str | None,
+    answers: Container[str] = (),
 ) -> Iterator[str]:
     """Yield the keys of a tree of messages, so that the caller can add each to the `transcript`.
 
     Keys come oldest first, but never before their parent, so a later export of the same chat starts
     with the same messages. Before each key is yielded, the transcript is moved to that key's
     parent. At the end it is moved to `leaf`, the last message of the active branch.
+
+    If no message has a parent, they form one branch in the order of time, in which the `answers`
+    follow the other messages of the same time.
     """
+    if not any(parent in parents for parent in parents.values()):
+        keys = _by_time(transcript, [*parents], times, answers)
+        parents, leaf = dict(zip(keys, [None, *keys], strict=False)), None
     children: dict[str | None, list[tuple[str, int, str]]] = {}
     for number, (key, parent) in enumerate(parents.items()):
         entry = times.get(key) or "", number, key
@@ -232,6 +250,19 @@ def walk(
     if len(ends) < len(parents):
         transcript.left_out["messages whose parents form a cycle"] += len(parents) - len(ends)
     transcript.go_to(ends.get(leaf, transcript.position))
+
+
+def _by_time(
+    transcript: Transcript,
+    keys: list[str],
+    times: Mapping[str, str | None],
+    answers: Container[str],
+) -> list[str]:
+    found = [times.get(key) or "" for key in keys]
+    if not all(found) or found == sorted(found):
+        return keys
+    transcript.notes["Conversations whose messages were put into the order of their times"] += 1
+    return sorted(keys, key=lambda key: (times[key], key in answers))
 
 
 def newest_leaf(parents: Mapping[str, str | None], times: Mapping[str, str | None]) -> str | None:

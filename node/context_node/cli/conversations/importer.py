@@ -18,13 +18,13 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from context_node.cli.conversations.alignment import align
 from context_node.cli.conversations.named_policies import ImportedPolicies, PolicyMissing
 from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, reason
 from context_node.cli.remote.concurrency import for_each
 from context_node.cli.remote.progress import ProgressBar
 from context_node.http.schema.responses import policy_for_request
 from context_node.state.api.requests import FORKED_FROM
-from context_windows.formats import FormatError, read
 from context_windows.readers.files import Conversation, ConversationFile, Entry
 from context_windows.readers.rows import GOES_BACKWARDS, other_user
 from contextstore import AsyncStore, Conflict, TooLarge
@@ -121,21 +121,25 @@ class Importer:
         """Import one conversation, creating its context if needed. Messages that are already stored
         are skipped."""
         path = context_path(conversation.id)
-        messages = conversation.messages
-        done, head_seq = await self._prepare(path, conversation)
-        if done > len(messages):
-            self.report.notes["Contexts with more messages than the file, which stay"] += 1
-            done = len(messages)
-        self.report.present += done
-        # Appends continue the active branch, so it must end at the last imported message.
-        if done < len(messages) and head_seq != done:
+        found = await find_context(self._client, conversation.id)
+        done, head_seq = (found["last_seq"], found["head_seq"]) if found else (0, 0)
+        new, seqs = conversation.messages, [*range(len(conversation.messages) + 1)]
+        if found is not None:
+            seqs, new = await self._compare(path, conversation, found)
+        self.report.present += len(conversation.messages) - len(new)
+        if found is not None and found["status"] != "active":
+            return
+        if (config := await self._config(conversation)) or found is None:
+            await self._client.request("PUT", path, config)
+        # Appends continue the active branch, so it must end at the last stored message.
+        if new and head_seq != done:
             await self._switch(path, done, done)
-        for first, bodies in batches(messages, done, self._options.batch):
-            await self._append(path, conversation.id, first, bodies)
+        for first, bodies in batches(new, 0, self._options.batch):
+            await self._append(path, conversation.id, done + first, bodies)
         # If the context was complete before, its users may have chosen the branch that it has.
-        is_at_end = done < len(messages) or head_seq == done
-        if is_at_end and conversation.head_seq not in (None, len(messages)):
-            await self._switch(path, conversation.head_seq, len(messages))
+        count, is_at_end = done + len(new), new or head_seq == done == len(conversation.messages)
+        if is_at_end and conversation.head_seq is not None and seqs[conversation.head_seq] != count:
+            await self._switch(path, seqs[conversation.head_seq], count)
         if conversation.withheld_seq:
             await self._client.request("PUT", path, {"withheld_seq": conversation.withheld_seq})
         if conversation.is_deleted:
@@ -154,12 +158,8 @@ class Importer:
             if error.code != "version_conflict":
                 raise
 
-    async def _prepare(self, path: str, conversation: Conversation) -> tuple[int, int]:
-        """Create or update the context into which a conversation will be imported.
-
-        Returns `(number of stored messages, seq of the message that the next append would follow)`.
-        The second value is -1 if the context is deleted.
-        """
+    async def _config(self, conversation: Conversation) -> dict[str, Any]:
+        """Return the settings of a conversation's context, and create the policy that they name."""
         config = dict(conversation.config)
         if self._options.model is not None:
             config["model"] = self._options.model
@@ -169,54 +169,41 @@ class Importer:
             config["policy"] = policy_for_request(config["policy"])
             if isinstance(ref := config["policy"].get("ref"), str):
                 await self._policies.ensure(ref, conversation.named_policy)
-        found = await find_context(self._client, conversation.id)
-        if found is not None:
-            messages = conversation.messages
-            is_deleted = found["status"] != "active"
-            if is_deleted and not (conversation.is_deleted and found["last_seq"] == len(messages)):
-                # A PUT would restore the deleted context.
-                raise ImportFailed(
-                    "The context was deleted. Purge it first (DELETE with ?purge=true), or use"
-                    " another --prefix."
-                )
-            # Both come before the PUT, which could give the context to the file's user.
-            _check_same_user(found["metadata"], config)
-            await self._check_same(path, messages[: found["last_seq"]])
-            if is_deleted:
-                return len(messages), -1  # no branch to switch
-        if found is None or config:
-            found = await self._client.request("PUT", path, config)
-        return int(found["last_seq"]), int(found["head_seq"])
+        return config
 
-    async def _check_same(self, path: str, messages: list[dict[str, Any]]) -> None:
-        """Check that the existing context at the URL `path` holds the conversation that is being
-        imported (`messages`).
-
-        Raises `ImportFailed` if the two differ at the highest seq that both have. Earlier
-        differences are taken to be edits, and are only counted in the import's report. Erased
-        messages are ignored.
-        """
-        different: list[int] = []
-        last = 0
-        after: int | None = 0
-        while after is not None and after < len(messages):
-            query = f"after_seq={after}&limit={min(len(messages) - after, 1000)}&branch=all"
-            page = await self._client.request("GET", f"{path}/messages?{query}")
-            for stored in page["messages"]:
-                if stored["seq"] <= len(messages) and not stored.get("erased"):
-                    last = stored["seq"]
-                    if not is_same(stored, messages[last - 1]):
-                        different.append(last)
-            after = page["next"]
-        # The file's further messages must follow from this one. Earlier differences may be edits.
-        if last in different:
+    async def _compare(
+        self, path: str, conversation: Conversation, found: dict[str, Any]
+    ) -> tuple[list[int], list[dict[str, Any]]]:
+        """Compare a conversation with the context `found`, which has its id. Returns the fields
+        `seqs` and `new` of their `Alignment`. Raises `ImportFailed` if they do not match."""
+        is_complete = conversation.is_deleted and found["last_seq"] == len(conversation.messages)
+        if found["status"] != "active" and not is_complete:
+            # A PUT would restore the deleted context.
             raise ImportFailed(
-                f"The context contains another conversation: its message {different[0]} is"
-                " different. The file must have each conversation from its first message, also to"
-                " add new ones. If it has, use another --prefix, or purge the context first."
+                "The context was deleted. Purge it first (DELETE with ?purge=true), or use"
+                " another --prefix."
             )
-        if different:
-            self.report.left_out["changes of messages that the store has already"] += len(different)
+        _check_same_user(found["metadata"], conversation.config)
+        stored: list[dict[str, Any]] = []
+        after: int | None = 0
+        while after is not None and after < found["last_seq"]:
+            query = f"after_seq={after}&limit={min(found['last_seq'] - after, 1000)}&branch=all"
+            page = await self._client.request("GET", f"{path}/messages?{query}")
+            stored += page["messages"]
+            after = page["next"]
+        seqs, new, edited, is_same_chat = align(stored, conversation.messages, found["last_seq"])
+        if not is_same_chat:
+            raise ImportFailed(
+                "The context contains another conversation, with other messages of the user. The"
+                " file must have each conversation from its first message, also to add new ones. If"
+                " it has, use another --prefix, or purge the context first."
+            )
+        if edited:
+            self.report.left_out["changes of messages that the store has already"] += edited
+        if len(conversation.messages) - len(new) < len(stored):
+            how = "which stay on a branch of their own" if new else "which stay"
+            self.report.notes[f"Contexts with more messages than the file, {how}"] += 1
+        return seqs, new
 
     async def _append(self, path: str, context_id: str, first: int, bodies: list[bytes]) -> None:
         """Append the JSON messages `bodies` to a context, which must have exactly `first` messages
@@ -327,15 +314,3 @@ def idempotency_key(context_id: str, body: bytes) -> str:
     appends the same messages twice."""
     # The body includes `if_seq`, so equal messages at different positions get different keys.
     return "import-" + blake2b(context_id.encode() + b"\0" + body, digest_size=20).hexdigest()
-
-
-def is_same(stored: dict[str, Any], given: dict[str, Any]) -> bool:
-    """Return whether a stored message has the same role, content and id as a message in the import
-    file, which may be in any SDK's format."""
-    try:
-        (message,) = read(given)
-    except FormatError:
-        return False
-    if message.id is not None and message.id != stored.get("id"):
-        return False
-    return bool(stored["role"] == message.role and stored["parts"] == message.parts)
