@@ -369,7 +369,7 @@ def test_the_caller_hears_of_columns_and_roles_that_no_model_knows() -> None:
     assert fit(rows, model=MODEL).messages[0]["content"] == "Hello"
     with pytest.warns(FitWarning, match=r"messages\[1\] has fields that no format has: ip\."):
         fit([HELLO, {**HELLO, "ip": "192.0.2.1"}], model=MODEL)
-    with pytest.warns(FitWarning, match=r"messages\[1\] has the role 'ai'"):
+    with pytest.raises(InvalidInputError, match=r"messages\[1\].role is 'ai'"):
         fit([HELLO, {"role": "ai", "content": "Hi"}], model=MODEL)
     with pytest.warns(FitWarning, match=r"messages\[1\] has a token_count of 0"):
         fit([{**HELLO, "token_count": None}, {**HELLO, "token_count": 0}], model=MODEL)

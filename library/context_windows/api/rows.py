@@ -21,7 +21,7 @@ from context_windows.preparation.new_messages import ROLES, MessageBody
 from context_windows.readers.rows import TIMES, column, column_time
 
 _FIELDS = KNOWN_FIELDS | {*MessageBody.__struct_fields__}
-_ROLES = (*ROLES, "function", "model", None)
+_ROLES = (*ROLES, "function", "model", "human", None)
 _USUAL_FIELDS = frozenset({"role", "content", "name", "inserted_at", *CALL_FIELDS})
 _ORDERED_COLUMNS = ("seq", "id", "inserted_at", "created_at", "timestamp")
 
@@ -98,7 +98,7 @@ def _problems(row: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the kind and the description of each problem in a row."""
     if row["role"] not in _ROLES:
         text = (
-            f"has the role {row['role']!r}, so it is sent as a user's message. The roles are user,"
+            f"has the role {row['role']!r}, so it is not sent. The roles are user,"
             " assistant, system, developer and tool."
         )
         yield "role", text

@@ -12,6 +12,7 @@ from msgspec import Meta
 
 from context_windows import formats
 from context_windows.errors import InvalidInputError
+from context_windows.formats.reading.lookalikes import check_not_blank, check_spelling
 from context_windows.formats.reading.usage import (
     COUNT_MAX,
     MODEL_CHARACTERS_MAX,
@@ -44,7 +45,8 @@ class NewMessage(msgspec.Struct, frozen=True, gc=False):
     """A validated message that is about to be appended. Its tokens have not been counted yet."""
 
     role: str
-    """The author's role, such as `user`: 1 to 32 characters from `[a-z_]`."""
+    """`user`, `assistant`, `system`, `developer` or `tool`. A hidden message may have any role of 1
+    to 32 characters from `[a-z_]`."""
     parts: Sequence[Part]
     """The message's content. Each part has passed `check_part`. Empty only for a tombstone, the
     record of an erased message."""
@@ -131,6 +133,8 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
 
 
 ROLES = frozenset({"user", "assistant", "system", "developer", "tool"})
+SENT_ROLES = ROLES | {"model", "human"}
+"""The roles that a message may have unless it is hidden."""
 
 
 ROLE_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz_")
@@ -193,7 +197,7 @@ def checked_message(body: MessageBody, field: str) -> NewMessage:
     is not checked. Raises `InvalidInputError`."""
     role = body.role
     if role not in ROLES:
-        _check_custom_role(role, field)
+        _check_custom_role(body, field)
     parts, metadata = body.parts, body.metadata or {}
     if body.erased:
         _check_tombstone(body, field)
@@ -226,14 +230,22 @@ def checked_message(body: MessageBody, field: str) -> NewMessage:
         at_ms=max(0, round(1000 * unix_s(body.inserted_at))) if body.inserted_at else 0,
         seq=body.seq,
         parent=body.parent,
-        hidden=body.hidden is True,
+        hidden=body.hidden is True or role not in SENT_ROLES,
     )
 
 
-def _check_custom_role(role: str, field: str) -> None:
+def _check_custom_role(body: MessageBody, field: str) -> None:
+    role = body.role
     if len(role) > 32 or not ROLE_CHARACTERS.issuperset(role):
         raise InvalidInputError(
             f"{field}.role must have 1 to 32 characters from a-z and _.", field=f"{field}.role"
+        )
+    # A copy of a stored message has a seq. Earlier releases accepted any role.
+    if role not in SENT_ROLES and not (body.hidden or body.erased or body.seq):
+        raise InvalidInputError(
+            f"{field}.role is {role!r}, which no model knows. Use user, assistant, system,"
+            ' developer or tool. To keep the message in the history only, add "hidden": true.',
+            field=f"{field}.role",
         )
 
 
@@ -297,7 +309,10 @@ def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageB
             if body is None:
                 raise invalid_value(problem, field)
             return body
+        check_spelling(given)
         (read,) = formats.read(given, format)
+        if format == "openai":
+            check_not_blank(given, read.parts)
     except FormatError as error:
         raise _error(error, field) from None
     return MessageBody(

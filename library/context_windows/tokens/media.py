@@ -76,6 +76,9 @@ def media_tokens(part: Part, media: Media | None, model: ModelProfile) -> int | 
     if text := text_in(media) if media else document_text(part):
         stub = parse_stub(media.data) if media else None
         return min(MEDIA_TOKENS_MAX, stub.measures.text_tokens) if stub else text
+    if media is None and ("transcript" in part or part == {"type": "input_audio"}):
+        # Speech without sound or words is sent as a note.
+        return NOTE_TOKENS
     claims = read_claims(part, MEASURE_MAX)
     if model is NO_MODEL:  # The part itself may show which provider it is for.
         named = (each for each in claims.providers if each in ("anthropic", "google"))

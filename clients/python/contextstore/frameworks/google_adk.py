@@ -238,7 +238,7 @@ class ContextStoreSessionService(BaseSessionService):
             self._commit_event_to_session(session, event)
         session._storage_update_marker = str(appended.seq)
         session.last_update_time = new[-1].timestamp
-        if self._has_window and any(event.content for event in new):
+        if self._has_window and any(event.content or _speech(event) for event in new):
             await self._trim(session, chat)
         return events
 
@@ -551,7 +551,7 @@ def _is_in(ranges: list[tuple[int, int]], seq: int) -> bool:
 def _is_said(event: Event) -> bool:
     """Whether an event has any content other than blank text."""
     parts = event.content.parts if event.content else None
-    return any(part.text is None or part.text.strip() for part in parts or ())
+    return bool(_speech(event)) or any(at.text is None or at.text.strip() for at in parts or ())
 
 
 class _Stored(NamedTuple):
@@ -603,7 +603,7 @@ def _to_message(event: Event) -> dict[str, Any]:
     """Convert an ADK event to a message to store, in Gemini's format. An event without content,
     such as a state change, becomes an empty message that is never sent to a model."""
     body = event.model_dump(mode="json", by_alias=True, exclude_none=True)
-    content = body.pop("content", None) or {}
+    content = body.pop("content", None) or _speech(event)
     message = {
         "id": event.id,
         "role": content.get("role") or "model",
@@ -613,6 +613,14 @@ def _to_message(event: Event) -> dict[str, Any]:
     if metadata := _metadata(event):
         message["metadata"] = metadata
     return with_usage(message, body.get("usageMetadata"), body.get("modelVersion"))
+
+
+def _speech(event: Event) -> dict[str, Any]:
+    """Return the transcript in an event of a voice session as content, or else nothing."""
+    for role, heard in ("user", event.input_transcription), ("model", event.output_transcription):
+        if heard and heard.text:
+            return {"role": role, "parts": [{"text": heard.text}]}
+    return {}
 
 
 def _metadata(event: Event) -> dict[str, Any]:

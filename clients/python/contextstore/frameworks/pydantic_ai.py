@@ -69,7 +69,7 @@ the window."""
 _NOTE = re.compile(r"\[old (image|audio|video|file) cleared(: .*)?]", re.DOTALL)
 """Matches the placeholder that replaces an old file in the window, such as "[old image
 cleared]"."""
-_ROLES = {"system-prompt": "system", "user-prompt": "user"}
+_ROLES = {"system-prompt": "system", "user-prompt": "user", "speech": "user"}
 _CALLS = ("tool-call", "tool-search-call", "capability-load-call")
 _RESULTS = ("tool-return", "tool-search-return", "capability-load-return")
 _FILES = ("binary", "image-url", "audio-url", "video-url", "document-url")
@@ -475,6 +475,9 @@ def _outlined(part: JsonObject, parts: list[JsonObject]) -> JsonObject:
         return {**part, "content": hole("reasoning", text=content, **encrypted)}
     if kind == "thinking":
         return {**part, "content": said(content, "reasoning")}
+    if kind == "speech":
+        transcript = (part["transcript"] or "").strip() and said(part["transcript"])
+        return {**part, "transcript": transcript} if transcript else hole(OWN, content=part)
     if kind in (*_ROLES, "text", "file") or _is_framed_data(part):
         return {**part, "content": _each(content, said)}
     return hole(OWN, content=part)
@@ -602,6 +605,7 @@ def _restored(message: JsonObject) -> JsonObject:
     own: list[JsonObject] = []
     for part in outline["parts"]:
         name = "args" if part.get("part_kind") in _CALLS else "content"
+        name = "transcript" if part.get("part_kind") == "speech" else name
         if is_hole(part):
             own += filled([part])
         elif isinstance(part[name], list):

@@ -57,6 +57,8 @@ REALTIME_ITEM = "realtime.item"
 AGENT_MESSAGE = "agent_message"
 """The `type` of the item in which one Codex agent sends a message to another."""
 TOOL_SEARCH_CALL = "tool_search_call"
+ANSWERED_CALL = "dynamic-tool"
+"""The type of the stored part for a `function_call` that has its own `output`."""
 
 _BLOCKS = {"input_text": "text", "output_text": "text", "refusal": "refusal"}
 _CALL_IDS = {
@@ -110,6 +112,17 @@ def _parse_tool_item(item: dict[str, Any], kind: str) -> ParsedMessage | None:
         return "tool", [{**_result(item, kind, id_field), "providerExecuted": True}]
     if kind.endswith(("_output", "_response")) and has_id:
         return "tool", [_result(item, kind, id_field)]
+    if kind == "function_call" and has_id and isinstance(item.get("output"), str):
+        # The Agents SDK's history of a voice call has the result in the call's own item.
+        call = _call(item, kind, id_field)
+        named = {
+            "toolCallId": call["tool_call_id"],
+            "toolName": call["name"],
+            "input": call["input"],
+        }
+        return ASSISTANT, [
+            {"type": ANSWERED_CALL, **named, "state": "output-available", "output": item["output"]}
+        ]
     if kind == "mcp_approval_request" or (kind.endswith("_call") and has_id):
         return ASSISTANT, [_call(item, kind, id_field)]
     return None
@@ -194,6 +207,9 @@ def build_message(message: Message, style: str | None) -> dict[str, Any]:
         return {"type": "function_call_output", "output": rebuilt.get("content")}
     if first["type"] == "tool_call":
         return _call_item(first, first["tool_call_id"], first["input"], style)
+    if first["type"] == ANSWERED_CALL:
+        call = _call_item({"name": first["toolName"]}, first["toolCallId"], first["input"], style)
+        return {**call, "output": first["output"]}
     if first["type"] == "tool_result":
         return _result_item(first, first["tool_call_id"], first["output"])
     is_kept = role == ASSISTANT and first["type"] not in ("", "text", *_INPUT_MEDIA, *SPEECH_TYPES)

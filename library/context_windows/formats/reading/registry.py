@@ -231,6 +231,8 @@ def sent_original(format: str, model: ModelProfile, message: Message) -> dict[st
     if source is None:
         return None
     original_format = source["format"]
+    if original_format == format == "openai-responses" and _has_answered_call(message):
+        return None  # The API takes a call and its output only as two items.
     if original_format == format:
         return as_it_came(message)
     if original_format not in WITH_CONTENT or format not in WITH_CONTENT:
@@ -239,6 +241,10 @@ def sent_original(format: str, model: ModelProfile, message: Message) -> dict[st
         return None
     fields = request_fields(as_it_came(message))
     return fields if _is_text_alone(fields, original_format, format) else None
+
+
+def _has_answered_call(message: Message) -> bool:
+    return any(part["type"] == responses.ANSWERED_CALL for part in message["parts"])
 
 
 def _has_only_accepted_text(message: Message, format: str, model: ModelProfile) -> bool:
