@@ -30,6 +30,7 @@ from context_node.state.shard.commands import (
     Tombstone,
 )
 from context_node.state.window.limits import Limits
+from context_windows.compaction.kept_conversation import KeptConversation
 from context_windows.messages.parts import PartInfo
 from context_windows.window.items import Item, MessageItem
 from context_windows.window.synthetic_items import MarkerItem, SummaryItem
@@ -51,6 +52,13 @@ seeds = st.integers(0, 2**32 - 1)
 def _no_refills(monkeypatch: pytest.MonkeyPatch) -> None:
     """The model describes the state machine. A refill is the leader's work (`test_refills.py`)."""
     monkeypatch.setattr(Limits, "match", lambda *_: True)
+
+
+@pytest.fixture(autouse=True)
+def _no_spared_exchange(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The model has `last_n` as the original defines it. That the last exchange stays if it fits
+    (W15) is checked in `tests/library/test_true_notes.py`."""
+    monkeypatch.setattr(KeptConversation, "last_exchange", lambda _: [])
 
 
 def _plain(rng: Random, *sizes: int) -> list[Message]:
@@ -112,7 +120,7 @@ class ModelComparison(RuleBasedStateMachine):
 
     @initialize()
     def create(self) -> None:
-        """The model describes `last_n` and `manual`, but not the default policy."""
+        """The model describes `last_n`, but not `auto`, whose rules `manual` has too."""
         assert self.shard.put(strategy="last_n", config=b"{}") == Put(True, 0, 1)
 
     @rule(seed=seeds)
@@ -293,7 +301,7 @@ class ModelComparison(RuleBasedStateMachine):
         ratios=st.sampled_from(
             [(None, None), ("0.7", None), ("0.9", "0.3"), ("1.0", "0.6"), ("0.4", "0.1")]
         ),
-        policy=st.sampled_from(["all", "all", "limit 3", "limit 7", "manual"]),
+        policy=st.sampled_from(["all", "all", "limit 3", "limit 7"]),
     )
     def configure(self, budget: int, ratios: tuple[str | None, str | None], policy: str) -> None:
         trigger, target = ratios
@@ -305,11 +313,11 @@ class ModelComparison(RuleBasedStateMachine):
             None if trigger is None else Fraction(trigger),
             None if target is None else Fraction(target),
             limit,
-            policy == "manual",
+            False,
         )
         after = (self.model.settings(), True)
         result = self.shard.put(
-            strategy="manual" if policy == "manual" else "last_n",
+            strategy="last_n",
             config=config,
             token_budget=budget,
             trigger_ratio=None if trigger is None else float(trigger),
