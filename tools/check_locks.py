@@ -84,7 +84,7 @@ def problems() -> Iterator[str]:
                     " lock`"
                 )
     for source in (*ROOT.glob("tests/*/*/requirements.in"), *ROOT.glob("bench/peers/**/*.in")):
-        wanted = re.findall(r"^\w.*", source.read_text(), re.MULTILINE)
+        wanted = re.findall(r"^\w[^#\n]*", source.read_text(), re.MULTILINE)
         yield from unmet(wanted, source.with_suffix(".lock"))
         yield from unclean(source.with_suffix(".lock"))
     for lock in ROOT.glob("requirements/*.lock"):
