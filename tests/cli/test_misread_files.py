@@ -11,6 +11,7 @@ from context_windows.errors import InvalidFileError
 from context_windows.formats import write_window
 from context_windows.readers.files import Conversation, ConversationFile, parse_record
 from context_windows.readers.rows import stored_form
+from support.formats.program_outputs import OUTPUTS
 from support.formats.said_texts import check_nothing_is_lost
 
 
@@ -63,34 +64,16 @@ def test_an_export_without_parents_is_read_in_the_order_of_time() -> None:
 
 @pytest.mark.parametrize("encode", [json.dumps, dict])
 def test_mastras_table_is_read_as_messages_of_its_user(encode: Any) -> None:
-    """`mastra_messages` with `MastraMessageContentV2` (mastra.ai/docs/storage/overview)."""
-    call = {
-        "state": "result",
-        "toolCallId": "t",
-        "toolName": "weather",
-        "args": {},
-        "result": "Sun",
-    }
-    said = {
-        "user": [{"type": "text", "text": "Weather?"}],
-        "assistant": [
-            {"type": "tool-invocation", "toolInvocation": call},
-            {"type": "text", "text": "Fine."},
-        ],
-    }
-    chat = table(
-        *[
-            {"id": role, "thread_id": "t", "resourceId": "ana", "role": role, "type": "v2"}
-            | {"content": encode({"format": 2, "parts": parts}), "createdAt": "2026-01-01T10:00:00"}
-            for role, parts in said.items()
-        ]
-    )
+    """A column of text has the content as a string, and one of jsonb as an object."""
+    rows = OUTPUTS["mastra_rows"]
+    chat = table(*[{**each, "content": encode(json.loads(each["content"]))} for each in rows])
 
     stored = [
         {"seq": at, "metadata": {}, **stored_form(each)} for at, each in enumerate(chat.messages, 1)
     ]
     sent = write_window(stored, "openai").body["messages"]
-    assert [each["content"] for each in sent] == ["Weather?", None, "Sun", "Fine."]
+    assert [each["content"] for each in sent[:4]] == ["Weather?", None, "Sun", "Fine."]
+    assert sent[4]["content"][1]["image_url"] == {"url": "https://example.com/a.png"}
     assert chat.config["default_metadata"] == {"resourceId": "ana"}
     assert "Conversations by the column 'thread_id', in the file's order" in chat.notes
 

@@ -15,6 +15,9 @@ from context_windows.readers.files import (
     parse_entry,
     parse_record,
 )
+from support.formats.datasets import SAMPLE, read_conversations
+from support.formats.program_outputs import OUTPUTS
+from support.formats.said_texts import check_nothing_is_lost
 
 SDK_MESSAGES = json.loads((Path(__file__).parents[1] / "formats/sdk_messages.json").read_text())
 NOON = "2024-05-01T12:00:00.000Z"
@@ -183,6 +186,18 @@ def test_messages_of_an_sdk_stay_whole_and_their_columns_reach_no_model(format: 
     # Messages for a page have their metadata, which the AI SDK does not pass on.
     for target in set(FORMATS) - {"parts", "ai-sdk"}:
         assert "10.1.2.3" not in json.dumps(write_window(stored, target).body), target
+
+
+@pytest.mark.parametrize(
+    "given",
+    [
+        *SDK_MESSAGES.values(),
+        *(OUTPUTS[name] for name in ("go_variants", "livekit_converted", "strands")),
+        *(each["messages"] for each in read_conversations(SAMPLE)),
+    ],
+)
+def test_each_text_of_a_recording_is_in_the_history_under_its_author(given: Any) -> None:
+    check_nothing_is_lost(given, chat(*given))
 
 
 ROWS = [

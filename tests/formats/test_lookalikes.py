@@ -7,11 +7,11 @@ import pytest
 
 from context_windows import InvalidInputError, fit
 from context_windows.formats import FORMATS
+from support.formats.program_outputs import OUTPUTS
 
 pytestmark = pytest.mark.filterwarnings("ignore::context_windows.FitWarning")
 ASKED = {"role": "user", "content": "Weather?"}
 CALL = {"id": "c", "type": "function", "function": {"name": "weather", "arguments": "{}"}}
-UNION = {"id": "x", "role": "", "content": None, "call_id": "", "name": "", "summary": None}
 
 
 @pytest.mark.parametrize(
@@ -25,17 +25,20 @@ UNION = {"id": "x", "role": "", "content": None, "call_id": "", "name": "", "sum
         ({"id": "t", "role": "tool", "content": "Sun", "toolCallId": "c"}, "tool_call_id"),
         ({"role": "assistant", "content": "", "steps": [{"say": "Hi"}]}, "content"),
         ({"role": "assistant", "text": "Hi"}, "content"),
-        # openai-go v3: ResponseOutputItemUnion after json.Marshal
-        ({**UNION, "type": "message", "role": "assistant", "arguments": ""}, "RawJSON"),
-        (
-            {"type": "function_call", "call_id": "c", "name": "f", "arguments": {"OfString": "{}"}},
-            "RawJSON",
-        ),
+        *[(each, "RawJSON") for each in OUTPUTS["go_unions"]],
+        (OUTPUTS["livekit_items"][0], "to_provider_format"),
+        # ollama 0.6.5: Message
+        ({"role": "user", "content": "", "images": ["iVBORw0KGgo="]}, "image_url"),
     ],
 )
 def test_what_would_be_misread_is_refused_with_a_remedy(message: Any, remedy: str) -> None:
     with pytest.raises(InvalidInputError, match=remedy):
         fit([ASKED, message], model="gpt-5")
+
+
+@pytest.mark.parametrize("answer", OUTPUTS["go_variants"])
+def test_what_a_go_sdk_writes_without_a_union_is_read(answer: Any) -> None:
+    assert fit([ASKED, answer], model="gpt-5", format="openai").messages[1]["content"] == "Sunny."
 
 
 def test_a_hidden_message_may_have_any_role() -> None:
@@ -69,33 +72,21 @@ def test_speech_without_a_transcript_costs_what_is_sent() -> None:
 
 @pytest.mark.parametrize("format", ["bedrock", "openai", "anthropic", "gemini"])
 def test_a_tool_that_is_stored_twice_under_one_id_keeps_its_real_result(format: Any) -> None:
-    """strands-agents 1.72.0 stores a voice call's tool when it starts, and again when it ends."""
+    """Strands stores a voice call's tool when it starts, and again when it ends."""
+    text = json.dumps(fit(OUTPUTS["strands"], model="gpt-5", format=format).messages)
 
-    def exchange(text: str) -> list[Any]:
-        result = {"toolUseId": "c", "status": "success", "content": [{"text": text}]}
-        call = {"toolUseId": "c", "name": "weather", "input": {}}
-        return [
-            {"role": "assistant", "content": [{"toolUse": call}]},
-            {"role": "user", "content": [{"toolResult": result}]},
-        ]
-
-    history = [
-        ASKED,
-        *exchange("Started."),
-        {"role": "assistant", "content": "Wait."},
-        *exchange("Sunny"),
-    ]
-    text = json.dumps(fit(history, model="gpt-5", format=format).messages)
-
-    assert text.index("Started.") < text.index("Wait.") < text.index("Sunny")
+    assert text.index("Tool call started.") < text.index("Wait.") < text.index("Sunny")
     assert "no result" not in text
 
 
 def test_a_result_that_comes_after_later_messages_joins_its_call() -> None:
-    """livekit-agents 1.9.0 orders a ChatContext by time, and a user may speak during a call."""
-    call = {"type": "function_call", "call_id": "c", "name": "weather", "arguments": "{}"}
-    result = {"type": "function_call_output", "call_id": "c", "output": "Sunny"}
-    later = [{"role": "user", "content": "Hello?"}, {"role": "assistant", "content": "Wait."}]
-    sent = fit([ASKED, call, *later, result], model="gpt-5", format="openai").messages
+    """LiveKit orders its items by time. We must get the order that its own converter gives."""
+    items = [
+        {"role": each["role"], "content": each["content"][0]} if "role" in each else each
+        for each in OUTPUTS["livekit_items"]
+    ]
+    sent = fit(items, model="gpt-5", format="openai").messages
 
-    assert [each["content"] for each in sent][:5] == ["Weather?", None, "Sunny", "Hello?", "Wait."]
+    assert [at["content"] for at in sent[:5]] == [
+        at.get("content") for at in OUTPUTS["livekit_converted"]
+    ]

@@ -86,6 +86,9 @@ def read(records: list[dict[str, Any]]) -> Transcript:
     started = next(filter(None, (timestamp(line.timestamp) for line in lines)), None)
     transcript = Transcript(created_at=started)
     messages = [line for line in lines if line.message]
+    said = [record for record, line in zip(records, lines, strict=True) if line.message]
+    transcript.note_unread(said, _Line, "lines")
+    transcript.note_unread([each["message"] for each in said], _Message, "messages", "role", "type")
     is_sub_agent = bool(messages) and all(line.is_sidechain for line in messages)
     if messages:
         transcript.id = _conversation_id(messages, is_sub_agent=is_sub_agent)

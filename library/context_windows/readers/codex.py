@@ -20,6 +20,11 @@ _APP_TEXT = re.compile(r"<[a-z_]{1,40}[ >]|# AGENTS\.md instructions")
 """Matches the start of a message that has the user's role but was written by Codex, such as
 `<environment_context>`."""
 
+_ITEM_FIELDS = (
+    *("role", "content", "summary", "encrypted_content"),
+    *("name", "call_id", "arguments", "input", "action", "output", "tools"),
+)
+
 _USAGE_NAMES = {
     "input_tokens": "input_tokens",
     "output_tokens": "output_tokens",
@@ -52,6 +57,9 @@ def read(records: list[dict[str, Any]]) -> Transcript:
     transcript.id = string_or_empty(header.get("id"))
     prompt = object_or_empty(header.get("base_instructions"))
     transcript.instructions = string_or_empty(prompt.get("text"))
+    transcript.note_unread([header], _Line, "sessions", "id", "base_instructions")
+    items = [line.payload for line in lines if line.type == "response_item"]
+    transcript.note_unread(items, _Line, "items", *_ITEM_FIELDS)
     _Reader(transcript, lines).read()
     return transcript
 

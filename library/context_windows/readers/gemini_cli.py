@@ -66,10 +66,12 @@ def read(lines: list[dict[str, Any]]) -> Transcript:
         settings = object_or_empty(line.get("$set", line))
         if "messages" in settings:  # The line replaces the whole history.
             head = None
+            transcript.note_unread(objects(settings["messages"]), _Message, "messages")
             for message in msgspec.convert(settings["messages"], list[_Message]):
                 messages[message.id], parents[message.id], head = message, head, message.id
         elif "type" in line:
             message = msgspec.convert(line, _Message)
+            transcript.note_unread([line], _Message, "messages")
             if message.id not in messages:
                 parents[message.id], head = head, message.id
             messages[message.id] = message

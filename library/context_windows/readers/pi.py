@@ -54,6 +54,8 @@ def read(entries: list[dict[str, Any]]) -> Transcript:
     header, *others = msgspec.convert(entries, list[_Entry])
     transcript = Transcript(created_at=timestamp(header.timestamp))
     transcript.id = header.id
+    transcript.note_unread(entries, _Entry, "lines", "version")
+    transcript.note_unread([each.get("message") for each in entries], _Message, "messages")
     ends: dict[Any, Position] = {None: Position()}
     starts: dict[str | int | None, int] = {}  # Format version 1 uses line numbers instead of ids.
     for number, entry in enumerate(others, 1):

@@ -315,6 +315,11 @@ def _current_ui_part(part: dict[str, Any]) -> dict[str, Any]:
     if part["type"] == "reasoning" and "text" not in part:
         details = [string_or_empty(each.get("text")) for each in objects(part.get("details"))]
         return {"type": "reasoning", "text": part.get("reasoning") or "".join(details)}
+    if part["type"] == "file" and isinstance(data := part.get("data"), str):
+        kind = part.get("mimeType")
+        url = data if ":" in data else f"data:{kind};base64,{data}"  # Base64 has no colon.
+        named = {"filename": part["filename"]} if "filename" in part else {}
+        return {"type": "file", "mediaType": kind, "url": url, **named}
     if part["type"] != "tool-invocation" or not (
         call := object_or_empty(part.get("toolInvocation"))
     ):

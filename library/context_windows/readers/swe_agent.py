@@ -45,6 +45,8 @@ def read(record: dict[str, Any]) -> Transcript:
     the user. Later user messages are command output, and are marked with `typed: false`."""
     history = msgspec.convert(record, _Trajectory).history
     transcript, has_answered = Transcript(), False
+    transcript.note_unread([record], _Trajectory, "trajectories")
+    transcript.note_unread(record["history"], _Message, "messages")
     for message in history:
         if message.agent not in (None, history[0].agent):
             transcript.left_out["messages of sub-agents"] += 1

@@ -8,7 +8,9 @@ from typing import Any
 from context_windows.readers.files import Conversation
 from context_windows.readers.rows import stored_form
 
-_AUTHORS = {"user": "user", "human": "user", "assistant": "assistant", "gemini": "assistant"}
+_AUTHORS = {"user": "user", "human": "user"} | dict.fromkeys(
+    ("assistant", "gemini", "model", "ai"), "assistant"
+)
 _HOLDERS = "content", "text", "parts"
 
 

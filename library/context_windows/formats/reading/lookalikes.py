@@ -32,6 +32,13 @@ def check_spelling(message: dict[str, Any]) -> None:
             "The message has the fields of all kinds, as json.Marshal writes a union of a Go SDK."
             " Send its RawJSON() instead."
         )
+    is_item = message.get("type") == "message" and isinstance(content, list)
+    if is_item and any(isinstance(each, str) for each in message["content"]):
+        raise FormatError(
+            "content must be a string or a list of objects. If this is an item of LiveKit, send the"
+            ' messages of ChatContext.to_provider_format("openai") instead.',
+            "content",
+        )
     for name, ours in _CALL_FIELDS.items():
         if message.get(name) and not message.get(ours):
             raise FormatError(f"{name} is not a field of OpenAI's messages. Name it {ours}.", name)
@@ -41,6 +48,12 @@ def check_not_blank(message: dict[str, Any], parts: list[Part]) -> None:
     """Raise `FormatError` if a message was read as blank, but has content in an unknown field."""
     if any(part["type"] != "text" or part["text"].strip() for part in parts):
         return
+    if message.get("images") and message.get("role") != "assistant":
+        raise FormatError(
+            "images is a field of Ollama's own API, and needs a text beside it. Or put each image"
+            ' into content, as {"type": "image_url", "image_url": {"url": "data:…"}}.',
+            "images",
+        )
     kinds = list | dict if "content" in message else list | dict | str
     for name, value in message.items():
         if value and isinstance(value, kinds) and name not in _UNDERSTOOD:
