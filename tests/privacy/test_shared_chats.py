@@ -1,12 +1,15 @@
 """A copy keeps its owner, and a visitor gets only the visible conversation."""
 
 import json
+from base64 import b64encode
 from collections.abc import Iterator
+from hashlib import sha256
 from itertools import islice
 from pathlib import Path
 from random import Random
 from typing import Any
 
+import httpx
 import pytest
 
 from context_node.cli.conversations.importer import Importer, ImportOptions
@@ -86,6 +89,32 @@ def test_a_visitor_gets_only_the_visible_conversation(node: RunningNode) -> None
         ):
             with pytest.raises(ContextStoreError, match="visitor"):
                 refused()
+
+
+def test_a_visitor_downloads_only_the_files_of_visible_messages(node: RunningNode) -> None:
+    contents = [Random(seed).randbytes(200_000) for seed in range(2)]
+    with Store(node.url) as store:
+        chat = store.context("files")
+        for content in contents:
+            url = f"data:image/png;base64,{b64encode(content).decode()}"
+            chat.append(
+                {"role": "user", "content": [{"type": "image_url", "image_url": {"url": url}}]}
+            )
+        chat.hide(1)
+
+    urls = [f"{node.url}/v1/contexts/files/files/{sha256(each).hexdigest()}" for each in contents]
+    assert [httpx.get(url).status_code for url in urls] == [200, 200]
+    assert [httpx.get(f"{url}?visitor=true").status_code for url in urls] == [404, 200]
+
+
+def test_a_message_of_an_unknown_role_stays_hidden(node: RunningNode) -> None:
+    with Store(node.url) as store:
+        chat = store.context("thoughts")
+        chat.append(said("reasoning", "I could offer a refund.", hidden=True), said("user", "Hi"))
+
+        with pytest.raises(ContextStoreError, match="stays hidden"):
+            chat.unhide(1)
+        assert chat.window("openai").messages == [said("user", "Hi")]
 
 
 def test_a_visitor_follows_an_answer_without_its_metadata(node: RunningNode) -> None:

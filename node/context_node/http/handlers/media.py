@@ -24,6 +24,7 @@ from msgspec import UNSET
 from context_node.admission.scheduler import COPIES, hold_body, in_thread, wait_to_hold
 from context_node.http.calls import Call, pre_encoded
 from context_node.http.environment import STREAMED_BYTES
+from context_node.http.handlers.visitors import sees_file
 from context_node.http.responses import RangeNotSatisfiable, error_response
 from context_node.http.routing import CONTEXT, PATH, READ, Routes
 from context_node.http.schema.queries import FileQuery
@@ -80,7 +81,7 @@ async def get_file(
     """
     request = call.request
     found = await call.service.files.find_files(context_id, [digest])
-    if not found:
+    if not found or (query.visitor and not await sees_file(call.service, context_id, digest)):
         raise file_not_found(digest)
     size, headers = found[0].size_bytes, _file_headers(found[0])
     known = request.headers.get("If-None-Match", "")

@@ -11,11 +11,15 @@ import msgspec
 from msgspec import UNSET
 
 from context_node.service.answers.marks import OF_TURN
+from context_node.service.service import Service
 from context_node.state.api.answers import ENDING, UNFINISHED
 from context_node.state.api.views import ContextView, Frame, Page
 from context_node.state.shard.derived import may_be_derived, named_sources
 from context_windows.messages.parts import encode_json
 from context_windows.window.items import SYSTEM_ROLES
+
+FILE_USES_MAX = 100
+"""How many of the newest messages with a file are searched for one that a visitor sees."""
 
 _POSITION = frozenset({"seq", "parent", "role", "inserted_at", "revision"})
 _FIELDS = _POSITION | {"id", "parts", "token_count", "open", "live", "erased", "file_key"}
@@ -34,6 +38,15 @@ def page_for_visitor(page: Page) -> Page:
     """Return a page of the active branch as a visitor sees it."""
     messages = [encode_json(_message(msgspec.json.decode(body))) for body in page.messages]
     return replace(page, messages=messages, siblings={})
+
+
+async def sees_file(service: Service, context_id: str, digest: bytes) -> bool:
+    """Whether a visitor sees a message that has the file with this SHA-256 digest."""
+    for seq in (await service.files.file_seqs(context_id, digest))[::-1][:FILE_USES_MAX]:
+        page = page_for_visitor(await service.reads.page(context_id, seq, 1, False))
+        if any(digest.hex().encode() in message for message in page.messages):
+            return True
+    return False
 
 
 class VisitorEvents:

@@ -37,6 +37,7 @@ from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.withdrawals import Withdrawals
 from context_node.state.api.errors import (
     ContextNotFound,
+    Unprocessable,
     VersionConflict,
     accepted,
 )
@@ -75,7 +76,9 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.shard_state import not_found
+from context_node.state.window.stored_items import recent_info
 from context_windows.messages.parts import encode_json
+from context_windows.preparation.new_messages import SENT_ROLES
 from context_windows.window.extents import held_ranges
 from context_windows.window.ranges import merged
 
@@ -267,8 +270,8 @@ class Writes(Operations):
         `hidden=False`, show them again.
 
         Raises `Unprocessable` if the context has too many separate ranges of hidden messages
-        (`RANGES_MAX`). May also raise `MessageNotFound`, `ContextTombstoned` or
-        `ArchiveUnavailable`.
+        (`RANGES_MAX`), or if no model knows the role of a message to show. May also raise
+        `MessageNotFound`, `ContextTombstoned` or `ArchiveUnavailable`.
         """
 
         async def change(replica: Replica, context: Context, old: Hiding) -> Hiding:
@@ -277,6 +280,12 @@ class Writes(Operations):
             seqs = await self.loader.with_results(replica, context, seq)
             ranges = merged((at, at) for at in seqs)
             if not hidden:
+                (row,) = await self.loader.histories.stored_messages(replica, context, [(seq, seq)])
+                if (role := recent_info(row.info).role) not in SENT_ROLES:
+                    raise Unprocessable(
+                        f"Message {seq} has the role {role!r}, which no model knows, so it stays"
+                        " hidden. Append its text with another role instead."
+                    )
                 return old.with_shown(old.hidden_with(seq, ranges), meta.version + 1)
             if (new := old.with_hidden(ranges, meta.version + 1, meta.last_seq)) != old:
                 old.check_room()

@@ -160,6 +160,12 @@ class Files(Operations):
             if (held := context.files.get(digest)) is not None
         ]
 
+    @read(On.SHARD_REPLICA)
+    async def file_seqs(self, context_id: str, digest: bytes) -> list[int]:
+        """Return the seqs of the messages to which a file is attached, in order."""
+        _, context = await find_context(self.shards, context_id, None)
+        return [*held.seqs] if (held := context.files.get(digest)) else []
+
     async def file_pieces(
         self, context_id: str, digest: bytes, start: int = 0, stop: int | None = None
     ) -> AsyncIterator[bytes]:
