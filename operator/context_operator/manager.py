@@ -13,10 +13,10 @@ import msgspec
 from prometheus_client import CollectorRegistry, Counter, Gauge
 
 from context_node.base.backoff import Backoff
+from context_operator.actions.policies import unseen_status
 from context_operator.backups.records import Records
+from context_operator.clients.kube_client import KubeError
 from context_operator.credentials import context_keys
-from context_operator.kube_client import KubeError
-from context_operator.policies import unseen_status
 from context_operator.reconciler import ClusterReconciler, OperatorEnvironment, Result
 from context_operator.resources.spec import parse_policy
 

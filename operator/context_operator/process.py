@@ -23,8 +23,8 @@ from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 
 from context_node.base.telemetry.logs import configure_logging
 from context_operator import watches
-from context_operator.kube_client import KubeClient, KubeError
-from context_operator.lease import Lease
+from context_operator.clients.kube_client import KubeClient, KubeError
+from context_operator.clients.lease import Lease
 from context_operator.manager import Manager
 from context_operator.reconciler import OperatorEnvironment
 

@@ -15,21 +15,19 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 from context_node.control.admin.client import AdminError
-from context_operator import pull_secrets, recreation, volumes
-from context_operator.applier import Applier, Foreign, keep_owner
+from context_operator.actions import pull_secrets, recreation, volumes
+from context_operator.actions.applier import Applier, Foreign, keep_owner
+from context_operator.actions.executor import Executor
+from context_operator.actions.inheritance import Inheritance
+from context_operator.actions.policies import PolicyKeeper
 from context_operator.backups.keeper import BackupKeeper
 from context_operator.backups.restorer import Restorer
+from context_operator.clients.kube_client import KubeClient, KubeError
+from context_operator.clients.node_client import NodeClient, OperatorAdmin
 from context_operator.credentials.context_keys import Delivery, report_delay
 from context_operator.credentials.entries import Unusable
 from context_operator.credentials.keeper import CredentialKeeper, Credentials, NodeAccess
 from context_operator.credentials.references import missing_secrets
-from context_operator.executor import Executor
-from context_operator.gateway_probe import gateway_pods, gateway_state
-from context_operator.inheritance import Inheritance
-from context_operator.investigator import Investigator
-from context_operator.kube_client import KubeClient, KubeError
-from context_operator.machine_probe import MachineProbe
-from context_operator.node_client import NodeClient, OperatorAdmin
 from context_operator.planning import (
     gateway_status,
     health,
@@ -57,13 +55,15 @@ from context_operator.planning.scaling import keep_factor
 from context_operator.planning.shortfall import SILENCE, find_shortfall
 from context_operator.planning.steps import Decision, Diagnosis, ReconcileOutcome
 from context_operator.planning.storage import Claim
-from context_operator.policies import PolicyKeeper
-from context_operator.reporter import Reporter
 from context_operator.resources import identity, names
 from context_operator.resources.spec import Cluster, Object, parse_cluster
 from context_operator.resources.statefulset import awake_replicas
-from context_operator.stalls import StallTimer, TransientProblem
-from context_operator.stopwatch import Stopwatch
+from context_operator.status.gateway_probe import gateway_pods, gateway_state
+from context_operator.status.investigator import Investigator
+from context_operator.status.machine_probe import MachineProbe
+from context_operator.status.reporter import Reporter
+from context_operator.status.stalls import StallTimer, TransientProblem
+from context_operator.status.stopwatch import Stopwatch
 
 logger = logging.getLogger("contextstore.operator")
 

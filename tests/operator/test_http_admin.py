@@ -18,7 +18,7 @@ from context_node.control.admin.client import (
     NotANode,
 )
 from context_node.control.health.cluster_view import ClusterView, NodeView
-from context_operator.node_client import NODES_MAX, NodeClient
+from context_operator.clients.node_client import NODES_MAX, NodeClient
 from context_operator.resources import names
 
 Responder = Callable[[web.BaseRequest], web.Response]

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from context_operator import lease as module
-from context_operator.kube_client import KubeClient
-from context_operator.lease import TRY_S, Lease
+from context_operator.clients import lease as module
+from context_operator.clients.kube_client import KubeClient
+from context_operator.clients.lease import TRY_S, Lease
 from context_operator.resources.spec import Object
 from support.kubernetes.emulated_kubernetes import ApiError
 from support.kubernetes.operator_runner import Operator, Run

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from context_operator.kube_client import KubeError
+from context_operator.clients.kube_client import KubeError
 from context_operator.manager import Manager
 from context_operator.resources.spec import Object
 from support.kubernetes.emulated_kubernetes import ApiError

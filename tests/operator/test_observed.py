@@ -6,13 +6,13 @@ from typing import Any
 import pytest
 
 from context_node.control.health.cluster_view import NodePolicies
+from context_operator.actions.policies import AcceptedPolicy, policy_status
 from context_operator.planning.observed import (
     build_observed,
     choose_image,
     parse_pod,
     pod_addresses,
 )
-from context_operator.policies import AcceptedPolicy, policy_status
 from context_operator.resources import names
 from context_operator.resources.spec import parse_cluster, parse_policy
 

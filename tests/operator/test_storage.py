@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from kubernetes.utils.quantity import parse_quantity
 
-from context_operator import volumes
+from context_operator.actions import volumes
 from context_operator.planning import storage
 from context_operator.resources import names
 from context_operator.resources.spec import Storage, parse_bytes, parse_cluster

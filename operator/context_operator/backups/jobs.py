@@ -3,7 +3,7 @@ exist."""
 
 import json
 
-from context_operator.kube_client import KubeClient
+from context_operator.clients.kube_client import KubeClient
 from context_operator.planning.job_state import Failed, JobState, job_state
 from context_operator.resources import identity
 from context_operator.resources.spec import Destination, Object

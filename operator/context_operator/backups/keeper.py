@@ -11,7 +11,7 @@ import msgspec
 
 from context_operator.backups import jobs
 from context_operator.backups.records import Records
-from context_operator.kube_client import KubeClient, KubeError
+from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.planning import backup_status, job_state, wording
 from context_operator.planning.backup_status import COMPLETED, FAILED, PENDING, RUNNING, phase
 from context_operator.planning.observed import Observed, offers_tls, working_image

@@ -4,8 +4,8 @@ from collections.abc import Callable, Container
 
 import msgspec
 
-from context_operator.applier import suppress_missing
-from context_operator.kube_client import KubeClient
+from context_operator.actions.applier import suppress_missing
+from context_operator.clients.kube_client import KubeClient
 from context_operator.planning import backup_status
 from context_operator.planning.backup_status import (
     FAILED,
@@ -14,8 +14,8 @@ from context_operator.planning.backup_status import (
     PRUNE_FAILED,
     RUNNING,
 )
-from context_operator.reporter import create_event
 from context_operator.resources.spec import Backup, Object
+from context_operator.status.reporter import create_event
 
 WARNED = (PRUNE_FAILED, FILES_CORRUPT, "Retrying", "CannotStart")
 """The reason codes in a backup's status that are reported as Kubernetes Warning events, even if the

@@ -12,17 +12,17 @@ from dataclasses import replace
 import msgspec
 
 from context_node.control.admin.client import AdminError
+from context_operator.actions.recreation import new_cluster_id
 from context_operator.backups import jobs
-from context_operator.kube_client import KubeClient
-from context_operator.node_client import OperatorAdmin
+from context_operator.clients.kube_client import KubeClient
+from context_operator.clients.node_client import OperatorAdmin
 from context_operator.planning import backup_status, job_state
 from context_operator.planning.backup_status import COMPLETED, FAILED, PENDING, RUNNING
 from context_operator.planning.observed import Observed, is_complete
 from context_operator.planning.steps import STALL_S, Decision, ReconcileOutcome, Wait
-from context_operator.recreation import new_cluster_id
-from context_operator.reporter import create_event
 from context_operator.resources import backup_jobs, identity, names
 from context_operator.resources.spec import Backup, Cluster, Destination, Object
+from context_operator.status.reporter import create_event
 
 SKIPPED, CANCELLED = "Skipped", "Cancelled"
 OPENING = "Opening the Service for clients."

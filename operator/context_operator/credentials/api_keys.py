@@ -4,9 +4,9 @@ operator generates and a Secret that the user supplies. Keys from either are acc
 import secrets
 from collections.abc import Collection, Sequence
 
-from context_operator.applier import keep_owner
+from context_operator.actions.applier import keep_owner
+from context_operator.clients.kube_client import KubeClient
 from context_operator.credentials.entries import Unusable, entries
-from context_operator.kube_client import KubeClient
 from context_operator.resources import identity, names
 from context_operator.resources.spec import Cluster
 

@@ -16,10 +16,10 @@ from dataclasses import dataclass, field
 import msgspec
 from msgspec.structs import replace
 
-from context_operator import recreation
-from context_operator.applier import suppress_missing
+from context_operator.actions import recreation
+from context_operator.actions.applier import suppress_missing
+from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.credentials.entries import Unusable, entries
-from context_operator.kube_client import KubeClient, KubeError
 from context_operator.planning import wording
 from context_operator.planning.observed import age_s
 from context_operator.planning.status import merged

@@ -12,12 +12,12 @@ from dataclasses import dataclass
 import msgspec
 
 from context_node.control.health.cluster_view import secret_name
-from context_operator.applier import Applies, Foreign, keep_owner
+from context_operator.actions.applier import Applies, Foreign, keep_owner
+from context_operator.clients.kube_client import KubeClient
 from context_operator.credentials.api_keys import previous_keys, read_keys, revocations
 from context_operator.credentials.context_keys import ContextKeyKeeper
 from context_operator.credentials.entries import Unusable, entries
 from context_operator.credentials.tls_keeper import TlsKeeper
-from context_operator.kube_client import KubeClient
 from context_operator.resources import buckets, embeddings, identity, names
 from context_operator.resources.spec import Cluster, Object
 from context_operator.resources.triggers import record_request

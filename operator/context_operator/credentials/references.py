@@ -6,7 +6,7 @@ The Secrets for API keys, certificates, restores and `podTemplate` are checked e
 
 from collections.abc import Iterator
 
-from context_operator.kube_client import KubeClient
+from context_operator.clients.kube_client import KubeClient
 from context_operator.resources.spec import Cluster
 
 

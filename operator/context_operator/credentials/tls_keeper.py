@@ -9,11 +9,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from context_operator.applier import Applies, keep_owner
+from context_operator.actions.applier import Applies, keep_owner
+from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.credentials import certificates
 from context_operator.credentials.certificates import BadCertificate
 from context_operator.credentials.entries import Unusable, entries
-from context_operator.kube_client import KubeClient, KubeError
 from context_operator.resources import names, tls
 from context_operator.resources.spec import Cluster, Object
 from context_operator.resources.tls import Pair

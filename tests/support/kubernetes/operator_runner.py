@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 from kubernetes import client
 
-from context_operator.kube_client import KubeClient, KubeError
+from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.reconciler import ClusterReconciler, OperatorEnvironment
 from context_operator.resources import names
 from support.kubernetes.emulated_kubernetes import (

@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
-from context_operator.kube_client import KubeClient, KubeError
+from context_operator.actions.pull_secrets import read_copy
+from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.planning.observed import Observed, offers_tls, working_image
 from context_operator.planning.plan import may_lose
 from context_operator.planning.storage import has_outdated_template
-from context_operator.pull_secrets import read_copy
 from context_operator.resources import (
     access,
     backup_jobs,
@@ -27,7 +27,7 @@ from context_operator.resources import (
     statefulset,
 )
 from context_operator.resources.spec import Cluster, Object
-from context_operator.stalls import TransientProblem
+from context_operator.status.stalls import TransientProblem
 
 APPLY_AGAIN_S = 60.0
 """How often the operator applies an unchanged Kubernetes object again, to undo edits that others

@@ -17,7 +17,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from math import inf
 
-from context_operator.kube_client import KubeClient, KubeError
+from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.resources.spec import Object
 
 logger = logging.getLogger("contextstore.operator")

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from context_operator.kube_client import KubeClient
+from context_operator.clients.kube_client import KubeClient
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 

@@ -8,8 +8,8 @@ deleted here.
 import asyncio
 from collections.abc import Callable, Sequence
 
-from context_operator.applier import Applier
-from context_operator.kube_client import KubeClient, KubeError
+from context_operator.actions.applier import Applier
+from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.planning import storage
 from context_operator.planning.storage import Claim
 from context_operator.resources import names

@@ -14,16 +14,16 @@ import msgspec
 
 from context_node.control.admin.client import AdminError
 from context_node.control.health.cluster_view import NodePolicies
-from context_operator.applier import keep_owner
-from context_operator.kube_client import KubeClient, KubeError
-from context_operator.node_client import OperatorAdmin
+from context_operator.actions.applier import keep_owner
+from context_operator.actions.recreation import is_recreated
+from context_operator.clients.kube_client import KubeClient, KubeError
+from context_operator.clients.node_client import OperatorAdmin
 from context_operator.planning.observed import age_s
 from context_operator.planning.status import merged
 from context_operator.planning.steps import STALL_S
-from context_operator.recreation import is_recreated
 from context_operator.resources import identity, names
 from context_operator.resources.spec import Cluster, ContextPolicy, Object, parse_policy
-from context_operator.stalls import TransientProblem
+from context_operator.status.stalls import TransientProblem
 
 logger = logging.getLogger("contextstore.operator")
 

@@ -5,7 +5,7 @@ Unlike inspecting the machines, this needs no permission to read them. A pending
 prompts a cluster autoscaler to add a machine.
 """
 
-from context_operator.kube_client import KubeClient
+from context_operator.clients.kube_client import KubeClient
 from context_operator.resources import names
 from context_operator.resources.probe import LABELS, probe_pod
 from context_operator.resources.spec import Cluster, Object

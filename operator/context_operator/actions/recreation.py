@@ -8,7 +8,7 @@ away, the tool would find that they exist, and would not restore the originals.
 import secrets
 from contextlib import suppress
 
-from context_operator.kube_client import KubeClient, KubeError
+from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.planning.observed import age_s
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Meta

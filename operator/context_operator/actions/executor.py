@@ -10,9 +10,9 @@ from context_node.base.durations import parse_duration_s
 from context_node.control.admin import balancer
 from context_node.control.admin.client import AdminError
 from context_node.control.placement.model import TransferLeader
-from context_operator.applier import Applier
-from context_operator.kube_client import KubeClient
-from context_operator.node_client import NodeClient, OperatorAdmin
+from context_operator.actions.applier import Applier
+from context_operator.clients.kube_client import KubeClient
+from context_operator.clients.node_client import NodeClient, OperatorAdmin
 from context_operator.planning import steps
 from context_operator.planning.observed import Observed, age_s, pod_addresses
 from context_operator.planning.steps import Decision, ReconcileOutcome

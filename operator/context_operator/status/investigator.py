@@ -8,7 +8,7 @@ and Kubernetes drops new ones after the first 25.
 from collections.abc import Callable, Sequence
 
 from context_node.base.backoff import Backoff
-from context_operator.kube_client import KubeClient, KubeError
+from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.planning.causes import Causes, Evidence, suspects
 from context_operator.planning.health import find_condition
 from context_operator.planning.observed import Desired, Observed
@@ -16,7 +16,7 @@ from context_operator.planning.steps import Cause
 from context_operator.planning.storage import Claim
 from context_operator.resources import names, statefulset
 from context_operator.resources.spec import Cluster, Object
-from context_operator.stopwatch import Stopwatch
+from context_operator.status.stopwatch import Stopwatch
 
 LOOK_S = 5.0
 """How many seconds a pod must be down before the operator queries Kubernetes for the reason. The

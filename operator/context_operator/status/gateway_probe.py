@@ -6,7 +6,7 @@ import asyncio
 import aiohttp
 import msgspec
 
-from context_operator.kube_client import KubeClient
+from context_operator.clients.kube_client import KubeClient
 from context_operator.planning.steps import GatewayState
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object

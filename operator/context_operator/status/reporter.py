@@ -8,7 +8,7 @@ from difflib import get_close_matches
 
 from context_node import __version__
 from context_node.base.config.settings import SPECS
-from context_operator.kube_client import KubeClient, KubeError
+from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.planning import machine_status, service_health, upgrade
 from context_operator.planning.health import RECOVERING, STALLING
 from context_operator.planning.observed import Desired, Observed

@@ -10,7 +10,7 @@ from dataclasses import replace
 from context_operator.planning.health import find_condition
 from context_operator.planning.steps import STALL_S, Cause, Diagnosis, ReconcileOutcome
 from context_operator.resources.spec import Cluster
-from context_operator.stopwatch import Stopwatch
+from context_operator.status.stopwatch import Stopwatch
 
 
 class TransientProblem(str):
