@@ -218,7 +218,7 @@ class Manager:
                 )
                 await self._report_orphans(namespace)
                 records = Records(self._environment.kube, self._environment.now)
-                await records.report_orphans(namespace, self._loops)
+                await records.fail_orphans(namespace, self._loops)
                 self._conditions[namespace] = await self._read_conditions(namespace)
             except KubeError as problem:
                 # The namespace may be gone, or the API server down. A restart would not help.
@@ -270,8 +270,8 @@ class Manager:
             meta, cluster = policy.metadata, policy.spec.cluster_ref.name
             if (meta.namespace, cluster) in self._loops:
                 continue
-            sentence = f"There is no ContextCluster {cluster} in namespace {meta.namespace}."
-            status = unseen_status(policy, "ClusterNotFound", sentence, self._environment.now())
+            message = f"There is no ContextCluster {cluster} in namespace {meta.namespace}."
+            status = unseen_status(policy, "ClusterNotFound", message, self._environment.now())
             if any(policy.status.get(name) != value for name, value in status.items()):
                 await self._environment.kube.patch(
                     "ContextPolicy", meta.namespace, meta.name, {"status": status}, "status"

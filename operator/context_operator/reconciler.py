@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 
 from context_node.control.admin.client import AdminError
 from context_operator.actions import pull_secrets, recreation, volumes
-from context_operator.actions.applier import Applier, Foreign, keep_owner
+from context_operator.actions.applier import Applier, Foreign, reconcile_owner
 from context_operator.actions.executor import Executor
 from context_operator.actions.inheritance import Inheritance
 from context_operator.actions.policies import PolicyKeeper
@@ -225,7 +225,7 @@ class ClusterReconciler:
         cluster = pull_secrets.with_pull_secrets(cluster, inherited)
         pods = await self._kube.list("Pod", self._namespace, names.selector(self._name))
 
-        # Metadata is patched before any object is applied; `Inheritance.keep` says why.
+        # Metadata is patched before any object is applied; `Inheritance.reconcile` says why.
         metadata_errors = await self._inherit(cluster, pods)
         identity_map, credentials, errors = await self._prepare(cluster, stateful_set, pods)
         errors += metadata_errors
@@ -303,7 +303,7 @@ class ClusterReconciler:
         progress.errors += await self._applier.pull_secrets(cluster, state.inherited_pull_secrets)
         progress.errors += await self._applier.everything(cluster, observed, stateful_set, image)
         await self._reporter.report_missing_kinds(cluster, self._applier.missing_kinds)
-        progress.resize_error = await self._keep_volumes(cluster, stateful_set, claims, image)
+        progress.resize_error = await self._reconcile_volumes(cluster, stateful_set, claims, image)
         await self._investigator.wake(cluster, observed, claims)
         await self._rotate_secret(cluster, observed)
 
@@ -318,26 +318,32 @@ class ClusterReconciler:
         if level is not None and admin is not None:
             await admin.raise_level(level)
         # A backup brings its own policies, so the ContextPolicies wait until it is restored.
-        await self._policies.keep(cluster, None if observed.is_restoring else admin)
+        await self._policies.reconcile(cluster, None if observed.is_restoring else admin)
         progress.errors += self._policies.problems
 
     async def _run_jobs(self, state: _ClusterState, progress: _Progress) -> None:
         """Start and track the Jobs that restore and back up the cluster."""
         cluster, observed = state.cluster, state.observed
         if state.credentials is not None and not observed.is_hibernating:
-            progress.outcome = await self._restorer.keep(
+            progress.outcome = await self._restorer.reconcile(
                 cluster, state.identity_map, observed, state.admin, progress.outcome
             )
-        backups = await self._backups.keep(cluster, observed, state.image)
+        backups = await self._backups.reconcile(cluster, observed, state.image)
         progress.outcome = replace(progress.outcome, backups=backups)
 
     async def _report(self, state: _ClusterState, progress: _Progress) -> Result:
         """Diagnose the cluster's problems, write its status and events, and return how long to wait
         before the next reconcile."""
         cluster, desired, observed = state.cluster, state.desired, state.observed
-        errors, lack = progress.errors, find_shortfall(observed)
+        errors, shortfall = progress.errors, find_shortfall(observed)
         # The reasons in SILENCE share one timer, so alternating between them does not restart it.
-        lacking = "" if lack is None else "silence" if lack.reason in SILENCE else lack.reason
+        lacking = (
+            ""
+            if shortfall is None
+            else "silence"
+            if shortfall.reason in SILENCE
+            else shortfall.reason
+        )
         outcome = replace(
             progress.outcome,
             error=" ".join(errors),
@@ -350,10 +356,10 @@ class ClusterReconciler:
         cause = await self._investigator.find_cause(
             cluster, desired, observed, state.stateful_set, state.pods, state.claims
         )
-        outcome = self._stalls.assess(cluster, outcome, cause, errors, lack)
+        outcome = self._stalls.assess(cluster, outcome, cause, errors, shortfall)
         await self._reporter.report(cluster, desired, observed, outcome)
-        lack = lack or gateway_status.lack(cluster, outcome.gateway)
-        return Result(_pause(outcome, is_lacking=lack is not None))
+        shortfall = shortfall or gateway_status.shortfall(cluster, outcome.gateway)
+        return Result(_pause(outcome, is_lacking=shortfall is not None))
 
     # --- prepare ------------------------------------------------------------------------------
 
@@ -363,7 +369,7 @@ class ClusterReconciler:
         errors: list[str] = []
         if not cluster.spec.paused:
             with _collect_rejection(errors):
-                await self._inheritance.keep(cluster, pods)
+                await self._inheritance.reconcile(cluster, pods)
         return errors
 
     async def _prepare(
@@ -383,23 +389,23 @@ class ClusterReconciler:
                 await self._connect(await self._credentials.read(cluster))
                 return found or identity_map, None, []
             now = self._environment.now()
-            if sentence := await recreation.await_objects(self._kube, cluster, now):
-                return identity_map, None, [TransientProblem(sentence)]
+            if message := await recreation.await_objects(self._kube, cluster, now):
+                return identity_map, None, [TransientProblem(message)]
             identity_map = await self._identity(cluster, stateful_set, pods)
             await self._pin_image(cluster, identity_map)
             identity_map = await self._restorer.record_request(cluster, identity_map)
             data = identity_map.get("data") or {}
-            credentials = await self._credentials.keep(
+            credentials = await self._credentials.reconcile(
                 cluster,
                 has_begun=data.get(names.BOOTSTRAPPED) == "true",
                 is_plain=serves_plain(stateful_set, pods),
                 is_restoring=data.get(names.RESTORE) == names.RESTORE_PENDING,
             )
             await self._connect(credentials.access)
-            for sentence in credentials.news:
-                await self._reporter.event(cluster, "Warning", "ApiKeyCreated", sentence)
-            for sentence in credentials.revoked:
-                await self._reporter.event(cluster, "Normal", "ApiKeyRevoked", sentence)
+            for message in credentials.news:
+                await self._reporter.event(cluster, "Warning", "ApiKeyCreated", message)
+            for message in credentials.revoked:
+                await self._reporter.event(cluster, "Normal", "ApiKeyRevoked", message)
             return identity_map, credentials, credentials.errors
         except (Unusable, Foreign) as problem:
             # The stored credentials may still work, so the status can go on reporting the nodes.
@@ -503,7 +509,7 @@ class ClusterReconciler:
                     f"ConfigMap {name} belongs to a deleted cluster of the same name; waiting until"
                     " it is gone."
                 )
-            await keep_owner(kube, cluster, identity_map, is_owned=identity.is_owned(cluster))
+            await reconcile_owner(kube, cluster, identity_map, is_owned=identity.is_owned(cluster))
             return identity_map
         claims = await self._claims()
         held_id: str | None = ""
@@ -603,7 +609,7 @@ class ClusterReconciler:
             return f"The API keys have not reached {wording.pods(late)} yet."
         return ""
 
-    async def _keep_volumes(
+    async def _reconcile_volumes(
         self, cluster: Cluster, stateful_set: Object | None, claims: list[Claim], image: str
     ) -> str:
         """Apply `spec.storage` to the volume claims. Returns Kubernetes' error if it rejects a
@@ -611,7 +617,9 @@ class ClusterReconciler:
         # A replaced StatefulSet would not know how many pods it had before hibernation.
         if stateful_set is None or cluster.spec.hibernate or not stateful_set["spec"]["replicas"]:
             return ""
-        if await volumes.keep_template(self._kube, self._applier, cluster, stateful_set, image):
+        if await volumes.reconcile_template(
+            self._kube, self._applier, cluster, stateful_set, image
+        ):
             await volumes.discard_claims(self._kube, cluster, claims)
         return await volumes.request_size(self._kube, cluster, claims)
 
@@ -619,8 +627,8 @@ class ClusterReconciler:
         accepted = (
             [node.secrets for node in observed.view.nodes] if observed.view is not None else []
         )
-        if sentence := await self._credentials.rotate_secret(cluster, accepted):
-            await self._reporter.event(cluster, "Normal", "SecretRotation", sentence)
+        if message := await self._credentials.rotate_secret(cluster, accepted):
+            await self._reporter.event(cluster, "Normal", "SecretRotation", message)
 
 
 def _plan(state: _ClusterState, errors: list[str]) -> ReconcileOutcome:
@@ -630,7 +638,7 @@ def _plan(state: _ClusterState, errors: list[str]) -> ReconcileOutcome:
         decision = plan.plan(state.desired, state.observed)
     else:
         # The first error says why the credentials could not be prepared.
-        decision = Decision(steps.Wait(), sentence=errors[0])
+        decision = Decision(steps.Wait(), message=errors[0])
     outcome = ReconcileOutcome(decision, state.image, default_image=state.default_image)
     return outcome if state.scaling_stall is None else outcome.with_stall(*state.scaling_stall)
 
@@ -664,7 +672,7 @@ def _pause(outcome: ReconcileOutcome, *, is_lacking: bool) -> float:
     if not is_quiesced:
         return AGAIN_S
     is_busy = is_lacking or outcome.credentials or outcome.decision.operation
-    if is_busy or outcome.decision.sentence:
+    if is_busy or outcome.decision.message:
         return BUSY_S
     has_job = (outcome.backups is not None and outcome.backups.is_busy) or (
         (outcome.restore or {}).get("phase") in ("Pending", "Running")

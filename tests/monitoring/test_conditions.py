@@ -64,7 +64,7 @@ class World:
 
         def is_there() -> bool:
             nonlocal last
-            last = self.sentence()
+            last = self.message()
             return last == wanted
 
         try:

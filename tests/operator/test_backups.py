@@ -152,7 +152,7 @@ def test_a_backup_that_cannot_start_fails_and_lets_the_next_begin(run: Run) -> N
         request_backup(operator, "e", cluster="other")
         await operator.reconcile()
         records = Records(operator.environment.kube, operator.now)
-        await records.report_orphans("apps", {("apps", "demo")})
+        await records.fail_orphans("apps", {("apps", "demo")})
         assert backup_states(operator)["d"] == "Failed NotConfigured"
         assert backup_states(operator)["e"] == "Pending ClusterNotFound"
 

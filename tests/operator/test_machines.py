@@ -93,7 +93,7 @@ class Machines(World):
     def message(self) -> str:
         desired = Desired(3, 3, "", repair_after_s=AFTER_S)
         fault = Diagnosis("PodsNotReady", "")
-        return machine_status.with_lost_machines(fault, CLUSTER, desired, self.observed()).sentence
+        return machine_status.with_lost_machines(fault, CLUSTER, desired, self.observed()).message
 
 
 def running_on(at: str) -> Machines:
@@ -114,7 +114,7 @@ def test_live_nodes_take_the_replicas_and_give_them_back(lost: str) -> None:
     assert kinds(world.drive(5)) == {steps.Move}
     assert world.survives()
     assert f"Machine {lost} is lost" in world.message() and "were copied" in world.message()
-    restarts = [one for one in world.drive(5, restart_hash="new") if "Restarting" in one.sentence]
+    restarts = [one for one in world.drive(5, restart_hash="new") if "Restarting" in one.message]
     assert len(restarts) == 5 - len(world.stranded)
     world.stranded.clear()
     world.broken.clear()
@@ -197,7 +197,7 @@ def test_a_scale_down_waits_for_a_person_if_the_crowded_pod_cannot_move() -> Non
     world = running_on("aabcc")
     world.is_watched = True
     stall = world.drive(3)[-1].stall
-    assert world.size == 5 and "machine a" in stall.sentence and "replace=1" in stall.sentence
+    assert world.size == 5 and "machine a" in stall.message and "replace=1" in stall.message
     world.free = "c"
     world.drive(3, replace=1)
     assert world.size == 3

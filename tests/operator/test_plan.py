@@ -112,7 +112,7 @@ def test_the_cluster_starts_only_when_all_pods_report_that_they_wait() -> None:
     silent = replace(observed, pods=(replace(observed.pods[0], state=""), *observed.pods[1:]))
     decision = plan.plan(wanted(3), silent)
     assert isinstance(decision.step, steps.Wait)
-    assert "pod 0" in decision.sentence
+    assert "pod 0" in decision.message
     assert isinstance(plan.plan(wanted(3), observed).step, steps.Bootstrap)
 
 
@@ -189,7 +189,7 @@ def test_a_full_disk_is_called_full() -> None:
     lack = find_shortfall(replace(observed, view=view))
     assert lack is not None
     assert lack.reason == "DiskFull"
-    assert "increase storage.size" in lack.sentence
+    assert "increase storage.size" in lack.message
 
 
 def test_scaling_down_waits_if_replicas_must_not_be_moved() -> None:

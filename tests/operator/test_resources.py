@@ -408,7 +408,7 @@ def test_only_objects_that_are_deleted_with_the_cluster_have_an_owner() -> None:
 
 def test_conditions_exist_from_the_first_reconcile_on_and_keep_their_times() -> None:
     observed = Observed("", False, None, (), None, {})
-    outcome = ReconcileOutcome(Decision(Wait(), "Bootstrap", sentence="Creating pods."), "image:1")
+    outcome = ReconcileOutcome(Decision(Wait(), "Bootstrap", message="Creating pods."), "image:1")
     first = build_status(cluster(), Desired(3, 3, "h"), observed, outcome, "2026-01-01T00:00:00Z")
     kinds = {one["type"] for one in first["conditions"]}
     assert kinds == {

@@ -79,7 +79,7 @@ def test_a_cause_has_the_words_of_kubernetes_and_its_time(
     cause = find_cause(status, events)
     assert cause is not None
     assert (cause.reason, cause.stall_s) == (reason, stall_s)
-    assert words in cause.sentence
+    assert words in cause.message
 
 
 def test_a_pod_that_makes_progress_has_no_cause() -> None:

@@ -52,8 +52,8 @@ def test_a_resize_stalls_only_if_it_will_not_end_by_itself(
     }
     grown = claim("2Gi", {"capacity": {"storage": "2Gi"}})
     report = storage.assess([grown, claim("2Gi", status)], Storage(size="2Gi"), "", now)
-    assert report.lack is not None
-    assert (report.lack.reason, report.is_stalled) == expected
+    assert report.shortfall is not None
+    assert (report.shortfall.reason, report.is_stalled) == expected
     assert report.size == "1Gi", "the size can go back while one volume has not grown"
 
 

@@ -81,8 +81,8 @@ class Applier:
         The budget keeps pod evictions from breaking Raft's quorum. It is applied before other
         Kubernetes objects, so that their failures cannot hold it up.
         """
-        wished = cluster.spec.pod_disruption_budget.enabled
-        return await self._each([(wished, access.disruption_budget(cluster, may_lose(observed)))])
+        desired = cluster.spec.pod_disruption_budget.enabled
+        return await self._each([(desired, access.disruption_budget(cluster, may_lose(observed)))])
 
     async def pull_secrets(self, cluster: Cluster, secrets: tuple[str, ...]) -> list[str]:
         """Copy image pull secrets from the operator's namespace to the cluster's.
@@ -116,7 +116,7 @@ class Applier:
         spec = cluster.spec
         has_tls = any(pod.is_tls for pod in observed.pods)
         limits_egress = spec.network_policy.enabled and spec.network_policy.egress is not None
-        wished: list[tuple[bool, Object]] = [
+        desired: list[tuple[bool, Object]] = [
             (True, services.service_account(cluster)),
             (True, services.peers(cluster)),
             (True, services.client(cluster, is_restoring=observed.is_restoring)),
@@ -126,8 +126,8 @@ class Applier:
             (spec.monitoring.prometheus_rule and not spec.hibernate, monitors.rules(cluster)),
             (spec.monitoring.grafana_dashboard, dashboard.config_map(cluster)),
         ]
-        wished += await self._of_gateway(cluster, observed, working_image(observed, image))
-        wished += backup_jobs.cron_jobs(
+        desired += await self._of_gateway(cluster, observed, working_image(observed, image))
+        desired += backup_jobs.cron_jobs(
             cluster,
             working_image(observed, image),
             is_tls=offers_tls(cluster, observed),
@@ -136,21 +136,21 @@ class Applier:
         )
         # Only update the StatefulSet here. Creating and scaling it are planned actions.
         if stateful_set is not None and observed.set_replicas is not None:
-            wished.append(
+            desired.append(
                 (True, self._stateful_set(cluster, observed.set_replicas, image, stateful_set))
             )
-        await self._fail_closed(cluster, wished)
-        return await self._each(wished)
+        await self._fail_closed(cluster, desired)
+        return await self._each(desired)
 
-    async def _fail_closed(self, cluster: Cluster, wished: list[tuple[bool, Object]]) -> None:
+    async def _fail_closed(self, cluster: Cluster, desired: list[tuple[bool, Object]]) -> None:
         """Apply the cluster's NetworkPolicies. If Kubernetes refuses to create one, retry without
         the user's custom rules, so that the pods are not left unprotected.
 
-        `wished` lists the desired Kubernetes objects as (enabled, manifest) pairs.
+        `desired` lists the desired Kubernetes objects as (enabled, manifest) pairs.
         """
         for closed in access.closed_network_policies(cluster, self._operator_namespace):
             at = self._at(closed)
-            body = next((one for is_on, one in wished if is_on and self._at(one) == at), None)
+            body = next((one for is_on, one in desired if is_on and self._at(one) == at), None)
             if body and await self._each([(True, body)]) and await self._kube.get(*at) is None:
                 await self._each([(True, closed)])
 
@@ -178,9 +178,9 @@ class Applier:
             (is_on and spec.monitoring.pod_monitor, monitor),
         ]
 
-    async def _each(self, wished: list[tuple[bool, Object]]) -> list[str]:
+    async def _each(self, desired: list[tuple[bool, Object]]) -> list[str]:
         rejections = []
-        for is_wanted, body in wished:
+        for is_wanted, body in desired:
             try:
                 await (self.apply(body) if is_wanted else self._remove(body))
             except Foreign as problem:
@@ -218,7 +218,8 @@ class Applier:
                 statefulset.awake_replicas(found)
             )
         if found is not None:
-            # Claim templates cannot be changed; `volumes.keep_template` replaces the StatefulSet.
+            # Claim templates cannot be changed; `volumes.reconcile_template` replaces the
+            # StatefulSet.
             body["spec"]["volumeClaimTemplates"] = [
                 {
                     "metadata": {
@@ -299,7 +300,9 @@ def suppress_missing() -> Iterator[None]:
             raise
 
 
-async def keep_owner(kube: KubeClient, cluster: Cluster, found: Object, *, is_owned: bool) -> None:
+async def reconcile_owner(
+    kube: KubeClient, cluster: Cluster, found: Object, *, is_owned: bool
+) -> None:
     """Add or remove the owner reference that makes Kubernetes delete the object `found` along with
     the cluster. This is needed after `retentionPolicy` changes, or after a restore has dropped the
     reference. An object with a different owner is left alone. Raises `KubeError`."""

@@ -23,7 +23,7 @@ class Inheritance:
         self._done_for: object = None
         self._due = 0.0
 
-    async def keep(self, cluster: Cluster, pods: list[Object]) -> None:
+    async def reconcile(self, cluster: Cluster, pods: list[Object]) -> None:
         """Copy the labels and annotations in `spec.inheritedMetadata` to the cluster's Kubernetes
         objects, and remove those that are no longer listed. Raises `KubeError`.
 

@@ -14,7 +14,7 @@ import msgspec
 
 from context_node.control.admin.client import AdminError
 from context_node.control.health.cluster_view import NodePolicies
-from context_operator.actions.applier import keep_owner
+from context_operator.actions.applier import reconcile_owner
 from context_operator.actions.recreation import is_recreated
 from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.clients.node_client import OperatorAdmin
@@ -63,7 +63,7 @@ class PolicyKeeper:
         """Mark the cached policies as outdated, so that the next reconcile reads them again."""
         self._is_outdated = True
 
-    async def keep(self, cluster: Cluster, admin: OperatorAdmin | None) -> None:
+    async def reconcile(self, cluster: Cluster, admin: OperatorAdmin | None) -> None:
         """Send the ContextPolicies to the nodes, and write the results to each resource's status.
         Does nothing if this was done recently and no policy has changed. Raises `KubeError`,
         `AdminError`."""
@@ -78,7 +78,7 @@ class PolicyKeeper:
         kept = await self._kube.get("ConfigMap", self._namespace, names.policies(self._cluster))
         known: dict[str, str] = (kept or {}).get("data") or {}
         if kept is not None and names.is_ours(kept, self._cluster):
-            await keep_owner(self._kube, cluster, kept, is_owned=identity.is_owned(cluster))
+            await reconcile_owner(self._kube, cluster, kept, is_owned=identity.is_owned(cluster))
         # Record the names before the nodes get the policies: otherwise an operator that stops in
         # between would never delete them.
         wanted = {policy.metadata.name: "" for policy in policies}
@@ -117,11 +117,11 @@ class PolicyKeeper:
     async def _report_silence(self, policies: list[ContextPolicy]) -> None:
         """While no node can be reached, mark each new ContextPolicy as `ClusterNotReady`. Policies
         that the nodes have already accepted or rejected keep their status."""
-        sentence = f"{self._cluster} does not serve yet; see the status of the ContextCluster."
+        message = f"{self._cluster} does not serve yet; see the status of the ContextCluster."
         for policy in policies:
             accepted = (policy.status.get("conditions") or [{"status": "Unknown"}])[0]
             if accepted["status"] == "Unknown":
-                status = unseen_status(policy, "ClusterNotReady", sentence, self._now())
+                status = unseen_status(policy, "ClusterNotReady", message, self._now())
                 await self._write(policy, status)
         self._due = self._clock() + SILENT_S
 
@@ -173,7 +173,7 @@ class PolicyKeeper:
         if keys != ((held or {}).get("data") or {}):
             await self._kube.apply(identity.compactor_keys(cluster, keys))
         elif held is not None and names.is_ours(held, self._cluster):
-            await keep_owner(self._kube, cluster, held, is_owned=True)
+            await reconcile_owner(self._kube, cluster, held, is_owned=True)
         return missing
 
     async def _put(
@@ -290,10 +290,10 @@ def first_default(responses: Iterable[tuple[ContextPolicy, AcceptedPolicy | str 
     return min(marked, default=("", ""))[1]
 
 
-def unseen_status(policy: ContextPolicy, reason: str, sentence: str, now: str) -> Object:
+def unseen_status(policy: ContextPolicy, reason: str, message: str, now: str) -> Object:
     """Build the `status` of a ContextPolicy that no node has seen yet."""
     generation, before = policy.metadata.generation, policy.status.get("conditions") or []
-    found = [("Accepted", None, reason, sentence), ("Ready", False, reason, sentence)]
+    found = [("Accepted", None, reason, message), ("Ready", False, reason, message)]
     return {
         "observedGeneration": generation,
         "loaded": "0/0",

@@ -21,7 +21,7 @@ LOOKS_MAX, LOOK_PAUSE_S = 100, 0.1
 StatefulSet."""
 
 
-async def keep_template(
+async def reconcile_template(
     kube: KubeClient, applier: Applier, cluster: Cluster, seen: Object, image: str
 ) -> bool:
     """Update the storage size and class of the StatefulSet `seen` to match the cluster's spec.

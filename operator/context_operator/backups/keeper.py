@@ -37,7 +37,7 @@ class BackupKeeper:
         self._kube, self._now, self._assigns_user = kube, now, assigns_user
         self._records = Records(kube, now)
 
-    async def keep(self, cluster: Cluster, observed: Observed, image: str) -> BackupSummary:
+    async def reconcile(self, cluster: Cluster, observed: Observed, image: str) -> BackupSummary:
         """Advance a cluster's queue of backups: check on any that is running, and start the next
         one when possible. Returns a summary for the cluster's status. Raises `KubeError`."""
         meta = cluster.metadata
@@ -108,15 +108,15 @@ class BackupKeeper:
     async def _start(
         self, cluster: Cluster, observed: Observed, backup: Backup, image: str
     ) -> Backup:
-        wished, meta = cluster.spec.backup, backup.metadata
+        desired, meta = cluster.spec.backup, backup.metadata
         fields: Object = {"clusterId": observed.cluster_id}
-        if wished is None:
-            sentence = (
+        if desired is None:
+            message = (
                 f"ContextCluster {cluster.metadata.name} has no spec.backup.destination. Add it,"
                 " and create another ContextBackup."
             )
-            return await self._records.write(backup, FAILED, "NotConfigured", sentence, fields)
-        missing, _ = await jobs.check_references(self._kube, meta.namespace, wished.destination)
+            return await self._records.write(backup, FAILED, "NotConfigured", message, fields)
+        missing, _ = await jobs.check_references(self._kube, meta.namespace, desired.destination)
         if missing:
             return await self._records.write(backup, FAILED, "CannotStart", missing, fields)
         name = backup_status.stored_name(backup)
@@ -127,11 +127,11 @@ class BackupKeeper:
         )
         for pod in pods:
             if job_state.is_working(pod, self._now()) and jobs.name_of(pod) != job_name:
-                sentence = f"Waiting for pod {pod['metadata']['name']} to end."
-                return await self._records.write(backup, PENDING, "Queued", sentence)
+                message = f"Waiting for pod {pod['metadata']['name']} to end."
+                return await self._records.write(backup, PENDING, "Queued", message)
         spec = backup_jobs.backup(
             cluster,
-            wished,
+            desired,
             name,
             working_image(observed, image),
             observed.cluster_id,
@@ -149,11 +149,11 @@ class BackupKeeper:
         except KubeError as problem:
             if problem.status not in (400, 403, 422):
                 raise
-            sentence = f"Kubernetes refused the Job: {problem}"
-            return await self._records.write(backup, FAILED, "CannotStart", sentence, fields)
+            message = f"Kubernetes refused the Job: {problem}"
+            return await self._records.write(backup, FAILED, "CannotStart", message, fields)
         fields |= {
             "backupName": name,
-            "destination": msgspec.to_builtins(wished.destination),
+            "destination": msgspec.to_builtins(desired.destination),
             "job": job_name,
             "startedAt": self._now(),
         }
@@ -186,20 +186,20 @@ class BackupKeeper:
     async def _complete(
         self, backup: Backup, state: job_state.Succeeded, backups: Sequence[Backup]
     ) -> Backup:
-        reason, sentence = COMPLETED, f"Stored {backup_status.contents(state.result)}."
+        reason, message = COMPLETED, f"Stored {backup_status.contents(state.result)}."
         if state.prune_error:
             reason = backup_status.PRUNE_FAILED
-            sentence += f" Older backups were not deleted: {state.prune_error}"
+            message += f" Older backups were not deleted: {state.prune_error}"
         if count := state.result.get("corrupt_files"):
             reason = backup_status.FILES_CORRUPT
-            sentence += (
+            message += (
                 f" It lacks {wording.count(count, 'corrupt file')}; `contextstore backup list` has"
                 " the names. See docs/operating/troubleshooting.md#a-file-is-corrupt"
             )
         for one in backup_status.pruned(backups, state.removed):
             await self._delete(one)
         fields = backup_status.stored_fields(state.result)
-        backup = await self._records.write(backup, COMPLETED, reason, sentence, fields)
+        backup = await self._records.write(backup, COMPLETED, reason, message, fields)
         await self._kube.delete("Job", backup.metadata.namespace, backup.status["job"])
         return backup
 

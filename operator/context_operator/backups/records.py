@@ -40,17 +40,17 @@ class Records:
         return sorted(found, key=lambda one: (one.metadata.creation_timestamp, one.metadata.name))
 
     async def write(
-        self, backup: Backup, phase: str, reason: str, sentence: str, fields: Object | None = None
+        self, backup: Backup, phase: str, reason: str, message: str, fields: Object | None = None
     ) -> Backup:
         """Update a ContextBackup's status, and return the updated resource.
 
-        `reason` is a short code such as `Queued`, and `sentence` explains it to the user. A changed
+        `reason` is a short code such as `Queued`, and `message` explains it to the user. A changed
         reason also creates a Kubernetes event. `fields` are any other status fields to set.
         """
         meta, now = backup.metadata, self._now()
         status = {
             **backup.status,
-            **backup_status.build_status(backup, phase, reason, sentence, now),
+            **backup_status.build_status(backup, phase, reason, message, now),
             **(fields or {}),
         }
         if status != backup.status:
@@ -61,21 +61,21 @@ class Records:
         if reason != backup_status.ready(backup).get("reason"):
             is_bad = phase == FAILED or reason in WARNED
             kind = "Warning" if is_bad else "Normal"
-            await create_event(self._kube, ("ContextBackup", meta), kind, reason, sentence, now)
+            await create_event(self._kube, ("ContextBackup", meta), kind, reason, message, now)
         return msgspec.structs.replace(backup, status=status)
 
-    async def report_orphans(
+    async def fail_orphans(
         self, namespace: str | None, clusters: Container[tuple[str, str]]
     ) -> None:
-        """Update the status of unfinished backups whose cluster does not exist. `clusters` holds
-        the namespace and name of each existing cluster."""
+        """Fail the running backups whose cluster does not exist, and delete their Jobs. Others
+        wait. `clusters` holds the namespace and name of each existing cluster."""
         for backup in await self.read(namespace):
             meta, cluster = backup.metadata, backup.spec.cluster_ref.name
             if (meta.namespace, cluster) in clusters or backup_status.has_ended(backup):
                 continue
-            sentence = f"There is no ContextCluster {cluster} in namespace {meta.namespace}."
+            message = f"There is no ContextCluster {cluster} in namespace {meta.namespace}."
             if backup_status.phase(backup) == RUNNING:
                 await self._kube.delete("Job", meta.namespace, backup.status["job"])
-                await self.write(backup, FAILED, "ClusterNotFound", sentence)
+                await self.write(backup, FAILED, "ClusterNotFound", message)
             else:
-                await self.write(backup, PENDING, "ClusterNotFound", sentence)
+                await self.write(backup, PENDING, "ClusterNotFound", message)

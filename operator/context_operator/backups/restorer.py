@@ -71,7 +71,7 @@ class Restorer:
         await self._record(cluster, wish)
         return {**identity_map, "data": {**data, names.RESTORE: wish}}
 
-    async def keep(
+    async def reconcile(
         self,
         cluster: Cluster,
         identity_map: Object,
@@ -85,11 +85,11 @@ class Restorer:
         reconcile pass so far, and is returned with the restore's status added.
         """
         if await self._restart_if_empty(cluster, identity_map, observed, outcome):
-            sentence = "All volumes are empty, so the cluster starts again from its last backup."
+            message = "All volumes are empty, so the cluster starts again from its last backup."
             about = "ContextCluster", cluster.metadata
-            await create_event(self._kube, about, "Warning", "Recovery", sentence, self._now())
-            decision = Decision(Wait(), "Bootstrap", sentence=sentence)
-            return _with_phase(replace(outcome, decision=decision), PENDING, sentence)
+            await create_event(self._kube, about, "Warning", "Recovery", message, self._now())
+            decision = Decision(Wait(), "Bootstrap", message=message)
+            return _with_phase(replace(outcome, decision=decision), PENDING, message)
         if not observed.is_restoring:
             return replace(outcome, restore=await self._final_status(cluster, identity_map))
         meta, name = cluster.metadata, names.restore_job(cluster.metadata.name)
@@ -112,8 +112,8 @@ class Restorer:
             case _ if cluster.spec.bootstrap.from_backup is None:
                 return _with_phase(outcome, RUNNING, await self._cancel(cluster, job, admin))
             case job_state.Active(""):
-                sentence = f"Restoring. See the progress with: kubectl logs --follow job/{name}"
-                return _with_phase(outcome, RUNNING, sentence)
+                message = f"Restoring. See the progress with: kubectl logs --follow job/{name}"
+                return _with_phase(outcome, RUNNING, message)
         try:
             wanted = await self._job(cluster, identity_map, outcome.image)
         except NoSource as problem:
@@ -143,12 +143,12 @@ class Restorer:
         For example, a tool such as Velero may have brought back the Kubernetes objects without the
         data.
         """
-        meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
+        meta, desired = cluster.metadata, cluster.spec.bootstrap.from_backup
         # If this same resource has served data before, its volumes may still exist somewhere. That
         # case is left to the user.
         if (
-            wished is None
-            or not wished.optional
+            desired is None
+            or not desired.optional
             or identity_map["data"].get(names.SERVED_UID) == meta.uid
         ):
             return False
@@ -215,12 +215,12 @@ class Restorer:
         """Return the location and name of the backup that the cluster's spec asks to restore. An
         empty name means the newest backup. Raises `NoSource` if the backup is missing or
         incomplete."""
-        meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
-        assert wished is not None
+        meta, desired = cluster.metadata, cluster.spec.bootstrap.from_backup
+        assert desired is not None
         if (source := backup_jobs.restore_source(cluster)) is not None:
-            return source, wished.name or ""
-        assert wished.backup_ref is not None  # a rule of the CRD
-        name = wished.backup_ref.name
+            return source, desired.name or ""
+        assert desired.backup_ref is not None  # a rule of the CRD
+        name = desired.backup_ref.name
         found = await self._kube.get("ContextBackup", meta.namespace, name)
         if found is None:
             raise NoSource(
@@ -244,32 +244,32 @@ class Restorer:
 
         `identity_map` is the ConfigMap in which the operator records a restore's result.
         """
-        meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
+        meta, desired = cluster.metadata, cluster.spec.bootstrap.from_backup
         if recorded := identity_map["data"].get(names.RESTORE):
             fields = {"phase": COMPLETED, **json.loads(recorded)}
-            sentence = {
+            message = {
                 COMPLETED: f"Restored {backup_status.contents(fields)} from"
                 f" {fields.get('backupName', 'the backup')}.",
                 SKIPPED: "The destination had no backup, so the cluster has started empty.",
                 CANCELLED: "The restore was cancelled, so the cluster has started empty.",
             }[fields["phase"]]
             kind = "Warning" if fields["phase"] == CANCELLED else "Normal"
-            status = {**fields, "message": sentence}
-        elif wished is not None and wished.optional:
-            sentence = "The volumes hold a cluster, so nothing is restored."
-            kind, status = "Normal", {"phase": SKIPPED, "message": sentence}
-        elif wished is not None:
-            sentence = (
+            status = {**fields, "message": message}
+        elif desired is not None and desired.optional:
+            message = "The volumes hold a cluster, so nothing is restored."
+            kind, status = "Normal", {"phase": SKIPPED, "message": message}
+        elif desired is not None:
+            message = (
                 "bootstrap.fromBackup is ignored, because the kept volumes hold a cluster. To"
                 " restore, choose another name, or first delete the cluster, its volumes and"
                 f" ConfigMap {names.identity(meta.name)}."
             )
-            kind, status = "Warning", {"phase": SKIPPED, "message": sentence}
+            kind, status = "Warning", {"phase": SKIPPED, "message": message}
         else:
             return {}
         if (cluster.status.get("restore") or {}).get("phase") != status["phase"]:
             reason, about = f"Restore{status['phase']}", ("ContextCluster", meta)
-            await create_event(self._kube, about, kind, reason, sentence, self._now())
+            await create_event(self._kube, about, kind, reason, message, self._now())
         return status
 
     async def _discard(
@@ -277,8 +277,8 @@ class Restorer:
     ) -> ReconcileOutcome:
         meta = job["metadata"]
         if _annotation(job, names.RESTORE_INTO) is None:
-            sentence = f"Job {meta['name']} already exists and is not a restore Job; delete it."
-            return _with_phase(outcome, FAILED, sentence, "RestoreBlocked")
+            message = f"Job {meta['name']} already exists and is not a restore Job; delete it."
+            return _with_phase(outcome, FAILED, message, "RestoreBlocked")
         await self._kube.delete("Job", cluster.metadata.namespace, meta["name"], meta["uid"])
         return _with_phase(outcome, PENDING, "The restore starts again.")
 
@@ -297,18 +297,18 @@ def _with_job_problem(
     if isinstance(state, job_state.Active):
         return _with_phase(outcome, RUNNING, f"Restoring again after: {state.cause}")
     if isinstance(state, job_state.Blocked):
-        sentence = f"The restore cannot start: {state.cause}"
+        message = f"The restore cannot start: {state.cause}"
         is_lasting = state.waited_s >= STALL_S
-        return _with_phase(outcome, PENDING, sentence, "RestoreBlocked" if is_lasting else "")
-    sentence = f"The restore failed: {state.cause} {AGAIN.format(name)}"
-    return _with_phase(outcome, FAILED, sentence, "RestoreFailed")
+        return _with_phase(outcome, PENDING, message, "RestoreBlocked" if is_lasting else "")
+    message = f"The restore failed: {state.cause} {AGAIN.format(name)}"
+    return _with_phase(outcome, FAILED, message, "RestoreFailed")
 
 
 def _with_phase(
-    outcome: ReconcileOutcome, phase: str, sentence: str, stall: str = ""
+    outcome: ReconcileOutcome, phase: str, message: str, stall: str = ""
 ) -> ReconcileOutcome:
-    outcome = replace(outcome, restore={"phase": phase, "message": sentence})
-    return outcome.with_stall(stall, sentence) if stall else outcome
+    outcome = replace(outcome, restore={"phase": phase, "message": message})
+    return outcome.with_stall(stall, message) if stall else outcome
 
 
 def _annotation(job: Object, name: str) -> str | None:

@@ -4,7 +4,7 @@ operator generates and a Secret that the user supplies. Keys from either are acc
 import secrets
 from collections.abc import Collection, Sequence
 
-from context_operator.actions.applier import keep_owner
+from context_operator.actions.applier import reconcile_owner
 from context_operator.clients.kube_client import KubeClient
 from context_operator.credentials.entries import Unusable, entries
 from context_operator.resources import identity, names
@@ -28,8 +28,8 @@ async def read_keys(
     generated: dict[str, str] = {}
     ref = auth.api_keys_secret_ref
     if auth.generate_key and (ref is None or ref.name != names.api_key(cluster.metadata.name)):
-        generated, sentence = await _generated(kube, cluster, has_begun)
-        news += [sentence] if sentence else []
+        generated, message = await _generated(kube, cluster, has_begun)
+        news += [message] if message else []
     try:
         ours, theirs = (
             identity.key_lines(generated),
@@ -129,7 +129,7 @@ async def _generated(
     name = names.api_key(meta.name)
     given = await kube.get("Secret", meta.namespace, name)
     if given is not None:
-        await keep_owner(kube, cluster, given, is_owned=identity.is_owned(cluster))
+        await reconcile_owner(kube, cluster, given, is_owned=identity.is_owned(cluster))
         return entries(given), ""
     # If the Secret was deleted, apps still use its key. The hash becomes an entry of the new one.
     file = entries(await kube.get("Secret", meta.namespace, names.keys(meta.name)))

@@ -167,8 +167,8 @@ class ContextKeyKeeper:
         # A hash without a status means a restored resource, whose Secret may still be on its way.
         is_copy = names.SECRET_HASH in key.metadata.annotations and not key.status.key_id
         if secret is None and is_copy and recreation.is_recent(key.metadata, now):
-            sentence = recreation.waiting_for(f"Secret {key.secret_name}", names.SECRET_HASH)
-            return _Issued(key, Diagnosis("SecretAwaited", sentence))
+            message = recreation.waiting_for(f"Secret {key.secret_name}", names.SECRET_HASH)
+            return _Issued(key, Diagnosis("SecretAwaited", message))
         problem = _conflict(cluster, key, secret)
         held = "" if problem else _entries(secret).get(API_KEY, "")
         status, published = _published(key, None if problem else secret, held)
@@ -234,7 +234,7 @@ class ContextKeyKeeper:
         # Drop the cached Secret, so that the next reconcile sees the user's correction.
         self._secrets.pop((key.metadata.uid, ref.name), None)
         stays = " The previous key stays in use." if key.status.key_id else ""
-        return "", Diagnosis(problem.reason, problem.sentence + stays)
+        return "", Diagnosis(problem.reason, problem.message + stays)
 
     def _is_free(self, key: ContextKey, key_id: str) -> bool:
         """Return whether a ContextKey may give its API key this id: the id is neither reserved nor
@@ -249,13 +249,13 @@ class ContextKeyKeeper:
         if not was_accepted and delivery.late:
             late = wording.pods(delivery.late)
             return Diagnosis("NodesMissing", f"The key has not reached {late} yet.")
-        sentence = f"All nodes accept the key in Secret {key.secret_name}."
+        message = f"All nodes accept the key in Secret {key.secret_name}."
         if previous := key.status.previous_keys:
             until = key.valid_until(previous[-1], self._now())
-            sentence += f" Restart its apps: the previous key ends at {until:%Y-%m-%dT%H:%M:%SZ}."
+            message += f" Restart its apps: the previous key ends at {until:%Y-%m-%dT%H:%M:%SZ}."
         if key.spec.rotation < key.status.rotation:
-            sentence += f" To replace it, set spec.rotation above {key.status.rotation}."
-        return Diagnosis(ACCEPTED, sentence)
+            message += f" To replace it, set spec.rotation above {key.status.rotation}."
+        return Diagnosis(ACCEPTED, message)
 
     async def _read_secret(self, key: ContextKey, name: str) -> Object | None:
         if (at := (key.metadata.uid, name)) in self._secrets:
@@ -325,8 +325,8 @@ class ContextKeyKeeper:
                 await self._kube.patch(KIND, meta.namespace, meta.name, body)
             except KubeError as problem:
                 if problem.is_permanent:
-                    sentence = f"Kubernetes refused the annotation {names.SECRET_HASH}: {problem}"
-                    return Diagnosis("SecretRefused", sentence)
+                    message = f"Kubernetes refused the annotation {names.SECRET_HASH}: {problem}"
+                    return Diagnosis("SecretRefused", message)
                 if problem.status not in (404, 409):
                     raise
         return None
@@ -360,8 +360,8 @@ async def report_orphans(
     for key in await list_keys(kube, namespace):
         home, cluster = key.metadata.namespace, key.spec.cluster_ref.name
         if (home, cluster) not in clusters:
-            sentence = f"There is no ContextCluster {cluster} in namespace {home}."
-            state = Diagnosis("ClusterNotFound", sentence)
+            message = f"There is no ContextCluster {cluster} in namespace {home}."
+            state = Diagnosis("ClusterNotFound", message)
             await _write_status(kube, key, _with_state(key, key.status, state, now))
 
 
@@ -382,13 +382,13 @@ def _conflict(cluster: Cluster, key: ContextKey, secret: Object | None) -> Diagn
     else."""
     name, ref = key.secret_name, key.spec.key_secret_ref
     if ref is not None and ref.name == name:
-        sentence = f"Secret {name} is used by spec.keySecretRef; set another spec.secretName."
-        return Diagnosis("SecretConflict", sentence)
+        message = f"Secret {name} is used by spec.keySecretRef; set another spec.secretName."
+        return Diagnosis("SecretConflict", message)
     if secret is not None and _owns(key, secret):
         return None
     if name in names.cluster_secrets(cluster):
-        sentence = f"The cluster needs the name {name} for a Secret; set another spec.secretName."
-        return Diagnosis("SecretConflict", sentence)
+        message = f"The cluster needs the name {name} for a Secret; set another spec.secretName."
+        return Diagnosis("SecretConflict", message)
     if secret is None:
         return None
     owners = secret["metadata"].get("ownerReferences") or []
@@ -403,10 +403,10 @@ def _conflict(cluster: Cluster, key: ContextKey, secret: Object | None) -> Diagn
             f" ctxk {key.metadata.name} {names.SECRET_HASH}={secret_hash}",
         )
     if any((one["kind"], one["name"]) == (KIND, key.metadata.name) for one in owners):
-        sentence = (
+        message = (
             f"Secret {name} belongs to a deleted key of the same name; waiting until it is gone."
         )
-        return Diagnosis("SecretOfDeletedKey", sentence)
+        return Diagnosis("SecretOfDeletedKey", message)
     return Diagnosis(
         "SecretConflict",
         f"Secret {name} already exists and does not belong to this key: delete it, or set another"

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import msgspec
 
 from context_node.control.health.cluster_view import secret_name
-from context_operator.actions.applier import Applies, Foreign, keep_owner
+from context_operator.actions.applier import Applies, Foreign, reconcile_owner
 from context_operator.clients.kube_client import KubeClient
 from context_operator.credentials.api_keys import previous_keys, read_keys, revocations
 from context_operator.credentials.context_keys import ContextKeyKeeper
@@ -84,7 +84,7 @@ class CredentialKeeper:
         self._tls = TlsKeeper(kube, now, apply, crash)
         self.context_keys = ContextKeyKeeper(kube, now)
 
-    async def keep(
+    async def reconcile(
         self, cluster: Cluster, *, has_begun: bool, is_plain: bool, is_restoring: bool
     ) -> Credentials:
         """Create or update the cluster's secrets, API keys and certificates. Raises `Unusable` if
@@ -111,14 +111,14 @@ class CredentialKeeper:
             errors.append(str(problem))
 
         try:
-            await self._tls.keep_for_peers(cluster)
+            await self._tls.reconcile_for_peers(cluster)
         except Unusable as problem:
             await tolerate(problem, names.peer_tls)
         try:
             if cluster.spec.is_tls and (
-                sentence := await self._tls.keep_for_clients(cluster, is_in_use=not is_plain)
+                message := await self._tls.reconcile_for_clients(cluster, is_in_use=not is_plain)
             ):
-                pending.append(sentence)
+                pending.append(message)
         except (Unusable, Foreign) as problem:
             if lacks_certificate := is_plain:
                 errors.append(f"{problem} Until then, the nodes serve clients without TLS.")
@@ -173,7 +173,7 @@ class CredentialKeeper:
         name = names.secrets(meta.name)
         found = await self._get("Secret", cluster, name)
         if found is not None:
-            await keep_owner(self._kube, cluster, found, is_owned=identity.is_owned(cluster))
+            await reconcile_owner(self._kube, cluster, found, is_owned=identity.is_owned(cluster))
         held = entries(found)
         if "cluster-secret" not in held:
             # Running nodes would reject a peer that has a newly generated secret.
@@ -221,7 +221,7 @@ class CredentialKeeper:
         recorded = (found or {"metadata": {}})["metadata"].get("annotations") or {}
         request = record_request(recorded, names.ROTATE_SECRET, wish)
         if len(known) == 1 and request and all(accepted):
-            known, sentence = (
+            known, message = (
                 [secrets.token_hex(32), *known],
                 "The nodes get a new secret, and accept the old one until all have the new one.",
             )
@@ -230,7 +230,7 @@ class CredentialKeeper:
             and names.ROTATE_SECRET in recorded
             and all(secret_name(known[0]) in one for one in accepted)
         ):
-            known, sentence = (
+            known, message = (
                 known[:1],
                 "All nodes have the new secret: the old one is refused from now on.",
             )
@@ -242,7 +242,7 @@ class CredentialKeeper:
             "stringData": {"cluster-secret": "\n".join(known)},
         }
         await self._kube.patch("Secret", cluster.metadata.namespace, name, body)
-        return sentence
+        return message
 
     async def _keys(
         self,

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from context_operator.actions.applier import Applies, keep_owner
+from context_operator.actions.applier import Applies, reconcile_owner
 from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.credentials import certificates
 from context_operator.credentials.certificates import BadCertificate
@@ -64,7 +64,7 @@ class TlsKeeper:
         """When the node-to-node TLS certificate was last checked for renewal, as `(cluster uid,
         time)`. Used to avoid checking on every reconcile."""
 
-    async def keep_for_peers(self, cluster: Cluster) -> None:
+    async def reconcile_for_peers(self, cluster: Cluster) -> None:
         """Create or renew the certificate for connections between nodes. Raises `Unusable` if the
         CA is invalid, and `Foreign` if the certificate's Secret belongs to another owner."""
         name, now = cluster.metadata.name, datetime.fromisoformat(self._now())
@@ -80,7 +80,7 @@ class TlsKeeper:
         )
         self._peers_kept = uid, now
 
-    async def keep_for_clients(self, cluster: Cluster, *, is_in_use: bool) -> str:
+    async def reconcile_for_clients(self, cluster: Cluster, *, is_in_use: bool) -> str:
         """Keep the TLS certificate that nodes present to clients up to date.
 
         If clients already use TLS (`is_in_use`), a switch to a new CA is delayed to give them time
@@ -167,7 +167,7 @@ class TlsKeeper:
             await self._crash("authority")
             found = await self._get("Secret", cluster, name)
         elif names.is_ours(found, cluster.metadata.name):
-            await keep_owner(self._kube, cluster, found, is_owned=True)
+            await reconcile_owner(self._kube, cluster, found, is_owned=True)
         held = entries(found)
         stored = Pair(held.get("ca.crt", ""), held.get("ca.key", ""))
         try:
@@ -186,9 +186,9 @@ class TlsKeeper:
             ) from problem
 
     async def _secret_with_certificate(self, cluster: Cluster) -> str:
-        wished = cluster.spec.tls
-        if wished.mode == "Secret" and wished.secret_ref is not None:
-            return wished.secret_ref.name
+        desired = cluster.spec.tls
+        if desired.mode == "Secret" and desired.secret_ref is not None:
+            return desired.secret_ref.name
         try:
             await self._apply(tls.certificate(cluster))
         except KubeError as problem:

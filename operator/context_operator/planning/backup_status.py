@@ -42,12 +42,12 @@ def stored_name(backup: Backup) -> str:
     return f"{backup.metadata.name}-{created:%Y%m%d-%H%M%S}"
 
 
-def build_status(backup: Backup, to_phase: str, reason: str, sentence: str, now: str) -> Object:
+def build_status(backup: Backup, to_phase: str, reason: str, message: str, now: str) -> Object:
     """Build the phase, conditions and other common fields of a ContextBackup's status."""
     generation, has_failed = backup.metadata.generation, to_phase == FAILED
     found = [
-        ("Ready", to_phase == COMPLETED, reason, sentence),
-        ("Stalled", has_failed, *((reason, sentence) if has_failed else ("AsExpected", ""))),
+        ("Ready", to_phase == COMPLETED, reason, message),
+        ("Stalled", has_failed, *((reason, message) if has_failed else ("AsExpected", ""))),
     ]
     return {
         "observedGeneration": generation,
@@ -184,22 +184,22 @@ def _condition(
             f" Runbook: docs/operating/troubleshooting.md#{FOREIGN_SECTION}",
         )
     if ERASURES_NOT_SAVED in found:
-        sentence = f"A restore would bring back what was erased lately: {fields['erasuresFailure']}"
-        return False, ERASURES_NOT_SAVED, sentence
+        message = f"A restore would bring back what was erased lately: {fields['erasuresFailure']}"
+        return False, ERASURES_NOT_SAVED, message
     if _restores_another(cluster, where):
-        sentence = (
+        message = (
             "If this namespace is lost, bootstrap.fromBackup restores the same data again, without"
             " what was written or erased since. Change it to {optional: true}."
         )
-        return False, "RestoreSourceOutdated", sentence
+        return False, "RestoreSourceOutdated", message
     if "lastSuccessAt" not in fields:
         return None, "NoBackupYet", "No backup is complete yet."
     for backup in backups:
         is_last = backup.status.get("backupName") == fields["lastSuccessName"]
         if is_last and ready(backup)["reason"] in (PRUNE_FAILED, FILES_CORRUPT):
             return False, ready(backup)["reason"], ready(backup)["message"]
-    sentence = f"{fields['lastSuccessName']} has all writes until {fields['lastSuccessAt']}."
-    return True, "LastBackupCompleted", sentence
+    message = f"{fields['lastSuccessName']} has all writes until {fields['lastSuccessAt']}."
+    return True, "LastBackupCompleted", message
 
 
 def _restores_another(cluster: Cluster, where: str) -> bool:
@@ -208,7 +208,7 @@ def _restores_another(cluster: Cluster, where: str) -> bool:
     This happens after a restore if `spec.bootstrap.fromBackup` still names a specific backup, or an
     old location. `where` is the location of the cluster's current backups.
     """
-    wished, source = cluster.spec.bootstrap.from_backup, restore_source(cluster)
-    if wished is None or "finishedAt" not in (cluster.status.get("restore") or {}):
+    desired, source = cluster.spec.bootstrap.from_backup, restore_source(cluster)
+    if desired is None or "finishedAt" not in (cluster.status.get("restore") or {}):
         return False
-    return bool(wished.name) or source is None or location(source) != where
+    return bool(desired.name) or source is None or location(source) != where

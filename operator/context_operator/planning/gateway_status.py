@@ -28,7 +28,7 @@ def condition(cluster: Cluster, state: GatewayState) -> tuple[bool | None, str, 
     return True, "Working", "The gateway reaches the store and the model's server."
 
 
-def lack(cluster: Cluster, state: GatewayState) -> Diagnosis | None:
+def shortfall(cluster: Cluster, state: GatewayState) -> Diagnosis | None:
     """Return the gateway problem that keeps the cluster from being `Ready`, or None.
 
     It is a problem if the gateway is down, cannot reach the nodes, or is still being updated. A

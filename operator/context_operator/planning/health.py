@@ -55,13 +55,13 @@ def stall(outcome: ReconcileOutcome) -> Diagnosis | None:
         rejection if rejection is not None and rejection.reason in STALLING else None,
         outcome.decision.stall,
         *outcome.stalls,
-        volumes.lack if volumes.is_stalled else None,
+        volumes.shortfall if volumes.is_stalled else None,
     )
     found = [one for one in declared if one is not None]
     if not found:
         return None
     # A condition has room for only one reason, so the first problem supplies it.
-    return Diagnosis(found[0].reason, " ".join(dict.fromkeys(one.sentence for one in found)))
+    return Diagnosis(found[0].reason, " ".join(dict.fromkeys(one.message for one in found)))
 
 
 def fault(cluster: Cluster, observed: Observed, outcome: ReconcileOutcome) -> Diagnosis | None:
@@ -71,27 +71,27 @@ def fault(cluster: Cluster, observed: Observed, outcome: ReconcileOutcome) -> Di
     if cause is None:
         return found
     if found is None or found.reason == RECOVERING:
-        return Diagnosis(cause.reason, cause.sentence)
-    more = cause.advice if cause.said in found.sentence else cause.sentence
-    return Diagnosis(found.reason, f"{found.sentence.rstrip('.')}. {more}")
+        return Diagnosis(cause.reason, cause.message)
+    more = cause.advice if cause.said in found.message else cause.message
+    return Diagnosis(found.reason, f"{found.message.rstrip('.')}. {more}")
 
 
 def _symptom(cluster: Cluster, observed: Observed, outcome: ReconcileOutcome) -> Diagnosis | None:
-    lack = find_shortfall(observed)
-    if lack is not None:
+    shortfall = find_shortfall(observed)
+    if shortfall is not None:
         was = find_condition(cluster, "Degraded")
         is_recovering = was.get("status") == "True" and was.get("reason") in (
             *LACKS,
             LOST,
             RECOVERING,
         )
-        is_expected = _is_expected(lack, cluster, observed, outcome)
+        is_expected = _is_expected(shortfall, cluster, observed, outcome)
         # Once degraded, a cluster stays so until it has fully recovered, so the condition does not
         # flap.
         if is_recovering or not is_expected:
             # The loss first, then the reason why it is not repaired.
-            sentence = f"{lack.sentence} {outcome.error}".strip()
-            return Diagnosis(RECOVERING if is_expected else lack.reason, sentence)
+            message = f"{shortfall.message} {outcome.error}".strip()
+            return Diagnosis(RECOVERING if is_expected else shortfall.reason, message)
     if outcome.error and (outcome.error_s >= GRACE_S or not was_available(cluster)):
         return Diagnosis("NotReconciled", outcome.error)
     rejection = outcome.decision.rejection
@@ -99,18 +99,18 @@ def _symptom(cluster: Cluster, observed: Observed, outcome: ReconcileOutcome) ->
 
 
 def _is_expected(
-    lack: Diagnosis, cluster: Cluster, observed: Observed, outcome: ReconcileOutcome
+    shortfall: Diagnosis, cluster: Cluster, observed: Observed, outcome: ReconcileOutcome
 ) -> bool:
-    """Return whether a health problem (`lack`) is a normal, temporary effect of a restart, an
+    """Return whether a health problem (`shortfall`) is a normal, temporary effect of a restart, an
     election or a replica move, and so should not be reported as a failure."""
-    if lack.reason == "DiskFull" or any(
+    if shortfall.reason == "DiskFull" or any(
         not (pod.is_ready or pod.is_restarting) for pod in observed.pods
     ):
         return False
-    if lack.reason == "UnderReplicated" and outcome.decision.operation:
+    if shortfall.reason == "UnderReplicated" and outcome.decision.operation:
         return True
     is_resuming = (cluster.status.get("operation") or {}).get("type") == RESUME
-    is_silent = lack.reason in SILENCE and not is_resuming
+    is_silent = shortfall.reason in SILENCE and not is_resuming
     return outcome.lacking_s < (GRACE_S if is_silent else RECOVERY_S)
 
 
@@ -124,30 +124,30 @@ def pending(
         return Diagnosis("NotReconciled", outcome.error)
     # The operator may balance a finished cluster at any time.
     if decision.operation and not (settled and decision.operation == "Rebalance"):
-        return Diagnosis(decision.operation, decision.sentence)
+        return Diagnosis(decision.operation, decision.message)
     if observed.is_hibernating:
         return Diagnosis(HIBERNATED, "No pod runs, because spec.hibernate is true.")
     if observed.is_restoring:
         return Diagnosis("Restore", (outcome.restore or {}).get("message", "Not restored yet."))
     if size != desired.replicas or any(pod.ordinal >= size for pod in observed.pods):
         count = wording.count(len(observed.pods), "pod")
-        return Diagnosis("Scaling", decision.sentence or f"{count} instead of {desired.replicas}.")
+        return Diagnosis("Scaling", decision.message or f"{count} instead of {desired.replicas}.")
     if outdated := [
         pod.ordinal for pod in observed.pods if pod.restart_hash != desired.restart_hash
     ]:
         reason = "RollingUpdate" if desired.rolls else "RestartNeeded"
         has = wording.agree(outdated, "has", "have")
         left = f"{wording.pods(outdated).capitalize()} {has} outdated settings."
-        return Diagnosis("Paused" if desired.paused else reason, decision.sentence or left)
-    lack = find_shortfall(observed)
-    if lack is not None:
-        may_be_brief = lack.reason not in ("DiskFull", "PodsNotReady")
+        return Diagnosis("Paused" if desired.paused else reason, decision.message or left)
+    shortfall = find_shortfall(observed)
+    if shortfall is not None:
+        may_be_brief = shortfall.reason not in ("DiskFull", "PodsNotReady")
         # `Ready` must not flap during an election.
         is_tolerated = settled and may_be_brief and outcome.lacking_s < GRACE_S
         if not is_tolerated:
-            return lack
-    if outcome.volumes.lack is not None:
-        return outcome.volumes.lack
+            return shortfall
+    if outcome.volumes.shortfall is not None:
+        return outcome.volumes.shortfall
     if outcome.credentials and not settled:
         return Diagnosis("Credentials", outcome.credentials)
     if settled or desired.paused or desired.mode != "Auto" or outcome.moves_left == 0:

@@ -35,7 +35,7 @@ def with_lost_machines(
         f" {wording.agree(machines, 'is', 'are')} lost, with {wording.pods(stranded)}."
     )
     if fault.reason != "PodsNotReady":
-        return Diagnosis(fault.reason, f"{lost} {fault.sentence}")
+        return Diagnosis(fault.reason, f"{lost} {fault.message}")
     progress = _repair_progress(cluster, desired, view, {n.number for n in stranded.values()})
     others = [pod for pod in observed.pods if pod.error and pod.ordinal not in stranded]
     error = f" Pod {others[0].ordinal}: {others[0].error}" if others else ""
@@ -79,8 +79,8 @@ def condition(cluster: Cluster, observed: Observed) -> tuple[bool | None, str, s
     alive = {node.number for node in view.nodes if node.is_alive}
     voters = [[one.node for one in shard.replicas if one.is_voter] for shard in view.shards]
     if short := sum(len(alive.intersection(nodes)) < TOLERANT_VOTERS_MIN for nodes in voters):
-        sentence = f"{wording.count(short, 'shard')} with fewer than three live replicas."
-        return False, "TooFewReplicas", sentence
+        message = f"{wording.count(short, 'shard')} with fewer than three live replicas."
+        return False, "TooFewReplicas", message
     return True, "Spread", "No machine holds a majority of any shard."
 
 

@@ -40,14 +40,14 @@ def repair(desired: Desired, observed: Observed, view: ClusterView) -> Decision 
     repaired = repaired_nodes(view, desired.repair_after_s)
     if lost := [n for n in view.nodes if n.number in repaired and holds_replicas(view, n.number)]:
         names = ", ".join(f"{n.name} on {n.machine}" if n.machine else n.name for n in lost)
-        sentence = f"Copying the replicas of {names} to other nodes."
-        return Decision(Move(balances=False), "Repair", names, sentence)
+        message = f"Copying the replicas of {names} to other nodes."
+        return Decision(Move(balances=False), "Repair", names, message)
     ordinal = needs_machine(desired, observed)
     if ordinal is None or not observed.has_free_machine:
         return None
     machine = members_by_ordinal(observed)[ordinal].machine
-    sentence = f"Machine {machine} is lost; pod {ordinal} gets a new volume on a free machine."
-    return Decision(RequestReplace(ordinal), "Repair", f"pod {ordinal}", sentence)
+    message = f"Machine {machine} is lost; pod {ordinal} gets a new volume on a free machine."
+    return Decision(RequestReplace(ordinal), "Repair", f"pod {ordinal}", message)
 
 
 def needs_machine(desired: Desired, observed: Observed) -> int | None:
@@ -168,7 +168,7 @@ def spread(desired: Desired, observed: Observed, view: ClusterView) -> Decision 
             f" annotation {REPLACE}={pod.ordinal}. To accept the risk instead, run `contextstore"
             " cluster drain` for the pods that leave.",
         )
-        return Decision(Wait(), "ScaleDown", name, why.sentence, why, stall=why)
+        return Decision(Wait(), "ScaleDown", name, why.message, why, stall=why)
     # Drain the pod first, because its new machine still holds replicas of the same shards.
     if not member.draining:
         return Decision(MarkNodes((member.number,), True), "ScaleDown", name, moves)

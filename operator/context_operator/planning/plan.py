@@ -39,31 +39,31 @@ def plan(desired: Desired, observed: Observed) -> Decision:
     if decision.operation == "RollingUpdate" and is_template_outdated:
         # A pod that is deleted now would come back with the old settings. If Kubernetes rejects the
         # new template, this would repeat forever.
-        sentence = "Waiting for the StatefulSet to have the new settings."
-        return replace(decision, step=Wait(), sentence=sentence)
+        message = "Waiting for the StatefulSet to have the new settings."
+        return replace(decision, step=Wait(), message=message)
     return decision
 
 
 def _decide(desired: Desired, observed: Observed) -> Decision:
     if desired.paused:
-        return Decision(Wait(), sentence="The cluster is paused; nothing is changed.")
+        return Decision(Wait(), message="The cluster is paused; nothing is changed.")
     # Pods without a StatefulSet first get a new one, which then stops them.
     if observed.is_hibernating and not (observed.set_replicas is None and observed.pods):
         if observed.set_replicas or observed.pods:
             step = SetReplicas(0) if observed.set_replicas else Wait()
-            return Decision(step, "Shutdown", sentence="Stopping all pods; the volumes are kept.")
+            return Decision(step, "Shutdown", message="Stopping all pods; the volumes are kept.")
         return Decision(Wait())
     if observed.set_replicas == 0 and observed.kept:
         # A change of `replicas` follows afterwards, because surplus pods must be drained.
-        sentence = f"Starting {wording.count(observed.kept, 'pod')} again."
-        return Decision(SetReplicas(observed.kept), RESUME, sentence=sentence)
+        message = f"Starting {wording.count(observed.kept, 'pod')} again."
+        return Decision(SetReplicas(observed.kept), RESUME, message=message)
     if observed.set_replicas is None:
         # Any volume of a cluster that was started may have the only copy of some data. So all of
         # them get pods first, and surplus pods are drained before they are removed.
         replicas = (
             max(desired.replicas, observed.kept) if observed.is_bootstrapped else desired.replicas
         )
-        return Decision(SetReplicas(replicas), "Bootstrap", sentence="Creating pods.")
+        return Decision(SetReplicas(replicas), "Bootstrap", message="Creating pods.")
     # This comes before the checks below, because bad settings may be the reason why no node
     # responds.
     if (broken := _broken(desired, observed)) is not None:
@@ -104,12 +104,12 @@ def _broken(desired: Desired, observed: Observed) -> Decision | None:
             and not pod.is_deleting
             and pod.restart_hash != desired.restart_hash
         ):
-            sentence = (
+            message = (
                 f"Pod {pod.ordinal} does not run ({pod.error or 'its node does not respond'});"
                 " restarting it with the current settings."
             )
             return Decision(
-                DeletePod(pod.ordinal, pod.uid), "RollingUpdate", f"pod {pod.ordinal}", sentence
+                DeletePod(pod.ordinal, pod.uid), "RollingUpdate", f"pod {pod.ordinal}", message
             )
     return None
 
@@ -119,28 +119,28 @@ def _bootstrap(desired: Desired, observed: Observed) -> Decision:
     members = [pod for pod in pods.values() if pod.cluster_id]
     foreign = [pod for pod in members if pod.cluster_id != observed.cluster_id]
     if foreign:
-        sentence = (
+        message = (
             f"The volume of pod {foreign[0].ordinal} belongs to cluster {foreign[0].cluster_id}."
             " Put this id into the identity ConfigMap to use the volumes, or delete the volumes to"
             " start an empty cluster."
         )
         return Decision(
-            Wait(), "Bootstrap", sentence=sentence, rejection=Diagnosis("ForeignVolumes", sentence)
+            Wait(), "Bootstrap", message=message, rejection=Diagnosis("ForeignVolumes", message)
         )
     if members:
-        return Decision(RecordBootstrap(), "Bootstrap", sentence="The cluster has started.")
+        return Decision(RecordBootstrap(), "Bootstrap", message="The cluster has started.")
     if earlier := [
         pod for pod in pods.values() if pod.configured_cluster_id not in ("", observed.cluster_id)
     ]:
         pod = min(earlier, key=lambda pod: pod.is_deleting)
         step = Wait() if pod.is_deleting else DeletePod(pod.ordinal, pod.uid)
-        sentence = f"Restarting pod {pod.ordinal}, which waits for an earlier cluster."
-        return Decision(step, "Bootstrap", f"pod {pod.ordinal}", sentence)
+        message = f"Restarting pod {pod.ordinal}, which waits for an earlier cluster."
+        return Decision(step, "Bootstrap", f"pod {pod.ordinal}", message)
     if desired.replicas != observed.set_replicas and _can_resize(desired, observed, pods):
         return Decision(
             SetReplicas(desired.replicas),
             "Bootstrap",
-            sentence=f"Scaling to {wording.count(desired.replicas, 'pod')}.",
+            message=f"Scaling to {wording.count(desired.replicas, 'pod')}.",
         )
     missing = [
         ordinal
@@ -150,8 +150,8 @@ def _bootstrap(desired: Desired, observed: Observed) -> Decision:
     if missing:
         waiting = wording.pods(missing)
         error = next((pod.error for pod in pods.values() if pod.error), "")
-        sentence = f"Waiting for {waiting} to run" + (f": {error}" if error else ".")
-        return Decision(Wait(), "Bootstrap", waiting, sentence)
+        message = f"Waiting for {waiting} to run" + (f": {error}" if error else ".")
+        return Decision(Wait(), "Bootstrap", waiting, message)
     return Decision(Bootstrap(0), "Bootstrap", "pod 0", "Pod 0 starts the cluster.")
 
 
@@ -169,16 +169,16 @@ def _without_view(desired: Desired, observed: Observed) -> Decision:
         return Decision(
             SetReplicas(desired.replicas),
             "ScaleUp",
-            sentence=f"Scaling to {wording.count(desired.replicas, 'pod')}.",
+            message=f"Scaling to {wording.count(desired.replicas, 'pod')}.",
         )
     pods = [pod for pod in observed.pods if pod.ordinal < (observed.set_replicas or 0)]
     if pods and len(pods) == observed.set_replicas and all(pod.state == "waiting" for pod in pods):
-        sentence = (
+        message = (
             "All volumes are empty, although the cluster was started before: its data is lost or"
             " elsewhere. Restore the volumes, or delete the identity ConfigMap to start an empty"
             " cluster."
         )
-        return Decision(Wait(), sentence=sentence, rejection=Diagnosis("DataMissing", sentence))
+        return Decision(Wait(), message=message, rejection=Diagnosis("DataMissing", message))
     return Decision(
-        Wait(), sentence="No node reports the state of the cluster; nothing is changed until then."
+        Wait(), message="No node reports the state of the cluster; nothing is changed until then."
     )

@@ -103,7 +103,7 @@ class RunningCluster:
         return Decision(
             SetReplicas(self._desired.replicas),
             "ScaleUp",
-            sentence=f"Scaling to {wording.count(self._desired.replicas, 'pod')}.",
+            message=f"Scaling to {wording.count(self._desired.replicas, 'pod')}.",
         )
 
     def _factor(self) -> Decision | None:
@@ -112,7 +112,7 @@ class RunningCluster:
         return Decision(
             SetReplicationFactor(self._desired.factor),
             "Rebalance",
-            sentence=f"Changing the replication factor to {self._desired.factor}.",
+            message=f"Changing the replication factor to {self._desired.factor}.",
         )
 
     # --- replaced volumes ---------------------------------------------------------------------
@@ -122,11 +122,11 @@ class RunningCluster:
         if ordinal is None:
             return None
         if not 0 <= ordinal < self._size:
-            sentence = (
+            message = (
                 f"The annotation {REPLACE} names no pod: set it to a number from 0 to"
                 f" {self._size - 1}."
             )
-            return Decision(Wait(), rejection=Diagnosis("NoSuchPod", sentence), sentence=sentence)
+            return Decision(Wait(), rejection=Diagnosis("NoSuchPod", message), message=message)
         member = self._current.get(ordinal)
         lacking = (
             []
@@ -139,21 +139,19 @@ class RunningCluster:
         )
         name = f"pod {ordinal}"
         if lacking:
-            sentence = (
+            message = (
                 f"The volume of {name} stays for now: without it, {wording.shards(lacking)} would"
                 " have no quorum of up-to-date replicas. The operator tries again when the other"
                 " replicas have caught up."
             )
-            return Decision(
-                Wait(), "Replace", name, sentence, Diagnosis("UnderReplicated", sentence)
-            )
+            return Decision(Wait(), "Replace", name, message, Diagnosis("UnderReplicated", message))
         is_lost = ordinal in self._pods and self._pods[ordinal].is_machine_lost
         if is_lost and member is not None and member.is_alive:
-            sentence = (
+            message = (
                 f"The volume of {name} stays for now: machine {member.machine} does not report to"
                 " Kubernetes, but its node still runs. Repair the machine, or power it off."
             )
-            return Decision(Wait(), "Replace", name, sentence, Diagnosis("StillRunning", sentence))
+            return Decision(Wait(), "Replace", name, message, Diagnosis("StillRunning", message))
         if transfers := self._transfers(ordinal):
             return Decision(
                 TransferLeaders(ordinal, transfers),
@@ -223,22 +221,22 @@ class RunningCluster:
         ordinals = range(self._desired.replicas if size == self._size else size, self._size)
         target, subject = wording.pods(ordinals), wording.pods(ordinals).capitalize()
         if size == self._size:
-            sentence = (
+            message = (
                 f"{subject} cannot be removed yet, because the other nodes must hold all replicas:"
                 f" {self._lacks()}"
             )
             return Decision(
-                Wait(), "ScaleDown", target, sentence, Diagnosis("UnderReplicated", sentence)
+                Wait(), "ScaleDown", target, message, Diagnosis("UnderReplicated", message)
             )
         leaving = [node for ordinal, node in self._current.items() if ordinal >= size]
         if staying := tuple(sorted(node.number for node in leaving if not node.draining)):
             if self._desired.mode == "Disabled":
-                sentence = (
+                message = (
                     f"{subject} cannot be removed while rebalance.mode is Disabled, because"
                     " replicas must not be moved."
                 )
                 return Decision(
-                    Wait(), "ScaleDown", target, sentence, Diagnosis("RebalanceDisabled", sentence)
+                    Wait(), "ScaleDown", target, message, Diagnosis("RebalanceDisabled", message)
                 )
             if first := machines.spread(self._desired, self._observed, self._view):
                 return first
@@ -253,8 +251,8 @@ class RunningCluster:
             # Only a leader knows which nodes have a replica.
             waits = f"{subject} {has} no replicas left; waiting until every shard has a leader."
             return Decision(Wait(), "ScaleDown", target, waits)
-        sentence = f"Removing {target}, which {has} no replicas left."
-        return Decision(SetReplicas(size), "ScaleDown", target, sentence)
+        message = f"Removing {target}, which {has} no replicas left."
+        return Decision(SetReplicas(size), "ScaleDown", target, message)
 
     # --- necessary moves ----------------------------------------------------------------------
 
@@ -287,15 +285,15 @@ class RunningCluster:
             return None
         shards = wording.shards(wrong or unfinished)
         if self._desired.mode == "Disabled":
-            sentence = f"The replicas of {shards} must change, but rebalance.mode is Disabled."
+            message = f"The replicas of {shards} must change, but rebalance.mode is Disabled."
             return Decision(
                 Wait(),
                 "Rebalance",
-                sentence=sentence,
-                rejection=Diagnosis("RebalanceDisabled", sentence),
+                message=message,
+                rejection=Diagnosis("RebalanceDisabled", message),
             )
         return Decision(
-            Move(balances=False), "Rebalance", sentence=f"Changing the replicas of {shards}."
+            Move(balances=False), "Rebalance", message=f"Changing the replicas of {shards}."
         )
 
     def _wanted_voters(self) -> int:
@@ -334,13 +332,13 @@ class RunningCluster:
             )
             return None
         if not missing and len(unavailable) == 1 and self._is_stuck(stuck := unavailable[0]):
-            sentence = f"Pod {stuck.ordinal} is not ready; restarting it with the current settings."
-            return Decision(DeletePod(stuck.ordinal, stuck.uid), "RollingUpdate", left, sentence)
+            message = f"Pod {stuck.ordinal} is not ready; restarting it with the current settings."
+            return Decision(DeletePod(stuck.ordinal, stuck.uid), "RollingUpdate", left, message)
         if missing or unavailable:
             waiting = wording.pods([*missing, *(pod.ordinal for pod in unavailable)])
             error = next((pod.error for pod in unavailable if pod.error), "")
-            sentence = f"Waiting for {waiting}" + (f": {error}" if error else " to be ready.")
-            return Decision(Wait(), "RollingUpdate", left, sentence)
+            message = f"Waiting for {waiting}" + (f": {error}" if error else " to be ready.")
+            return Decision(Wait(), "RollingUpdate", left, message)
         if not is_complete(self._observed):
             return Decision(Wait(), "RollingUpdate", left, f"Waiting: {self._lacks()}")
         # The pod with the fewest leaders first, then the highest ordinal, so that leaders move only
@@ -428,14 +426,14 @@ class RunningCluster:
         # While a pod is down, its leaders and replicas stay: moving them twice is not worth it.
         if self._desired.mode != "Auto" or not is_complete(self._observed):
             lacks = "" if is_complete(self._observed) else self._lacks()
-            return Decision(Wait(), sentence=lacks or self._remark)
-        return Decision(Move(balances=True), sentence=self._remark)
+            return Decision(Wait(), message=lacks or self._remark)
+        return Decision(Move(balances=True), message=self._remark)
 
     # --- sentences ----------------------------------------------------------------------------
 
     def _lacks(self) -> str:
-        lack = find_shortfall(self._observed)
-        return lack.sentence if lack is not None else "Replicas are being moved."
+        shortfall = find_shortfall(self._observed)
+        return shortfall.message if shortfall is not None else "Replicas are being moved."
 
     def _names(self, numbers: Iterable[int]) -> str:
         return ", ".join(

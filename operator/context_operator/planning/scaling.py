@@ -36,13 +36,13 @@ def keep_factor(
         is_kept = _is_replicated(observed.view)
     if not is_kept:
         return cluster, desired, None
-    sentence = (
+    message = (
         f"spec.replicas is {desired.replicas}, but the cluster keeps {factor} nodes, because each"
         f" shard has {factor} replicas. Set replicas, or an autoscaler's minReplicas, to {factor}"
         " or more. To keep only one copy of the data, set shards.replicationFactor to 1."
     )
     kept = structs.replace(cluster, spec=structs.replace(cluster.spec, replicas=factor))
-    return kept, replace(desired, replicas=factor, factor=factor), Diagnosis(KEEPS_FACTOR, sentence)
+    return kept, replace(desired, replicas=factor, factor=factor), Diagnosis(KEEPS_FACTOR, message)
 
 
 def smallest_size(desired: Desired, observed: Observed) -> int:

@@ -38,8 +38,8 @@ def find_shortfall(observed: Observed) -> Diagnosis | None:
     if lost := _count_quorum_lost(view):
         return Diagnosis("QuorumLost", _quorum_lost(lost, view) + error)
     if full := [node.name for node in view.nodes if NodeCondition.DISK_FULL in node.conditions]:
-        sentence = f"No space is left on the volume of {', '.join(full)}: increase storage.size."
-        return Diagnosis("DiskFull", f"{sentence} Runbook: {DISK_RUNBOOK}")
+        message = f"No space is left on the volume of {', '.join(full)}: increase storage.size."
+        return Diagnosis("DiskFull", f"{message} Runbook: {DISK_RUNBOOK}")
     if unavailable := _unavailable_pods(observed):
         said = next((pod.error for pod in errors if pod.ordinal in unavailable), "")
         return _unready(unavailable, said)

@@ -38,7 +38,7 @@ def build_status(
     fault = fault or service_health.fault(cluster, observed)
     stall = health.stall(outcome)
     pending = health.pending(cluster, desired, observed, outcome)
-    pending = pending or gateway_status.lack(cluster, outcome.gateway)
+    pending = pending or gateway_status.shortfall(cluster, outcome.gateway)
     operation = _operation(cluster, outcome, pending, now)
     services = [
         *service_health.conditions(cluster, observed),
@@ -158,7 +158,7 @@ def _operation(
     return {
         "type": kind,
         "target": decision.target,
-        "step": decision.sentence or (pending[1] if pending is not None else "Balancing replicas."),
+        "step": decision.message or (pending[1] if pending is not None else "Balancing replicas."),
         "startedAt": before.get("startedAt", now) if before.get("type") == kind else now,
     }
 
@@ -214,14 +214,14 @@ def _ready(
     if pending is not None:
         return False, operation["type"] if operation is not None else pending[0], pending[1]
     nodes = "1 node" if desired.replicas == 1 else f"{desired.replicas} nodes"
-    sentence = f"{nodes}, every shard has a leader and all its replicas."
+    message = f"{nodes}, every shard has a leader and all its replicas."
     if desired.factor == 1:
-        sentence += " Each shard has one replica; with three nodes it has three."
+        message += " Each shard has one replica; with three nodes it has three."
     # The cluster serves without these services, but `kubectl get` shows only this reason.
     failing = {kind: reason for kind, is_healthy, reason, _ in services if is_healthy is False}
     if failing:
-        return True, ",".join(failing.values()), f"{sentence} But see {', '.join(failing)}."
-    return True, "AllShardsHealthy", sentence
+        return True, ",".join(failing.values()), f"{message} But see {', '.join(failing)}."
+    return True, "AllShardsHealthy", message
 
 
 def _available(
@@ -231,22 +231,22 @@ def _available(
         return False, HIBERNATED, "spec.hibernate is true."
     if observed.is_restoring:
         return False, "Restoring", "The Service has no pods until the restore is complete."
-    lack = find_shortfall(observed)
+    shortfall = find_shortfall(observed)
     # Without the identity, nothing is known of the nodes.
     silent_s = outcome.lacking_s if observed.is_bootstrapped else outcome.error_s
     is_led = observed.is_bootstrapped and (
-        lack is None or lack.reason not in SILENCE - {"NodesUnreachable"}
+        shortfall is None or shortfall.reason not in SILENCE - {"NodesUnreachable"}
     )
     if is_led or (health.was_available(cluster) and silent_s < health.GRACE_S):
         return True, "AllShardsHaveLeaders", "Every shard has a leader."
-    if lack is None or not observed.is_bootstrapped:
+    if shortfall is None or not observed.is_bootstrapped:
         return False, "NotStarted", "No node reports a cluster."
-    return None if lack.reason == "NoResponse" else False, lack.reason, lack.sentence
+    return None if shortfall.reason == "NoResponse" else False, shortfall.reason, shortfall.message
 
 
 def _progressing(outcome: ReconcileOutcome, operation: Object | None) -> tuple[bool, str, str]:
     if operation is None:
-        return False, "Idle", outcome.decision.sentence
+        return False, "Idle", outcome.decision.message
     return True, operation["type"], operation["step"]
 
 
@@ -254,25 +254,25 @@ def _storage_resized(outcome: ReconcileOutcome) -> tuple[bool | None, str, str]:
     volumes = outcome.volumes
     if not volumes.bound:
         return None, "NoVolumes", "No claim has a volume yet."
-    if volumes.lack is not None:
-        return False, *volumes.lack
+    if volumes.shortfall is not None:
+        return False, *volumes.shortfall
     return True, "AsRequested", volumes.remark
 
 
 def _backup_healthy(outcome: ReconcileOutcome) -> tuple[bool | None, str, str]:
     if (summary := outcome.backups) is None:
         return None, "NotRead", "The backups were not checked; see the condition Ready."
-    return summary.is_healthy, summary.reason, summary.sentence
+    return summary.is_healthy, summary.reason, summary.message
 
 
 def _paused(desired: Desired) -> tuple[bool, str, str]:
     if desired.paused:
-        sentence = (
+        message = (
             "spec.paused is true. The disruption budget no longer follows the shards' health, so"
             " a drain may be blocked, or may cost a shard its majority. Resume before you drain a"
             " machine."
         )
-        return True, "Paused", sentence
+        return True, "Paused", message
     return False, "NotPaused", ""
 
 
@@ -298,7 +298,7 @@ def _scale_allowed(
     ):
         return False, *outcome.decision.rejection
     if outcome.drain_overdue:
-        held_up = outcome.blocked[0] if outcome.blocked else outcome.decision.sentence
+        held_up = outcome.blocked[0] if outcome.blocked else outcome.decision.message
         return (
             False,
             "DrainOverdue",
@@ -309,8 +309,8 @@ def _scale_allowed(
     size = observed.set_replicas or 0
     least = smallest_size(replace(desired, replicas=desired.factor), observed)
     if not observed.is_bootstrapped or (least == size and size > desired.factor):
-        sentence = "Pods can be removed only while enough others run to hold all replicas."
-        return False, "UnderReplicated", sentence
+        message = "Pods can be removed only while enough others run to hold all replicas."
+        return False, "UnderReplicated", message
     return (
         True,
         "EnoughNodes",

@@ -127,10 +127,10 @@ Step = (
 
 class Diagnosis(NamedTuple):
     """An explanation to show in a Kubernetes status condition. `reason` is a short code such as
-    `DiskFull`, and `sentence` is the human-readable message."""
+    `DiskFull`, and `message` is the human-readable message."""
 
     reason: str
-    sentence: str
+    message: str
 
 
 class BackupSummary(NamedTuple):
@@ -140,7 +140,7 @@ class BackupSummary(NamedTuple):
     fields: Object
     is_healthy: bool | None
     reason: str
-    sentence: str
+    message: str
     is_busy: bool = False
     """Whether a backup is running or queued."""
 
@@ -161,7 +161,7 @@ class Cause:
     tells the user to step in."""
 
     @property
-    def sentence(self) -> str:
+    def message(self) -> str:
         return f"{self.subject}: {self.said.rstrip('.')}. {self.advice}"
 
 
@@ -172,7 +172,7 @@ class VolumeReport:
     bound: int = 0
     size: str = ""
     """The size of the smallest volume, such as `10Gi`."""
-    lack: Diagnosis | None = None
+    shortfall: Diagnosis | None = None
     """Why a volume has not yet grown to the size that the spec requests, or None if all volumes
     have."""
     is_stalled: bool = False
@@ -191,7 +191,7 @@ class Decision:
     target: str = ""
     """The pods or nodes that the operator's next action affects, as text for the status, such as
     `pods 3, 4`."""
-    sentence: str = ""
+    message: str = ""
     """A status message that says what the operator is doing or waiting for."""
     rejection: Diagnosis | None = None
     """Why a change that the user has asked for, such as a scale-down, cannot be made now. None if
@@ -255,11 +255,11 @@ class ReconcileOutcome:
     `spec.scaleDown.drainTimeout`."""
     stalls: tuple[Diagnosis, ...] = ()
 
-    def with_stall(self, reason: str, sentence: str) -> "ReconcileOutcome":
+    def with_stall(self, reason: str, message: str) -> "ReconcileOutcome":
         """Return a copy of this reconcile result that marks the cluster as `Stalled`.
 
         Use this only for problems that the user must fix, because deployment tools treat `Stalled`
-        as a failure. `sentence` tells the user the cause and what to do. The operator keeps
+        as a failure. `message` tells the user the cause and what to do. The operator keeps
         reconciling.
         """
-        return replace(self, stalls=(*self.stalls, Diagnosis(reason, sentence)))
+        return replace(self, stalls=(*self.stalls, Diagnosis(reason, message)))

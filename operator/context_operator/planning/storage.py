@@ -120,14 +120,14 @@ def assess(claims: Sequence[Claim], wanted: Storage, rejection: str, now: str) -
         return VolumeReport(len(bound), size, remark=_remark(bound, wanted))
     back = f"set storage.size back to {size}"
     if rejection:
-        sentence = (
+        message = (
             f"{rejection}. Raise the quota or let the storage class expand volumes, or {back}."
         )
-        return VolumeReport(len(bound), size, Diagnosis("ResizeRefused", sentence), is_stalled=True)
-    is_stalled, lack = max(
+        return VolumeReport(len(bound), size, Diagnosis("ResizeRefused", message), is_stalled=True)
+    is_stalled, shortfall = max(
         (_resize_state(claim, wanted, back, now) for claim in small), key=lambda one: one[0]
     )
-    return VolumeReport(len(bound), size, lack, is_stalled)
+    return VolumeReport(len(bound), size, shortfall, is_stalled)
 
 
 def _resize_state(claim: Claim, wanted: Storage, back: str, now: str) -> tuple[bool, Diagnosis]:
@@ -153,17 +153,17 @@ def _resize_state(claim: Claim, wanted: Storage, back: str, now: str) -> tuple[b
     said = error.get("message", "").rstrip(".")
     state = (claim.status.get("allocatedResourceStatuses") or {}).get("storage")
     if is_current and state in INFEASIBLE:
-        sentence = f"{has}, and cannot grow: {said or state}. Choose a smaller size, or {back}."
-        return True, Diagnosis("ResizeInfeasible", sentence)
+        message = f"{has}, and cannot grow: {said or state}. Choose a smaller size, or {back}."
+        return True, Diagnosis("ResizeInfeasible", message)
     if error:
-        sentence = f"{has}: {said}. Kubernetes tries again. Check the storage driver, or {back}."
-        return is_late(error), Diagnosis("ResizeFailed", sentence)
+        message = f"{has}: {said}. Kubernetes tries again. Check the storage driver, or {back}."
+        return is_late(error), Diagnosis("ResizeFailed", message)
     if (waits := conditions.get("FileSystemResizePending")) is not None:
-        sentence = (
+        message = (
             f"{has}: its file system has not grown yet. Some drivers do that only when the pod"
             " starts; then restart the pods with `kubectl rollout restart statefulset`."
         )
-        return is_late(waits), Diagnosis("FileSystemResizePending", sentence)
+        return is_late(waits), Diagnosis("FileSystemResizePending", message)
     return False, Diagnosis("Resizing", f"{has}; waiting for it to grow.")
 
 

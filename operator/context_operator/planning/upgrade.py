@@ -62,8 +62,8 @@ def event(before: Object, status: Object) -> tuple[str, str, str] | None:
     """
     level = status.get("featureLevel", 0)
     if level > before.get("featureLevel", level):
-        sentence = f"The cluster has feature level {level}. Older versions cannot run it any more."
-        return "Normal", KIND, sentence
+        message = f"The cluster has feature level {level}. Older versions cannot run it any more."
+        return "Normal", KIND, message
     was, present = _of(before), _of(status)
     if present.get("status") == "False" != was.get("status"):
         return "Normal", "UpgradeNotFinalized", present["message"]

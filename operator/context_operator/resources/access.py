@@ -108,10 +108,10 @@ def closed_network_policies(cluster: Cluster, operator_namespace: str | None) ->
     """Build strict versions of the cluster's NetworkPolicies, without the extra clients and
     destinations that the user allows. They serve as a fallback if Kubernetes rejects the user's
     rules."""
-    wished = cluster.spec.network_policy
+    desired = cluster.spec.network_policy
     # An empty list of clients would admit everybody.
     own = {"podSelector": {"matchLabels": names.selector(cluster.metadata.name)}}
-    closed = replace(wished, clients=wished.clients and (own,), egress=wished.egress and ())
+    closed = replace(desired, clients=desired.clients and (own,), egress=desired.egress and ())
     cluster = replace(cluster, spec=replace(cluster.spec, network_policy=closed))
     return [
         network_policy(cluster, operator_namespace),

@@ -66,13 +66,15 @@ def cron_jobs(
     `is_serving` means that the cluster has started and is not being restored. `assigns_user` means
     that the platform chooses the pods' user id, as OpenShift does.
     """
-    wished, source = cluster.spec.backup, restore_source(cluster)
-    own = None if wished is None else wished.destination
+    desired, source = cluster.spec.backup, restore_source(cluster)
+    own = None if desired is None else desired.destination
     listed = (own or source) if is_serving else (source or own)
-    erasures = _erasures(cluster, wished, image, is_tls, assigns_user) if wished else {}
+    erasures = _erasures(cluster, desired, image, is_tls, assigns_user) if desired else {}
     listing = _listing(cluster, listed, image, assigns_user) if listed else {}
     name = cluster.metadata.name
-    schedule = _schedule(cluster, wished, image, assigns_user) if wished and wished.schedule else {}
+    schedule = (
+        _schedule(cluster, desired, image, assigns_user) if desired and desired.schedule else {}
+    )
     is_awake = is_serving and not cluster.spec.hibernate
     specs = {
         names.backup_schedule(name): schedule,
@@ -90,10 +92,10 @@ def restore_source(cluster: Cluster) -> Destination | None:
     """Return the bucket or volume from which the cluster's spec asks to restore a backup. Returns
     None if the spec asks for no restore, or names a ContextBackup resource instead of a
     location."""
-    wished, own = cluster.spec.bootstrap.from_backup, cluster.spec.backup
-    if wished is None or wished.backup_ref is not None:
+    desired, own = cluster.spec.bootstrap.from_backup, cluster.spec.backup
+    if desired is None or desired.backup_ref is not None:
         return None
-    return wished.destination or (None if own is None else own.destination)
+    return desired.destination or (None if own is None else own.destination)
 
 
 def problems(cluster: Cluster, fields: Object) -> list[str]:
@@ -111,7 +113,7 @@ def problems(cluster: Cluster, fields: Object) -> list[str]:
     return [name for name, is_found in found.items() if is_found]
 
 
-def _schedule(cluster: Cluster, wished: BackupSpec, image: str, assigns_user: bool) -> Object:
+def _schedule(cluster: Cluster, desired: BackupSpec, image: str, assigns_user: bool) -> Object:
     """Build the spec of the CronJob that triggers scheduled backups.
 
     The CronJob is only a timer. It creates a suspended Job, which the operator replaces with a
@@ -123,9 +125,9 @@ def _schedule(cluster: Cluster, wished: BackupSpec, image: str, assigns_user: bo
     template = _template(cluster, container, {}, {}, assigns_user=assigns_user)
     labels = {**names.job_selector(cluster.metadata.name), names.SCHEDULED: "true"}
     return {
-        "schedule": wished.schedule,
-        "timeZone": wished.time_zone,
-        "suspend": wished.suspend or cluster.spec.hibernate,
+        "schedule": desired.schedule,
+        "timeZone": desired.time_zone,
+        "suspend": desired.suspend or cluster.spec.hibernate,
         "concurrencyPolicy": "Forbid",
         "jobTemplate": {
             "metadata": names.inherit(cluster, labels),
@@ -135,14 +137,14 @@ def _schedule(cluster: Cluster, wished: BackupSpec, image: str, assigns_user: bo
 
 
 def _erasures(
-    cluster: Cluster, wished: BackupSpec, image: str, is_tls: bool, assigns_user: bool
+    cluster: Cluster, desired: BackupSpec, image: str, is_tls: bool, assigns_user: bool
 ) -> Object:
     """Build the spec of the CronJob that saves a list of erased data next to the backups. A restore
     uses the list to avoid bringing that data back.
 
     Its Jobs also check whether another cluster writes backups to the same place.
     """
-    meta, where = cluster.metadata, location(wished.destination)
+    meta, where = cluster.metadata, location(desired.destination)
     status = cluster.status.get("backup") or {}
     is_alone = status.get("checkedDestination") == where and not status.get("otherClusters")
     is_current = status.get("checkedAt", "") >= status.get("lastSuccessAt", "")
@@ -150,12 +152,12 @@ def _erasures(
     # the next backup.
     words = [ERASURES] if is_alone and is_current else [ERASURES, "--others"]
     host = f"{meta.name}.{meta.namespace}.svc"
-    container = _container(cluster, wished.destination, host, "", words, is_tls=is_tls)
+    container = _container(cluster, desired.destination, host, "", words, is_tls=is_tls)
     container["image"] = image
-    spec = _job_spec(cluster, wished.destination, container, assigns_user, is_read_only=False)
+    spec = _job_spec(cluster, desired.destination, container, assigns_user, is_read_only=False)
     return {
-        "schedule": wished.erasures_schedule,
-        "timeZone": wished.time_zone,
+        "schedule": desired.erasures_schedule,
+        "timeZone": desired.time_zone,
         "concurrencyPolicy": "Forbid",
         "successfulJobsHistoryLimit": 1,
         "jobTemplate": {
@@ -189,7 +191,7 @@ def _listing(cluster: Cluster, destination: Destination, image: str, assigns_use
 
 def backup(
     cluster: Cluster,
-    wished: BackupSpec,
+    desired: BackupSpec,
     name: str,
     image: str,
     cluster_id: str,
@@ -206,16 +208,16 @@ def backup(
     meta = cluster.metadata
     container = _container(
         cluster,
-        wished.destination,
+        desired.destination,
         f"{meta.name}.{meta.namespace}.svc",
         name,
-        [BACKUP, *_prune_options(wished.retention, cluster_id)],
+        [BACKUP, *_prune_options(desired.retention, cluster_id)],
         is_tls=is_tls,
     )
     container["image"] = image
     return {
-        **_job_spec(cluster, wished.destination, container, assigns_user, is_read_only=False),
-        "activeDeadlineSeconds": parse_duration_s(wished.timeout),
+        **_job_spec(cluster, desired.destination, container, assigns_user, is_read_only=False),
+        "activeDeadlineSeconds": parse_duration_s(desired.timeout),
         "ttlSecondsAfterFinished": KEPT_S,
     }
 
@@ -225,13 +227,13 @@ def restore(
 ) -> Object:
     """Build the spec of a Job that restores the backup `name` from `source` into the cluster. An
     empty `name` selects the newest backup."""
-    meta, wished = cluster.metadata, cluster.spec.bootstrap.from_backup
+    meta, desired = cluster.metadata, cluster.spec.bootstrap.from_backup
     # Connect to pod 0 directly. The clients' Service has no endpoints during a restore, and the TLS
     # certificate does not cover the headless Service's name.
     host = names.host(meta.name, meta.namespace, 0)
-    words = [RESTORE, "--optional"] if wished is not None and wished.optional else [RESTORE]
+    words = [RESTORE, "--optional"] if desired is not None and desired.optional else [RESTORE]
     container = _container(cluster, source, host, name, words, is_tls=cluster.spec.is_tls)
-    resources = None if wished is None else wished.resources
+    resources = None if desired is None else desired.resources
     container.update(image=image, **({"resources": resources} if resources else {}))
     return _job_spec(cluster, source, container, assigns_user, is_read_only=True)
 

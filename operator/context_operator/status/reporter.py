@@ -89,11 +89,11 @@ class Reporter:
         be created because its CRD is not installed."""
         for kind in sorted(kinds - self._missing_kinds):
             self._missing_kinds.add(kind)
-            sentence = (
+            message = (
                 f"spec.monitoring asks for a {kind}, but Kubernetes lacks its CRD. Install the"
                 " Prometheus operator."
             )
-            await self.event(cluster, "Warning", "MonitorNotCreated", sentence)
+            await self.event(cluster, "Warning", "MonitorNotCreated", message)
 
     async def _report_unknown_settings(self, cluster: Cluster) -> None:
         """Warn about each unknown setting in `spec.config`. This is not an error, because a newer
@@ -102,8 +102,8 @@ class Reporter:
         for name in sorted(set(cluster.spec.config) - set(known)):
             near = get_close_matches(name, known, 1)
             hint = f" Did you mean {near[0]}?" if near else ""
-            sentence = f"spec.config.{name} is not a setting of version {__version__}.{hint}"
-            await self.event(cluster, "Warning", "UnknownSetting", sentence)
+            message = f"spec.config.{name} is not a setting of version {__version__}.{hint}"
+            await self.event(cluster, "Warning", "UnknownSetting", message)
 
     async def _report_state(
         self, cluster: Cluster, before: list[Object], conditions: list[Object]
@@ -112,11 +112,11 @@ class Reporter:
         begun a change such as a scale-up. `before` and `conditions` are its old and new status
         conditions."""
         known = [one[:2] for one in _headlines(before)]
-        for kind, reason, sentence in _headlines(conditions):
+        for kind, reason, message in _headlines(conditions):
             if (kind, reason) not in known:
                 known.append((kind, reason))
-                self._step = sentence
-                await self.event(cluster, kind, reason, sentence)
+                self._step = message
+                await self.event(cluster, kind, reason, message)
 
     async def _report_majority(
         self, cluster: Cluster, before: list[Object], conditions: list[Object]
@@ -142,19 +142,19 @@ class Reporter:
         if after.get("lastFailure") not in (None, before.get("lastFailure")):
             await self.event(cluster, "Warning", "BackupFailed", after["lastFailure"])
         if after.get("otherClusters") and not before.get("otherClusters"):
-            sentence = f"The destination has backups of other clusters: {after['otherClusters']}."
-            await self.event(cluster, "Warning", FOREIGN_BACKUPS, sentence)
+            message = f"The destination has backups of other clusters: {after['otherClusters']}."
+            await self.event(cluster, "Warning", FOREIGN_BACKUPS, message)
 
     async def _report_step(self, cluster: Cluster, decision: Decision) -> None:
         """Emit a Kubernetes event if the operator has decided to make a repair, or to remove a pod,
         volume or node."""
         is_removal = isinstance(decision.step, DeletePod | DeleteVolume | RemoveNodes)
-        if (is_removal or decision.operation == "Repair") and decision.sentence != self._step:
-            self._step = decision.sentence
-            await self.event(cluster, "Normal", decision.operation, decision.sentence)
+        if (is_removal or decision.operation == "Repair") and decision.message != self._step:
+            self._step = decision.message
+            await self.event(cluster, "Normal", decision.operation, decision.message)
 
     async def _report_rejection(self, cluster: Cluster, decision: Decision) -> None:
-        reason, sentence = decision.rejection or ("", "")
+        reason, message = decision.rejection or ("", "")
         if reason in STALLING:
             return  # the condition Stalled has it
         if reason != self._rejection[0]:
@@ -162,24 +162,24 @@ class Reporter:
         elif reason and self._clock() >= self._rejection[1] + REFUSED_S:
             # With an infinite start time, the warning is never due again.
             self._rejection = reason, float("inf")
-            await self.event(cluster, "Warning", reason, sentence)
+            await self.event(cluster, "Warning", reason, message)
 
-    async def event(self, cluster: Cluster, kind: str, reason: str, sentence: str) -> None:
+    async def event(self, cluster: Cluster, kind: str, reason: str, message: str) -> None:
         """Create a Kubernetes event on the ContextCluster, and log it. `kind` is Normal or
         Warning."""
         about = "ContextCluster", cluster.metadata
-        await create_event(self._kube, about, kind, reason, sentence, self._now())
+        await create_event(self._kube, about, kind, reason, message, self._now())
 
 
 async def create_event(
-    kube: KubeClient, about: tuple[str, Meta], kind: str, reason: str, sentence: str, now: str
+    kube: KubeClient, about: tuple[str, Meta], kind: str, reason: str, message: str, now: str
 ) -> None:
     """Create a Kubernetes event about one of the operator's custom resources, and log it.
 
     Args:
         about: The resource's kind, such as "ContextCluster", and its metadata.
         kind: The event's type, "Normal" or "Warning".
-        sentence: The event's message.
+        message: The event's message.
     """
     meta = about[1]
     logger.info(
@@ -187,11 +187,11 @@ async def create_event(
         meta.namespace,
         meta.name,
         reason,
-        sentence,
+        message,
         extra={"event": "kubernetes_event"},
     )
     try:
-        await kube.create(_event(about, kind, reason, sentence, now))
+        await kube.create(_event(about, kind, reason, message, now))
     except KubeError as problem:
         logger.warning(
             "an event was not created: %s", problem, extra={"event": "kubernetes_event_failed"}
@@ -213,7 +213,7 @@ def _headlines(conditions: list[Object]) -> list[tuple[str, str, str]]:
     return [("Normal", "Ready" if ready["status"] == "True" else ready["reason"], ready["message"])]
 
 
-def _event(about: tuple[str, Meta], kind: str, reason: str, sentence: str, now: str) -> Object:
+def _event(about: tuple[str, Meta], kind: str, reason: str, message: str, now: str) -> Object:
     resource, meta = about
     return {
         "apiVersion": "v1",
@@ -228,7 +228,7 @@ def _event(about: tuple[str, Meta], kind: str, reason: str, sentence: str, now: 
         },
         "type": kind,
         "reason": reason,
-        "message": sentence[:1024],
+        "message": message[:1024],
         "source": {"component": names.MANAGER},
         "firstTimestamp": now,
         "lastTimestamp": now,

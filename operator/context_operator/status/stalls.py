@@ -33,7 +33,7 @@ class StallTimer:
         outcome: ReconcileOutcome,
         cause: Cause | None,
         errors: Sequence[str],
-        lack: Diagnosis | None,
+        shortfall: Diagnosis | None,
     ) -> ReconcileOutcome:
         """Mark the cluster as `Stalled` if a problem has lasted so long that the user must act.
         Returns the updated `outcome`.
@@ -42,20 +42,24 @@ class StallTimer:
             outcome: The result of the current reconcile.
             cause: Why a pod is not running, if that is known.
             errors: The reconcile's error messages.
-            lack: The cluster's worst health problem, used to detect a full disk.
+            shortfall: The cluster's worst health problem, used to detect a full disk.
         """
         lasted_s = _lasted_s(self._cause, cluster, cause.reason if cause else "")
         if cause is not None and lasted_s >= cause.report_s:
             outcome = replace(outcome, cause=cause)
             if lasted_s >= cause.stall_s:
-                outcome = outcome.with_stall(cause.reason, cause.sentence)
+                outcome = outcome.with_stall(cause.reason, cause.message)
         lasting = " ".join(one for one in errors if not isinstance(one, TransientProblem))
         if _lasted_s(self._errors, cluster, "NotReconciled" if lasting else "") >= STALL_S:
             outcome = outcome.with_stall("NotReconciled", lasting)
         # If the volume is being resized, the user has already acted.
-        is_full = lack is not None and lack.reason == "DiskFull" and outcome.volumes.lack is None
-        if _lasted_s(self._full, cluster, "DiskFull" if is_full else "") >= STALL_S and lack:
-            outcome = outcome.with_stall(*lack)
+        is_full = (
+            shortfall is not None
+            and shortfall.reason == "DiskFull"
+            and outcome.volumes.shortfall is None
+        )
+        if _lasted_s(self._full, cluster, "DiskFull" if is_full else "") >= STALL_S and shortfall:
+            outcome = outcome.with_stall(*shortfall)
         return outcome
 
 
