@@ -53,7 +53,7 @@ from context_operator.planning.observed import (
 )
 from context_operator.planning.scaling import keep_factor
 from context_operator.planning.shortfall import SILENCE, find_shortfall
-from context_operator.planning.steps import Decision, Diagnosis, ReconcileOutcome
+from context_operator.planning.steps import Decision, Diagnosis, Problem, ReconcileOutcome
 from context_operator.planning.storage import Claim
 from context_operator.resources import identity, names
 from context_operator.resources.spec import Cluster, Object, parse_cluster
@@ -62,7 +62,7 @@ from context_operator.status.gateway_probe import gateway_pods, gateway_state
 from context_operator.status.investigator import Investigator
 from context_operator.status.machine_probe import MachineProbe
 from context_operator.status.reporter import Reporter
-from context_operator.status.stalls import StallTimer, TransientProblem
+from context_operator.status.stalls import StallTimer
 from context_operator.status.stopwatch import Stopwatch
 
 logger = logging.getLogger("contextstore.operator")
@@ -145,7 +145,7 @@ class _Progress:
     if it fails partway."""
 
     outcome: ReconcileOutcome
-    errors: list[str]
+    errors: list[Problem]
     resize_error: str = ""
 
 
@@ -206,7 +206,7 @@ class ClusterReconciler:
             gateway = await gateway_state(self._kube, state.cluster)
             progress.outcome = replace(progress.outcome, gateway=gateway)
             # The spec as the user wrote it, without the copies of the operator's pull secrets.
-            progress.errors += await missing_secrets(self._kube, parse_cluster(found))
+            progress.errors += map(Problem, await missing_secrets(self._kube, parse_cluster(found)))
         return await self._report(state, progress)
 
     def policies_changed(self) -> None:
@@ -215,7 +215,7 @@ class ClusterReconciler:
 
     # --- the phases of a reconcile ------------------------------------------------------------
 
-    async def _gather_state(self, resource: Object) -> tuple[_ClusterState, list[str]]:
+    async def _gather_state(self, resource: Object) -> tuple[_ClusterState, list[Problem]]:
         """Read the cluster's state from Kubernetes and the nodes, and return it with any error
         messages. First creates or renews the cluster's credentials, which the operator needs to
         call the nodes."""
@@ -290,9 +290,9 @@ class ClusterReconciler:
             )
             # While nodes are missing, the status already explains why requests fail.
             if is_complete(observed):
-                progress.errors.append(TransientProblem(problem))
+                progress.errors.append(Problem(str(problem), is_transient=True))
         except (Unusable, Foreign) as problem:
-            progress.errors.append(str(problem))
+            progress.errors.append(Problem(str(problem)))
         except KubeError as problem:
             progress.errors.append(_describe_rejection(problem))
 
@@ -319,7 +319,7 @@ class ClusterReconciler:
             await admin.raise_level(level)
         # A backup brings its own policies, so the ContextPolicies wait until it is restored.
         await self._policies.reconcile(cluster, None if observed.is_restoring else admin)
-        progress.errors += self._policies.problems
+        progress.errors += map(Problem, self._policies.problems)
 
     async def _run_jobs(self, state: _ClusterState, progress: _Progress) -> None:
         """Start and track the Jobs that restore and back up the cluster."""
@@ -346,7 +346,7 @@ class ClusterReconciler:
         )
         outcome = replace(
             progress.outcome,
-            error=" ".join(errors),
+            error=" ".join(each.message for each in errors),
             error_s=self._failing.read("error" if errors else ""),
             lacking_s=self._lacking.read(lacking),
             volumes=storage.assess(
@@ -363,10 +363,10 @@ class ClusterReconciler:
 
     # --- prepare ------------------------------------------------------------------------------
 
-    async def _inherit(self, cluster: Cluster, pods: list[Object]) -> list[str]:
+    async def _inherit(self, cluster: Cluster, pods: list[Object]) -> list[Problem]:
         """Copy the labels and annotations in `spec.inheritedMetadata` to the cluster's existing
         Kubernetes objects. Returns error messages."""
-        errors: list[str] = []
+        errors: list[Problem] = []
         if not cluster.spec.paused:
             with _collect_rejection(errors):
                 await self._inheritance.reconcile(cluster, pods)
@@ -374,7 +374,7 @@ class ClusterReconciler:
 
     async def _prepare(
         self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
-    ) -> tuple[Object, Credentials | None, list[str]]:
+    ) -> tuple[Object, Credentials | None, list[Problem]]:
         """Make sure that the cluster has an id and credentials, and connect to its nodes.
 
         Returns `(ConfigMap that holds the id, credentials or None on failure, error messages)`.
@@ -390,7 +390,7 @@ class ClusterReconciler:
                 return found or identity_map, None, []
             now = self._environment.now()
             if message := await recreation.await_objects(self._kube, cluster, now):
-                return identity_map, None, [TransientProblem(message)]
+                return identity_map, None, [Problem(message, is_transient=True)]
             identity_map = await self._identity(cluster, stateful_set, pods)
             await self._pin_image(cluster, identity_map)
             identity_map = await self._restorer.record_request(cluster, identity_map)
@@ -406,11 +406,11 @@ class ClusterReconciler:
                 await self._reporter.event(cluster, "Warning", "ApiKeyCreated", message)
             for message in credentials.revoked:
                 await self._reporter.event(cluster, "Normal", "ApiKeyRevoked", message)
-            return identity_map, credentials, credentials.errors
+            return identity_map, credentials, [*map(Problem, credentials.errors)]
         except (Unusable, Foreign) as problem:
             # The stored credentials may still work, so the status can go on reporting the nodes.
             await self._connect(await self._credentials.read(cluster))
-            return identity_map, None, [str(problem)]
+            return identity_map, None, [Problem(str(problem))]
         except KubeError as problem:
             return identity_map, None, [_describe_rejection(problem)]
 
@@ -631,20 +631,20 @@ class ClusterReconciler:
             await self._reporter.event(cluster, "Normal", "SecretRotation", message)
 
 
-def _plan(state: _ClusterState, errors: list[str]) -> ReconcileOutcome:
+def _plan(state: _ClusterState, errors: list[Problem]) -> ReconcileOutcome:
     """Choose the operator's next action for a cluster, such as adding pods, without carrying it
     out. `errors` lists what has gone wrong so far in this reconcile."""
     if state.credentials is not None or state.desired.paused:
         decision = plan.plan(state.desired, state.observed)
     else:
         # The first error says why the credentials could not be prepared.
-        decision = Decision(steps.Wait(), message=errors[0])
+        decision = Decision(steps.Wait(), message=errors[0].message)
     outcome = ReconcileOutcome(decision, state.image, default_image=state.default_image)
     return outcome if state.scaling_stall is None else outcome.with_stall(*state.scaling_stall)
 
 
 @contextmanager
-def _collect_rejection(errors: list[str]) -> Iterator[None]:
+def _collect_rejection(errors: list[Problem]) -> Iterator[None]:
     """If Kubernetes rejects a request in the block, append the message to `errors` and go on."""
     try:
         yield
@@ -652,13 +652,12 @@ def _collect_rejection(errors: list[str]) -> Iterator[None]:
         errors.append(_describe_rejection(problem))
 
 
-def _describe_rejection(problem: KubeError) -> str:
+def _describe_rejection(problem: KubeError) -> Problem:
     """Turn a Kubernetes error into a message for the status. Re-raises the error if the API server
     did not respond."""
     if problem.status == 0:
         raise problem
-    message = f"Kubernetes refused: {problem}"
-    return message if problem.is_permanent else TransientProblem(message)
+    return Problem(f"Kubernetes refused: {problem}", is_transient=not problem.is_permanent)
 
 
 def _pause(outcome: ReconcileOutcome, *, is_lacking: bool) -> float:

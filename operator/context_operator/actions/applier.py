@@ -15,6 +15,7 @@ from context_operator.actions.pull_secrets import read_copy
 from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.planning.observed import Observed, offers_tls, working_image
 from context_operator.planning.plan import may_lose
+from context_operator.planning.steps import Problem
 from context_operator.planning.storage import has_outdated_template
 from context_operator.resources import (
     access,
@@ -27,7 +28,6 @@ from context_operator.resources import (
     statefulset,
 )
 from context_operator.resources.spec import Cluster, Object
-from context_operator.status.stalls import TransientProblem
 
 APPLY_AGAIN_S = 60.0
 """How often the operator applies an unchanged Kubernetes object again, to undo edits that others
@@ -75,7 +75,7 @@ class Applier:
         """The resource kinds, such as PodMonitor, that the cluster's spec asks for but that could
         not be created because their CRDs are not installed."""
 
-    async def budget(self, cluster: Cluster, observed: Observed) -> list[str]:
+    async def budget(self, cluster: Cluster, observed: Observed) -> list[Problem]:
         """Apply the cluster's PodDisruptionBudget, and return any error messages for the user.
 
         The budget keeps pod evictions from breaking Raft's quorum. It is applied before other
@@ -84,7 +84,7 @@ class Applier:
         desired = cluster.spec.pod_disruption_budget.enabled
         return await self._each([(desired, access.disruption_budget(cluster, may_lose(observed)))])
 
-    async def pull_secrets(self, cluster: Cluster, secrets: tuple[str, ...]) -> list[str]:
+    async def pull_secrets(self, cluster: Cluster, secrets: tuple[str, ...]) -> list[Problem]:
         """Copy image pull secrets from the operator's namespace to the cluster's.
 
         Returns a message for each secret that could not be copied, such as a missing one. Other
@@ -96,16 +96,17 @@ class Applier:
             if copy := await read_copy(self._kube, cluster, self._operator_namespace, name):
                 problems += await self._each([(True, copy)])
             else:
-                problems.append(
+                message = (
                     f"There is no image pull secret {self._operator_namespace}/{name}: create it"
                     " with `kubectl create secret docker-registry`, or remove it from the chart's"
                     " image.pullSecrets."
                 )
+                problems.append(Problem(message))
         return problems
 
     async def everything(
         self, cluster: Cluster, observed: Observed, stateful_set: Object | None, image: str
-    ) -> list[str]:
+    ) -> list[Problem]:
         """Create or update most of a cluster's Kubernetes objects, such as its Services,
         NetworkPolicies and gateway. The nodes' disruption budget and the credentials are applied
         separately.
@@ -178,13 +179,13 @@ class Applier:
             (is_on and spec.monitoring.pod_monitor, monitor),
         ]
 
-    async def _each(self, desired: list[tuple[bool, Object]]) -> list[str]:
+    async def _each(self, desired: list[tuple[bool, Object]]) -> list[Problem]:
         rejections = []
         for is_wanted, body in desired:
             try:
                 await (self.apply(body) if is_wanted else self._remove(body))
             except Foreign as problem:
-                rejections.append(str(problem))
+                rejections.append(Problem(str(problem)))
             except KubeError as problem:
                 if problem.status == 0:
                     raise
@@ -192,7 +193,7 @@ class Applier:
                     said = (
                         f"Kubernetes refused {body['kind']} {body['metadata']['name']}: {problem}"
                     )
-                    rejections.append(said if problem.is_permanent else TransientProblem(said))
+                    rejections.append(Problem(said, is_transient=not problem.is_permanent))
                 elif is_wanted:
                     self.missing_kinds.add(body["kind"])
         return rejections

@@ -20,10 +20,9 @@ from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.clients.node_client import OperatorAdmin
 from context_operator.planning.observed import age_s
 from context_operator.planning.status import merged
-from context_operator.planning.steps import STALL_S
+from context_operator.planning.steps import STALL_S, Problem
 from context_operator.resources import identity, names
 from context_operator.resources.spec import Cluster, ContextPolicy, Object, parse_policy
-from context_operator.status.stalls import TransientProblem
 
 logger = logging.getLogger("contextstore.operator")
 
@@ -145,14 +144,16 @@ class PolicyKeeper:
                 found.append(policy)
         return found
 
-    async def _share_keys(self, cluster: Cluster, policies: list[ContextPolicy]) -> dict[str, str]:
+    async def _share_keys(
+        self, cluster: Cluster, policies: list[ContextPolicy]
+    ) -> dict[str, Problem]:
         """Copy the policies' API keys into a Secret that the nodes mount. Nodes need these keys to
         call the model or webhook that writes a policy's summaries.
 
-        Returns `{policy name: error message}` for the keys that could not be copied.
+        Returns `{policy name: problem}` for the keys that could not be copied.
         """
         keys: dict[str, str] = {}
-        missing: dict[str, str] = {}
+        missing: dict[str, Problem] = {}
         for policy in policies:
             ref, name = policy.spec.secret_ref, policy.metadata.name
             if ref is None:
@@ -160,12 +161,15 @@ class PolicyKeeper:
             found = await self._kube.get("Secret", self._namespace, ref.name) or {}
             labels = (found.get("metadata") or {}).get("labels") or {}
             if labels.get(names.FOR_POLICIES) != "true":
-                missing[name] = TransientProblem(
+                missing[name] = Problem(
                     f"Secret {ref.name} does not exist or lacks the label"
-                    f' {names.FOR_POLICIES}: "true", which allows policies to use it.'
+                    f' {names.FOR_POLICIES}: "true", which allows policies to use it.',
+                    is_transient=True,
                 )
             elif (value := (found.get("data") or {}).get(ref.key)) is None:
-                missing[name] = TransientProblem(f"Secret {ref.name} has no entry {ref.key}.")
+                missing[name] = Problem(
+                    f"Secret {ref.name} has no entry {ref.key}.", is_transient=True
+                )
             else:
                 keys[name] = value
         # A Secret that is up to date is not applied again, so its owner is checked separately.
@@ -178,8 +182,8 @@ class PolicyKeeper:
 
     async def _put(
         self, admin: OperatorAdmin, policy: ContextPolicy
-    ) -> "AcceptedPolicy | str | None":
-        """Send a policy to the cluster. Returns an `AcceptedPolicy` on success, the error message
+    ) -> "AcceptedPolicy | Problem | None":
+        """Send a policy to the cluster. Returns an `AcceptedPolicy` on success, a `Problem`
         if the policy is rejected, or None after a temporary failure. Raises `AdminError` if the
         node does not respond."""
         try:
@@ -193,7 +197,7 @@ class PolicyKeeper:
             )
         except AdminError as problem:
             if 400 <= problem.status < 500 and problem.status != 429:
-                return str(problem)
+                return Problem(str(problem))
             if problem.status:
                 logger.info(
                     "%s/%s: sending policy %s failed and will be retried: %s",
@@ -223,7 +227,7 @@ class PolicyKeeper:
     async def _report(
         self,
         policy: ContextPolicy,
-        response: "AcceptedPolicy | str",
+        response: "AcceptedPolicy | Problem",
         reports: list[NodePolicies],
         first: str,
     ) -> bool:
@@ -276,7 +280,9 @@ def newest(reports: list[NodePolicies]) -> list[NodePolicies]:
     return list(by_name.values())
 
 
-def first_default(responses: Iterable[tuple[ContextPolicy, AcceptedPolicy | str | None]]) -> str:
+def first_default(
+    responses: Iterable[tuple[ContextPolicy, AcceptedPolicy | Problem | None]],
+) -> str:
     """Return the name of the oldest policy that is marked as the default, or "" if there is none.
 
     `responses` pairs each policy with the result of sending it to the cluster. Only accepted
@@ -304,7 +310,7 @@ def unseen_status(policy: ContextPolicy, reason: str, message: str, now: str) ->
 
 def policy_status(
     policy: ContextPolicy,
-    response: AcceptedPolicy | str,
+    response: AcceptedPolicy | Problem,
     reports: list[NodePolicies],
     first: str,
     now: str,
@@ -312,7 +318,7 @@ def policy_status(
     """Build the `status` of a ContextPolicy that has been sent to the cluster.
 
     Args:
-        response: The cluster's confirmation, or an error message if the policy was rejected.
+        response: The cluster's confirmation, or the problem if the policy was rejected.
         reports: Which policies each node has loaded.
         first: The name of the cluster's default policy.
     """
@@ -331,7 +337,7 @@ def policy_status(
     remark = f" It is not the default, because {first} is an older default." if outvoted else ""
     if isinstance(response, AcceptedPolicy) and response.retention_begins_at > now:
         remark += f" Its retention begins to purge older chats at {response.retention_begins_at}."
-    rejection = "" if is_accepted else str(response)
+    rejection = response.message if isinstance(response, Problem) else ""
     everywhere = bool(accepted) and loaded == len(nodes)
     kept = f" The nodes follow generation {accepted}." if rejection and accepted else ""
     if rejection:
@@ -355,8 +361,8 @@ def policy_status(
         ),
     ]
     # A missing Secret may still arrive with the same deployment, so it gets some time.
-    if rejection and (
-        not isinstance(response, TransientProblem) or _refused_s(policy, now) >= STALL_S
+    if isinstance(response, Problem) and (
+        not response.is_transient or _refused_s(policy, now) >= STALL_S
     ):
         found.append(("Stalled", True, "Invalid", rejection))
     if policy.spec.strategy in EXTERNAL_STRATEGIES:

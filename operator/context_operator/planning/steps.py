@@ -133,6 +133,15 @@ class Diagnosis(NamedTuple):
     message: str
 
 
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """An error that a reconcile reports in the status."""
+
+    message: str
+    is_transient: bool = False
+    """Whether it may resolve itself, as a timeout does. A cluster then never becomes `Stalled`."""
+
+
 class BackupSummary(NamedTuple):
     """What a cluster's status says about its backups: the fields of `status.backup`, and the
     `BackupHealthy` condition."""

@@ -8,16 +8,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from context_operator.planning.health import find_condition
-from context_operator.planning.steps import STALL_S, Cause, Diagnosis, ReconcileOutcome
+from context_operator.planning.steps import STALL_S, Cause, Diagnosis, Problem, ReconcileOutcome
 from context_operator.resources.spec import Cluster
 from context_operator.status.stopwatch import Stopwatch
-
-
-class TransientProblem(str):
-    """The message of an error that may resolve itself, such as a timeout. It never marks a cluster
-    as `Stalled`."""
-
-    __slots__ = ()
 
 
 class StallTimer:
@@ -32,7 +25,7 @@ class StallTimer:
         cluster: Cluster,
         outcome: ReconcileOutcome,
         cause: Cause | None,
-        errors: Sequence[str],
+        errors: Sequence[Problem],
         shortfall: Diagnosis | None,
     ) -> ReconcileOutcome:
         """Mark the cluster as `Stalled` if a problem has lasted so long that the user must act.
@@ -41,7 +34,7 @@ class StallTimer:
         Args:
             outcome: The result of the current reconcile.
             cause: Why a pod is not running, if that is known.
-            errors: The reconcile's error messages.
+            errors: The reconcile's errors.
             shortfall: The cluster's worst health problem, used to detect a full disk.
         """
         lasted_s = _lasted_s(self._cause, cluster, cause.reason if cause else "")
@@ -49,7 +42,7 @@ class StallTimer:
             outcome = replace(outcome, cause=cause)
             if lasted_s >= cause.stall_s:
                 outcome = outcome.with_stall(cause.reason, cause.message)
-        lasting = " ".join(one for one in errors if not isinstance(one, TransientProblem))
+        lasting = " ".join(one.message for one in errors if not one.is_transient)
         if _lasted_s(self._errors, cluster, "NotReconciled" if lasting else "") >= STALL_S:
             outcome = outcome.with_stall("NotReconciled", lasting)
         # If the volume is being resized, the user has already acted.
