@@ -16,6 +16,7 @@ from context_node.control.health.conditions import NodeCondition
 from context_operator.planning import plan, steps
 from context_operator.planning.observed import Desired
 from context_operator.planning.shortfall import find_shortfall
+from support.cluster.leader_shares import excess, longest_excess_s
 from support.kubernetes.operated_cluster import SYSTEM, World
 from support.machine.effort import examples
 
@@ -52,6 +53,19 @@ def drive(
 def wanted(replicas: int, **changes: object) -> Desired:
     factor = min(3, replicas) - 1 + min(3, replicas) % 2
     return replace(Desired(replicas, factor, NEW), **changes)  # type: ignore[arg-type]
+
+
+def test_leaders_stay_even_while_replicas_move() -> None:
+    """Time is counted in reconciles here."""
+    world = World(shard_count=32)
+    drive(world, wanted(3), 4)
+    for replicas in (5, 3):
+        samples = []
+        for number in range(80):
+            world.settle(NEW)
+            world.take(plan.plan(wanted(replicas), world.observed()).step, 4, NEW)
+            samples.append((number, excess(msgspec.to_builtins(world.view()))))
+        assert world.size == replicas and longest_excess_s(samples) <= 10
 
 
 def check_goal(world: World, desired: Desired) -> None:

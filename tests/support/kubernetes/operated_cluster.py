@@ -9,7 +9,7 @@ shard, starts the cluster twice, or removes a member that has replicas.
 from dataclasses import dataclass, field
 
 from context_node.cluster.nodes.status.overview import combined_archive
-from context_node.control.admin.balancer import shards_in_need
+from context_node.control.admin.balancer import needed_part
 from context_node.control.health.cluster_view import (
     ArchiveView,
     ClusterView,
@@ -47,6 +47,7 @@ class World:
     removed: set[int] = field(default_factory=set)
     shards: dict[int, tuple[int, dict[int, bool]]] = field(default_factory=dict)
     """By shard: the leader's member number, and for each member with a replica whether it votes."""
+    shard_count: int = 6
     factor: int = 3
     repair_after_s: float = 0.0
     archives: dict[int, ArchiveView] = field(default_factory=dict)
@@ -209,18 +210,14 @@ class World:
     def begin(self, ordinal: int) -> None:
         assert not self.shards, "the cluster was started twice"
         self.stores[ordinal] = number = self.join(ordinal)
-        self.shards = {n: (number, {number: True}) for n in (*range(6), SYSTEM)}
+        self.shards = {n: (number, {number: True}) for n in (*range(self.shard_count), SYSTEM)}
 
     def move(self, balances: bool, moves_max: int) -> None:
         view = self.view()
         assert view is not None
         view = with_repairs(view, self.repair_after_s)
-        needing = set(self.shards) if balances else shards_in_need(view)
-        steps = [
-            step
-            for step in plan_placement(cluster_info(view), moves_max).steps
-            if step.shard in needing
-        ]
+        planned = plan_placement(cluster_info(view), moves_max)
+        steps = (planned if balances else needed_part(planned, view)).steps
         assert sum(isinstance(step, AddLearner) for step in steps) <= moves_max
         for step in steps:
             self.carry_out(step)

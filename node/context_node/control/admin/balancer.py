@@ -112,7 +112,7 @@ async def turn(
         admin: The cluster's admin API.
         moves_max: The maximum number of replica moves under way at once.
         report: Called with a description of each change.
-        only_needed: Leave healthy shards alone, even if the load is uneven.
+        only_needed: Move no replica of a healthy shard, even if the load is uneven.
         repair_after_s: Rebuild a node's replicas elsewhere once it has been unreachable for this
             long. 0 means never.
     """
@@ -126,10 +126,7 @@ async def turn(
     view = with_repairs(view, repair_after_s)
     planned = plan(cluster_info(view), moves_max)
     if only_needed:
-        moving = shards_in_need(view)
-        planned = replace(
-            planned, steps=tuple(step for step in planned.steps if step.shard in moving)
-        )
+        planned = needed_part(planned, view)
 
     async def attempt(step: Step) -> None:
         if report is not None:
@@ -147,6 +144,14 @@ async def turn(
     # Each step is for another shard, so none waits for another's snapshot.
     await asyncio.gather(*(attempt(step) for step in planned.steps))
     return planned
+
+
+def needed_part(planned: PlacementPlan, view: ClusterView) -> PlacementPlan:
+    """Return a plan without the moves of replicas that only even out the load. Transfers of
+    leadership stay, because they copy no data."""
+    moving = shards_in_need(view)
+    steps = [one for one in planned.steps if one.shard in moving or isinstance(one, TransferLeader)]
+    return replace(planned, steps=tuple(steps))
 
 
 def shards_in_need(view: ClusterView) -> set[int]:

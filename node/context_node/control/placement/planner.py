@@ -84,9 +84,8 @@ def plan(cluster: ClusterInfo, moves_max: int) -> PlacementPlan:
                     steps.append(step)
             case None:
                 pass
-    is_settled = not steps and not under_way
     busy = [*under_way, *(step.shard for step in steps)]
-    steps += view.leader_steps(busy, is_settled)[: TRANSFERS_MAX - transfers]
+    steps += view.leader_steps(busy)[: TRANSFERS_MAX - transfers]
     return PlacementPlan(
         tuple(steps), sum(view.moves_left(shard) for shard in cluster.shards), tuple(blocked)
     )
@@ -468,31 +467,28 @@ class _View:
             self._led[shard.leader] -= 1
             self._led[step.to_node] += 1
 
-    def leader_steps(self, busy: Sequence[int], is_settled: bool) -> list[TransferLeader]:
+    def leader_steps(self, busy: Sequence[int]) -> list[TransferLeader]:
         """Plan which shards should get a different leader.
 
-        Leaders are moved off cordoned and draining nodes whenever possible. If `is_settled` says
-        that no replicas are moving, leaders are also spread evenly over the nodes. The shards in
-        `busy` are skipped.
+        Leaders are moved off cordoned and draining nodes first, and then spread evenly. That does
+        not wait until all replicas have moved, because a leader carries its shard's live answers.
+        The shards in `busy` keep their leaders, and the others make up for them.
         """
         steps: list[TransferLeader] = []
         for group in (self._system, self._ordinary):
             led = [shard for shard in group if self._is_led(shard)]
             zones = dict.fromkeys(self._nodes, "")
-            for shard, nodes in zip(
-                led,
-                spread([Demand(1, self._leader_costs(shard)) for shard in led], zones, {}),
-                strict=True,
-            ):
-                if (
-                    nodes[0] != shard.leader
-                    and shard.shard not in busy
-                    and self._has_majority(_voters(shard))
-                ):
+            demands = [
+                Demand(
+                    1, {shard.leader or 0: 0} if shard.shard in busy else self._leader_costs(shard)
+                )
+                for shard in led
+            ]
+            for shard, nodes in zip(led, spread(demands, zones, {}), strict=True):
+                if nodes[0] != shard.leader and self._has_majority(_voters(shard)):
                     steps.append(TransferLeader(shard.shard, nodes[0]))
         leaders = {shard.shard: shard.leader for shard in self._cluster.shards}
-        must = [step for step in steps if not self._may_lead(leaders[step.shard])]
-        return must + [step for step in steps if step not in must] if is_settled else must
+        return sorted(steps, key=lambda step: self._may_lead(leaders[step.shard]))
 
     def _leader_costs(self, shard: ShardInfo) -> Mapping[int, int]:
         """Return the nodes that could lead a shard, as `{node number: cost}`. The current leader
