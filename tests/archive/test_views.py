@@ -24,7 +24,7 @@ from support.nodes.in_process import Served, http_api
 from support.nodes.processes import running_node
 from support.releases.frozen import RELEASES, Release
 
-ASKED, ARGS, ERROR, ANSWER = "Where is my order?", {"id": 7}, "Timed out", "I cannot tell."
+ASKED, ARGS, ERROR, ANSWER = "Where is my order?", {"id": 7}, "Error: timed out", "I cannot tell."
 TEXT = {"type": "text", "text": ANSWER}
 FUNCTION = {"name": "find", "arguments": '{"id":7}'}
 # fmt: off
@@ -103,7 +103,7 @@ async def test_the_queries_of_the_manual_count_each_turn_once(dsn: str, tmp_path
     assert said == [("user", ASKED), ("assistant", ANSWER)]
     assert [row[1:] for row in billed] == [("m", 400, 40)]
     assert [row[1:] for row in users] == [("ana", 300, 30), ("(no stored answer)", 100, 10)]
-    assert tools == [("find", 3, 2)]
+    assert tools == [("find", 3, 3)], "OpenAI's format has no mark, but the text shows the error."
     assert [text for _, _, text in rated] == [ANSWER] * 3
     assert [row[1:] for row in endings] == [("stopped", 3)]
     questions = "SELECT text FROM contextstore.chat_messages WHERE role = 'user' AND NOT is_copy"
