@@ -17,6 +17,7 @@ from context_operator.actions.policies import unseen_status
 from context_operator.backups.records import Records
 from context_operator.clients.kube_client import KubeError
 from context_operator.credentials import context_keys
+from context_operator.planning.steps import CLUSTER_NOT_FOUND
 from context_operator.reconciler import ClusterReconciler, OperatorEnvironment, Result
 from context_operator.resources.spec import parse_policy
 
@@ -271,7 +272,7 @@ class Manager:
             if (meta.namespace, cluster) in self._loops:
                 continue
             message = f"There is no ContextCluster {cluster} in namespace {meta.namespace}."
-            status = unseen_status(policy, "ClusterNotFound", message, self._environment.now())
+            status = unseen_status(policy, CLUSTER_NOT_FOUND, message, self._environment.now())
             if any(policy.status.get(name) != value for name, value in status.items()):
                 await self._environment.kube.patch(
                     "ContextPolicy", meta.namespace, meta.name, {"status": status}, "status"

@@ -112,7 +112,7 @@ def test_a_pod_advertises_its_dns_name_which_its_certificate_has() -> None:
     )
     assert client_url(node, names.CLIENT_PORT) == "https://demo-2.demo-peers.apps.svc:4000"
     assert "*.demo-peers.apps.svc" in tls.hosts_needed(secured)
-    assert services.HTTP in services.peers(secured)["spec"]["ports"]
+    assert services.peers(secured)["spec"]["ports"][0]["port"] == names.CLIENT_PORT
 
 
 def test_settings_of_the_operator_are_refused_in_config() -> None:

@@ -114,13 +114,13 @@ class Applier:
         Returns an error message for each object that is rejected. Raises `KubeError` if the API
         server does not respond.
         """
-        spec = cluster.spec
+        spec, is_tls = cluster.spec, offers_tls(cluster, observed)
         has_tls = any(pod.is_tls for pod in observed.pods)
         limits_egress = spec.network_policy.enabled and spec.network_policy.egress is not None
         desired: list[tuple[bool, Object]] = [
             (True, services.service_account(cluster)),
-            (True, services.peers(cluster)),
-            (True, services.client(cluster, is_restoring=observed.is_restoring)),
+            (True, services.peers(cluster, is_tls=is_tls)),
+            (True, services.client(cluster, is_tls=is_tls, is_restoring=observed.is_restoring)),
             (spec.network_policy.enabled, access.network_policy(cluster, self._operator_namespace)),
             (limits_egress, access.job_network_policy(cluster)),
             (spec.monitoring.pod_monitor, monitors.pod_monitor(cluster, has_tls_pods=has_tls)),
@@ -131,7 +131,7 @@ class Applier:
         desired += backup_jobs.cron_jobs(
             cluster,
             working_image(observed, image),
-            is_tls=offers_tls(cluster, observed),
+            is_tls=is_tls,
             is_serving=observed.is_bootstrapped and not observed.is_restoring,
             assigns_user=self._assigns_user,
         )
@@ -174,7 +174,7 @@ class Applier:
         return [
             (is_on and spec.network_policy.enabled, policy),
             (is_on and spec.pod_disruption_budget.enabled, budget),
-            (is_on, gateway.service(cluster)),
+            (is_on, gateway.service(cluster, is_tls=is_tls)),
             (is_on, deployment),
             (is_on and spec.monitoring.pod_monitor, monitor),
         ]

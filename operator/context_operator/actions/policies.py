@@ -19,8 +19,8 @@ from context_operator.actions.recreation import is_recreated
 from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.clients.node_client import OperatorAdmin
 from context_operator.planning.observed import age_s
-from context_operator.planning.status import merged
-from context_operator.planning.steps import STALL_S, Problem
+from context_operator.planning.status import is_long_unready, merged
+from context_operator.planning.steps import CLUSTER_NOT_FOUND, STALL_S, Problem
 from context_operator.resources import identity, names
 from context_operator.resources.spec import Cluster, ContextPolicy, Object, parse_policy
 
@@ -300,6 +300,8 @@ def unseen_status(policy: ContextPolicy, reason: str, message: str, now: str) ->
     """Build the `status` of a ContextPolicy that no node has seen yet."""
     generation, before = policy.metadata.generation, policy.status.get("conditions") or []
     found = [("Accepted", None, reason, message), ("Ready", False, reason, message)]
+    if reason == CLUSTER_NOT_FOUND and is_long_unready(before, now):
+        found.append(("Stalled", True, reason, message))
     return {
         "observedGeneration": generation,
         "loaded": "0/0",

@@ -14,6 +14,7 @@ from context_operator.planning.backup_status import (
     PRUNE_FAILED,
     RUNNING,
 )
+from context_operator.planning.steps import CLUSTER_NOT_FOUND
 from context_operator.resources.spec import Backup, Object
 from context_operator.status.reporter import create_event
 
@@ -76,6 +77,6 @@ class Records:
             message = f"There is no ContextCluster {cluster} in namespace {meta.namespace}."
             if backup_status.phase(backup) == RUNNING:
                 await self._kube.delete("Job", meta.namespace, backup.status["job"])
-                await self.write(backup, FAILED, "ClusterNotFound", message)
+                await self.write(backup, FAILED, CLUSTER_NOT_FOUND, message)
             else:
-                await self.write(backup, PENDING, "ClusterNotFound", message)
+                await self.write(backup, PENDING, CLUSTER_NOT_FOUND, message)

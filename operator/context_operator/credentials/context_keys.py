@@ -22,8 +22,8 @@ from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.credentials.entries import Unusable, entries
 from context_operator.planning import wording
 from context_operator.planning.observed import age_s
-from context_operator.planning.status import merged
-from context_operator.planning.steps import STALL_S, Diagnosis
+from context_operator.planning.status import is_long_unready, merged
+from context_operator.planning.steps import CLUSTER_NOT_FOUND, Diagnosis
 from context_operator.resources import context_key, identity, names
 from context_operator.resources.context_key import API_KEY, CA_CERT, KIND, PREFIX, URL, ContextKey
 from context_operator.resources.spec import Cluster, Object
@@ -361,7 +361,7 @@ async def report_orphans(
         home, cluster = key.metadata.namespace, key.spec.cluster_ref.name
         if (home, cluster) not in clusters:
             message = f"There is no ContextCluster {cluster} in namespace {home}."
-            state = Diagnosis("ClusterNotFound", message)
+            state = Diagnosis(CLUSTER_NOT_FOUND, message)
             await _write_status(kube, key, _with_state(key, key.status, state, now))
 
 
@@ -475,11 +475,8 @@ def _with_state(
     key: ContextKey, status: context_key.KeyStatus, state: Diagnosis, now: str
 ) -> context_key.KeyStatus:
     generation, is_stalled = key.metadata.generation, state.reason in STALLS
-    if state.reason == KEY_MISSING:
-        unready = [
-            one for one in status.conditions if (one["type"], one["status"]) == ("Ready", "False")
-        ]
-        is_stalled = any(age_s(one["lastTransitionTime"], now) >= STALL_S for one in unready)
+    if state.reason in (KEY_MISSING, CLUSTER_NOT_FOUND):
+        is_stalled = is_long_unready(status.conditions, now)
     found = [
         ("Ready", state.reason == ACCEPTED, *state),
         ("Stalled", is_stalled, *(state if is_stalled else ("AsExpected", ""))),

@@ -7,8 +7,8 @@ from datetime import datetime
 from context_node.control.health.cluster_view import bytes_text
 from context_operator.planning import job_state, wording
 from context_operator.planning.observed import Observed
-from context_operator.planning.status import merged
-from context_operator.planning.steps import BackupSummary
+from context_operator.planning.status import is_long_unready, merged
+from context_operator.planning.steps import CLUSTER_NOT_FOUND, BackupSummary
 from context_operator.resources.alerts import ERASURES_NOT_SAVED, FOREIGN_BACKUPS, FOREIGN_SECTION
 from context_operator.resources.backup_jobs import location, problems, restore_source
 from context_operator.resources.spec import Backup, Cluster, Object
@@ -44,16 +44,19 @@ def stored_name(backup: Backup) -> str:
 
 def build_status(backup: Backup, to_phase: str, reason: str, message: str, now: str) -> Object:
     """Build the phase, conditions and other common fields of a ContextBackup's status."""
-    generation, has_failed = backup.metadata.generation, to_phase == FAILED
+    generation, before = backup.metadata.generation, backup.status.get("conditions") or []
+    is_stalled = to_phase == FAILED or (
+        reason == CLUSTER_NOT_FOUND and is_long_unready(before, now)
+    )
     found = [
         ("Ready", to_phase == COMPLETED, reason, message),
-        ("Stalled", has_failed, *((reason, message) if has_failed else ("AsExpected", ""))),
+        ("Stalled", is_stalled, *((reason, message) if is_stalled else ("AsExpected", ""))),
     ]
     return {
         "observedGeneration": generation,
         "phase": to_phase,
         **({"finishedAt": now} if to_phase in (COMPLETED, FAILED) else {}),
-        "conditions": merged(backup.status.get("conditions") or [], found, generation, now),
+        "conditions": merged(before, found, generation, now),
     }
 
 

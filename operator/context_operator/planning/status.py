@@ -18,10 +18,10 @@ from context_operator.planning import (
     upgrade,
     wording,
 )
-from context_operator.planning.observed import Desired, Observed, offers_tls
+from context_operator.planning.observed import Desired, Observed, age_s, offers_tls
 from context_operator.planning.scaling import KEEPS_FACTOR, smallest_size
 from context_operator.planning.shortfall import SILENCE, find_shortfall
-from context_operator.planning.steps import HIBERNATED, Diagnosis, ReconcileOutcome
+from context_operator.planning.steps import HIBERNATED, STALL_S, Diagnosis, ReconcileOutcome
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
@@ -191,6 +191,13 @@ def merged(
             }
         )
     return conditions
+
+
+def is_long_unready(conditions: Sequence[Object], now: str) -> bool:
+    """Whether `Ready` has been False for `STALL_S`. A missing Secret or cluster gets that time,
+    because it may arrive with the same deployment."""
+    unready = [one for one in conditions if (one["type"], one["status"]) == ("Ready", "False")]
+    return any(age_s(one["lastTransitionTime"], now) >= STALL_S for one in unready)
 
 
 def _worse(stall: Diagnosis | None, fault: Diagnosis | None) -> Diagnosis | None:

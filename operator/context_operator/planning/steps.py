@@ -13,6 +13,9 @@ STALL_S = 60.0
 """How long a problem must last before the resource's `Stalled` condition asks the user to act. The
 delay avoids false alarms, as when a Secret is created just after the cluster that needs it."""
 
+CLUSTER_NOT_FOUND = "ClusterNotFound"
+"""The reason in the status of a resource whose `clusterRef` names no ContextCluster."""
+
 HIBERNATED, RESUME = "Hibernated", "Resume"
 """Labels for a cluster's status: `Hibernated` while the user has stopped all its pods with
 `spec.hibernate`, and `Resume` while they are starting again."""
@@ -92,6 +95,22 @@ class DeletePod:
 
 
 @dataclass(frozen=True, slots=True)
+class MovePod:
+    """Evict a pod, so that Kubernetes creates it again on a free machine."""
+
+    ordinal: int
+    uid: str
+    record: str
+    """What to store first, so that even a restarted operator does not repeat a useless move: the
+    number of machines in use, the pod's uid, and the uids of the other pods."""
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetMove:
+    """Delete the record of a `MovePod` that has succeeded."""
+
+
+@dataclass(frozen=True, slots=True)
 class DeleteVolume:
     """An operator action that deletes a pod and its PersistentVolumeClaim, so that the pod restarts
     with an empty volume. With `is_forced`, the pod is removed even if its machine does not
@@ -120,6 +139,8 @@ Step = (
     | Move
     | TransferLeaders
     | DeletePod
+    | MovePod
+    | ForgetMove
     | DeleteVolume
     | RequestReplace
 )

@@ -4,6 +4,7 @@ a model server."""
 import json
 
 from context_operator.resources import names, pods
+from context_operator.resources.services import http_port
 from context_operator.resources.spec import Cluster, GatewaySpec, Object
 
 KEY_DIR, KEY_FILE = "/etc/contextstore/upstream", "key"
@@ -64,9 +65,9 @@ def deployment(
     }
 
 
-def service(cluster: Cluster) -> Object:
+def service(cluster: Cluster, *, is_tls: bool) -> Object:
     """Build the gateway's Service."""
-    port = {"name": "http", "port": names.GATEWAY_PORT, "targetPort": "http", "protocol": "TCP"}
+    port = http_port(names.GATEWAY_PORT, is_tls=is_tls)
     return {
         "apiVersion": "v1",
         "kind": "Service",

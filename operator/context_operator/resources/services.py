@@ -3,10 +3,15 @@
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
-HTTP = {"name": "http", "port": names.CLIENT_PORT, "targetPort": "http", "protocol": "TCP"}
+
+def http_port(number: int, *, is_tls: bool) -> Object:
+    """Build a Service's port for HTTP or HTTPS. Meshes and gateways take the protocol from
+    `appProtocol`, or else from the name. The container's port is named `http` in both cases."""
+    protocol = {"name": "https", "appProtocol": "https"} if is_tls else {"name": "http"}
+    return {**protocol, "port": number, "targetPort": "http", "protocol": "TCP"}
 
 
-def peers(cluster: Cluster) -> Object:
+def peers(cluster: Cluster, *, is_tls: bool = False) -> Object:
     """Build the headless Service through which nodes find each other. It includes unready pods,
     because nodes need each other to become ready."""
     name = cluster.metadata.name
@@ -19,9 +24,10 @@ def peers(cluster: Cluster) -> Object:
             "publishNotReadyAddresses": True,
             "selector": names.selector(name),
             "ports": [
-                HTTP,
+                http_port(names.CLIENT_PORT, is_tls=is_tls),
                 {
                     "name": "peers",
+                    "appProtocol": "tls",
                     "port": names.PEER_PORT,
                     "targetPort": "peers",
                     "protocol": "TCP",
@@ -31,15 +37,16 @@ def peers(cluster: Cluster) -> Object:
     }
 
 
-def client(cluster: Cluster, *, is_restoring: bool = False) -> Object:
+def client(cluster: Cluster, *, is_tls: bool = False, is_restoring: bool = False) -> Object:
     """Build the Service for clients. It selects all ready nodes, or none during a restore."""
     name, spec = cluster.metadata.name, cluster.spec.service
+    port = http_port(names.CLIENT_PORT, is_tls=is_tls)
     selector = {**names.selector(name), **({names.RESTORED: "true"} if is_restoring else {})}
     return {
         "apiVersion": "v1",
         "kind": "Service",
         "metadata": names.metadata(cluster, name, annotations=spec.annotations),
-        "spec": {"type": spec.type, "selector": selector, "ports": [HTTP]},
+        "spec": {"type": spec.type, "selector": selector, "ports": [port]},
     }
 
 
