@@ -13,12 +13,14 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from context_node.control.admin.client import AdminError
 from context_operator.actions import pull_secrets, recreation, volumes
 from context_operator.actions.applier import Applier, Foreign, reconcile_owner
 from context_operator.actions.executor import Executor
 from context_operator.actions.inheritance import Inheritance
+from context_operator.actions.machine_probe import MachineProbe
 from context_operator.actions.policies import PolicyKeeper
 from context_operator.backups.keeper import BackupKeeper
 from context_operator.backups.restorer import Restorer
@@ -56,11 +58,11 @@ from context_operator.planning.shortfall import SILENCE, find_shortfall
 from context_operator.planning.steps import Decision, Diagnosis, Problem, ReconcileOutcome
 from context_operator.planning.storage import Claim
 from context_operator.resources import identity, names
+from context_operator.resources.probe import probe_pod
 from context_operator.resources.spec import Cluster, Object, parse_cluster
 from context_operator.resources.statefulset import awake_replicas
 from context_operator.status.gateway_probe import gateway_pods, gateway_state
 from context_operator.status.investigator import Investigator
-from context_operator.status.machine_probe import MachineProbe
 from context_operator.status.reporter import Reporter
 from context_operator.status.stalls import StallTimer
 from context_operator.status.stopwatch import Stopwatch
@@ -111,6 +113,15 @@ class Result:
     is_gone: bool = False
 
 
+class _Objects(NamedTuple):
+    """The Kubernetes objects that a reconcile reads first."""
+
+    cluster: Cluster
+    stateful_set: Object | None
+    pods: list[Object]
+    inherited_pull_secrets: tuple[str, ...]
+
+
 @dataclass(frozen=True, slots=True)
 class _ClusterState:
     """Everything that a reconcile has read about a cluster from Kubernetes and the nodes, as input
@@ -137,6 +148,8 @@ class _ClusterState:
     scaling_stall: Diagnosis | None
     """Why the operator refuses to scale the cluster down to the requested number of nodes, or
     None."""
+    probe: Object | None
+    """The pod with which to look for a free machine, or None if none is needed."""
 
 
 @dataclass(slots=True)
@@ -173,7 +186,7 @@ class ClusterReconciler:
         self._restorer = Restorer(self._kube, now, assigns_user=environment.assigns_user)
         self._executor = Executor(self._kube, self._applier, clock, now, environment.crash)
         self._inheritance = Inheritance(self._kube, clock)
-        self._probe = MachineProbe(self._kube)
+        self._probe = MachineProbe(self._kube, clock)
         self._reporter = Reporter(self._kube, clock, now)
         self._access: NodeAccess | None = None
         self._nodes: NodeClient | None = None
@@ -198,7 +211,12 @@ class ClusterReconciler:
         if found is None or "deletionTimestamp" in found["metadata"]:
             # Kubernetes cleans up, by owner references and the retention policy of the claims.
             return Result(0.0, is_gone=True)
-        state, errors = await self._gather_state(found)
+        objects = await self._read_objects(found)
+        # Metadata is patched before any object is applied; `Inheritance.reconcile` says why.
+        metadata_errors = await self._inherit(objects.cluster, objects.pods)
+        identity_map, credentials, errors = await self._prepare(objects)
+        errors += metadata_errors
+        state = await self._gather_state(objects, identity_map, credentials, errors)
         progress = _Progress(_plan(state, errors), errors)
         await self._act(state, progress)
         with _collect_rejection(progress.errors):
@@ -215,20 +233,24 @@ class ClusterReconciler:
 
     # --- the phases of a reconcile ------------------------------------------------------------
 
-    async def _gather_state(self, resource: Object) -> tuple[_ClusterState, list[Problem]]:
-        """Read the cluster's state from Kubernetes and the nodes, and return it with any error
-        messages. First creates or renews the cluster's credentials, which the operator needs to
-        call the nodes."""
+    async def _read_objects(self, resource: Object) -> _Objects:
         stateful_set = await self._kube.get("StatefulSet", self._namespace, self._name)
         cluster = with_restart(parse_cluster(resource), stateful_set)
         inherited = () if cluster.spec.image_pull_secrets else self._environment.pull_secrets
-        cluster = pull_secrets.with_pull_secrets(cluster, inherited)
         pods = await self._kube.list("Pod", self._namespace, names.selector(self._name))
+        cluster = pull_secrets.with_pull_secrets(cluster, inherited)
+        return _Objects(cluster, stateful_set, pods, inherited)
 
-        # Metadata is patched before any object is applied; `Inheritance.reconcile` says why.
-        metadata_errors = await self._inherit(cluster, pods)
-        identity_map, credentials, errors = await self._prepare(cluster, stateful_set, pods)
-        errors += metadata_errors
+    async def _gather_state(
+        self,
+        objects: _Objects,
+        identity_map: Object,
+        credentials: Credentials | None,
+        errors: list[Problem],
+    ) -> _ClusterState:
+        """Read the rest of the cluster's state from Kubernetes and the nodes, and change nothing.
+        Requests that Kubernetes rejects are added to `errors`."""
+        cluster, stateful_set, pods, inherited = objects
         if credentials is not None and credentials.lacks_certificate:
             # A pod that is restarted for TLS could not start without the certificate.
             cluster = without_tls(cluster)
@@ -239,12 +261,12 @@ class ClusterReconciler:
         claims = await self._claims()
         observed, admin = await self._observe(cluster, identity_map, stateful_set, pods, claims)
         cluster, desired, scaling_stall = keep_factor(cluster, desired, observed)
-        if credentials is not None and stateful_set is not None:
-            with _collect_rejection(errors):
-                observed = await self._with_free_machine(cluster, desired, observed, stateful_set)
+        probe = _wanted_probe(cluster, desired, observed, stateful_set)
+        with _collect_rejection(errors):
+            observed = replace(observed, has_free_machine=await self._probe.read(cluster, probe))
 
         size = observed.set_replicas or observed.kept
-        state = _ClusterState(
+        return _ClusterState(
             cluster=cluster,
             identity_map=identity_map,
             credentials=credentials,
@@ -259,8 +281,8 @@ class ClusterReconciler:
             observed=observed,
             admin=admin,
             scaling_stall=scaling_stall,
+            probe=probe,
         )
-        return state, errors
 
     async def _act(self, state: _ClusterState, progress: _Progress) -> None:
         """Make this reconcile's changes: deliver credentials to pods and apps, apply the cluster's
@@ -277,6 +299,8 @@ class ClusterReconciler:
         with _collect_rejection(progress.errors):
             waiting = await self._deliver_credentials(cluster, credentials, observed, state.pods)
             progress.outcome = replace(progress.outcome, credentials=waiting)
+        with _collect_rejection(progress.errors):
+            await self._probe.reconcile(cluster, state.probe)
         try:
             await self._apply_objects(state, progress)
             await self._take_step(state, progress)
@@ -359,7 +383,7 @@ class ClusterReconciler:
         outcome = self._stalls.assess(cluster, outcome, cause, errors, shortfall)
         await self._reporter.report(cluster, desired, observed, outcome)
         shortfall = shortfall or gateway_status.shortfall(cluster, outcome.gateway)
-        return Result(_pause(outcome, is_lacking=shortfall is not None))
+        return Result(_pause(outcome, is_lacking=shortfall is not None or self._probe.is_pending))
 
     # --- prepare ------------------------------------------------------------------------------
 
@@ -372,14 +396,13 @@ class ClusterReconciler:
                 await self._inheritance.reconcile(cluster, pods)
         return errors
 
-    async def _prepare(
-        self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
-    ) -> tuple[Object, Credentials | None, list[Problem]]:
+    async def _prepare(self, objects: _Objects) -> tuple[Object, Credentials | None, list[Problem]]:
         """Make sure that the cluster has an id and credentials, and connect to its nodes.
 
         Returns `(ConfigMap that holds the id, credentials or None on failure, error messages)`.
         With `spec.paused`, nothing is created and the credentials are None.
         """
+        cluster, stateful_set, pods, _ = objects
         identity_map: Object = {"data": {}}
         try:
             if cluster.spec.paused:
@@ -458,13 +481,6 @@ class ClusterReconciler:
             ),
             admin,
         )
-
-    async def _with_free_machine(
-        self, cluster: Cluster, desired: Desired, observed: Observed, stateful_set: Object
-    ) -> Observed:
-        is_needed = machines.needs_machine(desired, observed) is not None
-        template = stateful_set["spec"]["template"] if is_needed else None
-        return replace(observed, has_free_machine=await self._probe.look(cluster, template))
 
     def _pods_to_cover(self, pods: list[Object], claims: list[Claim]) -> int:
         """Return how many replicas a recreated StatefulSet needs to take back all existing pods and
@@ -629,6 +645,19 @@ class ClusterReconciler:
         )
         if message := await self._credentials.rotate_secret(cluster, accepted):
             await self._reporter.event(cluster, "Normal", "SecretRotation", message)
+
+
+def _wanted_probe(
+    cluster: Cluster, desired: Desired, observed: Observed, stateful_set: Object | None
+) -> Object | None:
+    if stateful_set is None:
+        return None
+    if machines.needs_machine(desired, observed) is not None:
+        return probe_pod(cluster, stateful_set["spec"]["template"])
+    if pod := machines.pod_for_free_machine(desired, observed):
+        claim = names.claim(cluster.metadata.name, pod.ordinal)
+        return probe_pod(cluster, stateful_set["spec"]["template"], claim)
+    return None
 
 
 def _plan(state: _ClusterState, errors: list[Problem]) -> ReconcileOutcome:

@@ -208,7 +208,7 @@ def test_a_cluster_on_one_machine_scales_and_names_the_machine() -> None:
     world.drive(3)
     status, reason, message = machine_status.condition(CLUSTER, world.observed())
     assert (world.size, status, reason) == (3, False, "MachineMajority")
-    assert "Machine a holds a majority of 7 shards" in message and "delete pod c-2" in message
+    assert "Machine a holds a majority of 7 shards" in message and "moves pod 2" in message
 
 
 @pytest.mark.parametrize(

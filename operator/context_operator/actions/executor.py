@@ -24,6 +24,7 @@ logger = logging.getLogger("contextstore.operator")
 FENCED = (
     steps.SetReplicas,
     steps.DeletePod,
+    steps.MovePod,
     steps.DeleteVolume,
     steps.RequestReplace,
     steps.TransferLeaders,
@@ -94,8 +95,7 @@ class Executor:
                 pods = await self._kube.list("Pod", meta.namespace, names.selector(meta.name))
                 await nodes.begin(pod_addresses(meta.name, pods)[ordinal], observed.cluster_id)
             case steps.RecordBootstrap():
-                body = {"data": {names.BOOTSTRAPPED: "true"}}
-                await self._kube.patch("ConfigMap", meta.namespace, names.identity(meta.name), body)
+                await self._record(cluster, names.BOOTSTRAPPED, "true")
             case steps.SetReplicationFactor(factor) if admin is not None:
                 await admin.set_replication(factor)
             case steps.MarkNodes(numbers, draining) if admin is not None:
@@ -110,6 +110,12 @@ class Executor:
                 await self._hand_over(cluster, step, observed, admin)
             case steps.DeletePod(ordinal, uid, is_forced):
                 await self._delete_pod(cluster, ordinal, uid, is_forced=is_forced)
+            case steps.MovePod(ordinal, uid, record):
+                await self._record(cluster, names.LAST_MOVE, record)
+                # Unlike a deletion, an eviction cannot coincide with the drain of another machine.
+                await self._kube.evict(meta.namespace, names.pod(meta.name, ordinal), uid)
+            case steps.ForgetMove():
+                await self._record(cluster, names.LAST_MOVE, None)
             case steps.DeleteVolume(ordinal, is_forced):
                 await self._give_up_volume(cluster, ordinal, is_forced=is_forced)
             case steps.RequestReplace(ordinal):
@@ -214,6 +220,10 @@ class Executor:
                 )
             if claim is None:
                 await self._annotate(cluster, None)
+
+    async def _record(self, cluster: Cluster, key: str, value: str | None) -> None:
+        meta, body = cluster.metadata, {"data": {key: value}}
+        await self._kube.patch("ConfigMap", meta.namespace, names.identity(meta.name), body)
 
     async def _annotate(self, cluster: Cluster, value: str | None) -> None:
         meta, body = cluster.metadata, {"metadata": {"annotations": {names.REPLACE: value}}}

@@ -6,6 +6,7 @@ from collections import Counter
 from context_node.control.health.cluster_view import ClusterView, lost_nodes, repaired_nodes
 from context_node.control.placement.machines import TOLERANT_VOTERS_MIN, can_spread, is_fatal
 from context_operator.planning import wording
+from context_operator.planning.machines import has_moved_in_vain
 from context_operator.planning.observed import (
     Desired,
     Observed,
@@ -105,10 +106,19 @@ def _advice(cluster: Cluster, observed: Observed, view: ClusterView, machine: st
         if cluster.spec.rebalance.mode == "Auto":
             return "The operator moves the replicas while all pods are ready."
         return "To move the replicas, set rebalance.mode to Auto."
+    spec, delete = (
+        cluster.spec,
+        f"kubectl -n {meta.namespace} delete pod {names.pod(meta.name, ordinal)}",
+    )
+    if has_moved_in_vain(observed):
+        how = f"A moved pod did not go to the free machine. Check spec.affinity, and run: {delete}"
+    elif spec.rebalance.mode == "Auto" and spec.update_strategy.type == "RollingUpdate":
+        how = f"The operator moves pod {ordinal} when another machine is free"
+    else:
+        how = f"When another machine is free, move one there: {delete}"
     return (
-        "The pods run on too few machines. When another machine is free, move one there:"
-        f" kubectl -n {meta.namespace} delete pod {names.pod(meta.name, ordinal)}; or if its volume"
-        f" cannot move: {_replace_command(cluster, ordinal)}"
+        f"The pods run on too few machines. {how}. If its volume cannot move, run:"
+        f" {_replace_command(cluster, ordinal)}"
     )
 
 

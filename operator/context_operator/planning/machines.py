@@ -27,8 +27,10 @@ from context_operator.planning.steps import (
     Decision,
     DeletePod,
     Diagnosis,
+    ForgetMove,
     MarkNodes,
     Move,
+    MovePod,
     RequestReplace,
     Wait,
 )
@@ -129,8 +131,7 @@ def crowded_pod(desired: Desired, observed: Observed) -> Pod | None:
         or not can_spread(machines.values(), desired.factor)
     ):
         return None
-    ((fullest, _),) = Counter(staying.values()).most_common(1)
-    return next((pod for pod in observed.pods[::-1] if staying.get(pod.ordinal) == fullest), None)
+    return _last_on_fullest(observed, staying)
 
 
 def pod_to_move(desired: Desired, observed: Observed) -> Pod | None:
@@ -173,3 +174,60 @@ def spread(desired: Desired, observed: Observed, view: ClusterView) -> Decision 
     if not member.draining:
         return Decision(MarkNodes((member.number,), True), "ScaleDown", name, moves)
     return Decision(DeletePod(pod.ordinal, pod.uid), "ScaleDown", name, moves)
+
+
+def pod_for_free_machine(desired: Desired, observed: Observed) -> Pod | None:
+    """Return the pod to move if a machine is free, because one machine holds a majority that no
+    move of replicas can end. A drain leaves the pods like that.
+
+    Returns None unless the cluster is healthy, and the user lets the operator restart pods and
+    balance replicas. Also returns None if such a move has failed to help.
+    """
+    machines = _machines(observed)
+    if (
+        not (desired.rolls and desired.mode == "Auto" and not desired.paused)
+        or not TOLERANT_VOTERS_MIN <= desired.factor <= len(machines) == desired.replicas
+        or not is_complete(observed)
+        or stranded_members(observed)
+        or can_spread(machines.values(), desired.factor)
+        or has_moved_in_vain(observed)
+    ):
+        return None
+    return _last_on_fullest(observed, machines)
+
+
+def has_moved_in_vain(observed: Observed) -> bool:
+    """Return whether the last pod that was moved has come back on a machine that was in use, and no
+    other pod has been created again since."""
+    if not observed.last_move or _has_move_helped(observed):
+        return False
+    _, moved, *others = observed.last_move.split()
+    present = {pod.uid for pod in observed.pods}
+    return moved not in present and present.issuperset(others)
+
+
+def use_free_machine(desired: Desired, observed: Observed) -> Decision | None:
+    """Plan to move one pod to a free machine, or return None if none should move now."""
+    if observed.last_move and is_complete(observed) and _has_move_helped(observed):
+        return Decision(ForgetMove())
+    pod = pod_for_free_machine(desired, observed)
+    if pod is None or not observed.has_free_machine:
+        return None
+    machines, name = _machines(observed), f"pod {pod.ordinal}"
+    others = [other.uid for other in observed.pods if other is not pod]
+    record = " ".join([str(len(set(machines.values()))), pod.uid, *others])
+    message = f"Moving {name} to a free machine, because {machines[pod.ordinal]} holds a majority."
+    return Decision(MovePod(pod.ordinal, pod.uid, record), "Rebalance", name, message)
+
+
+def _has_move_helped(observed: Observed) -> bool:
+    return len(set(_machines(observed).values())) > int(observed.last_move.split()[0])
+
+
+def _machines(observed: Observed) -> dict[int, str]:
+    return {at: node.machine or node.name for at, node in members_by_ordinal(observed).items()}
+
+
+def _last_on_fullest(observed: Observed, machines: dict[int, str]) -> Pod | None:
+    ((fullest, _),) = Counter(machines.values()).most_common(1)
+    return next((pod for pod in observed.pods[::-1] if machines.get(pod.ordinal) == fullest), None)

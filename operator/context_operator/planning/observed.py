@@ -114,8 +114,10 @@ class Observed:
     """How many pods to start when a stopped cluster resumes, so that every volume with data gets a
     pod again. It is 0 unless the StatefulSet is missing or scaled to zero."""
     has_free_machine: bool = False
-    """Whether Kubernetes has a spare machine to replace a lost one. The operator finds out by
-    scheduling a test pod."""
+    """Whether Kubernetes has a spare machine for a pod whose machine is lost or crowded. The
+    operator finds out by scheduling a test pod."""
+    last_move: str = ""
+    """The `record` of the last `MovePod`, until that has succeeded."""
     set_hash: str = ""
     """The hash of the pod settings in the StatefulSet's current template. It shows whether a
     recreated pod would get the desired settings yet."""
@@ -189,6 +191,7 @@ def build_observed(
         cluster_id=data.get("clusterId", ""),
         is_bootstrapped=data.get(names.BOOTSTRAPPED) == "true",
         is_restoring=data.get(names.RESTORE) == names.RESTORE_PENDING,
+        last_move=data.get(names.LAST_MOVE, ""),
         set_replicas=None if stateful_set is None else stateful_set["spec"].get("replicas", 1),
         pods=tuple(
             sorted(

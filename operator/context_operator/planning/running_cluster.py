@@ -75,6 +75,7 @@ class RunningCluster:
             self._shrink,
             self._move_needed,
             self._roll,
+            lambda: machines.use_free_machine(self._desired, self._observed),
         )
         refused: Decision | None = None
         for attempt in attempts:

@@ -128,6 +128,9 @@ BOOTSTRAPPED = "bootstrapped"
 DEFAULT_IMAGE = "defaultImage"
 """The key under which a cluster's ConfigMap and status record the container image to use if the
 spec names none."""
+LAST_MOVE = "lastMove"
+"""The key under which a cluster's ConfigMap records the last attempt to move a pod to a free
+machine."""
 RESTORE, RESTORE_PENDING = "restore", "pending"
 """`RESTORE` is the ConfigMap key that tracks restoring a new cluster from a backup. Its value is
 `RESTORE_PENDING` until the restore ends, and then the result as JSON."""

@@ -1,23 +1,26 @@
 """Builds a temporary pod that tests whether Kubernetes has a spare machine for a node. The pod has
-a node's scheduling requirements but no volume, and exits at once."""
+a node's scheduling requirements, mounts nothing, and exits at once."""
 
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 CONTAINER_FIELDS = ("image", "imagePullPolicy", "resources", "securityContext")
+NO_SCALE_UP = {"cluster-autoscaler.kubernetes.io/pod-scale-up-delay": "3600s"}
+"""The cluster autoscaler may have just removed a machine, and must not add it again for a probe."""
 LABELS = {
     "app.kubernetes.io/name": "contextstore-probe",
     "app.kubernetes.io/managed-by": names.MANAGER,
 }
 
 
-def probe_pod(cluster: Cluster, template: Object) -> Object:
+def probe_pod(cluster: Cluster, template: Object, claim: str = "") -> Object:
     """Build a throwaway pod that tests whether Kubernetes has a free machine for one more Context
     Store node.
 
     The pod copies its scheduling requirements from `template`, and may not share a machine with any
     of this cluster's nodes. Its labels differ from theirs, so it receives no traffic.
+    With a `claim`, the scheduler accepts only machines to which that volume can move.
     """
     name, pod = cluster.metadata.name, template["spec"]
     node = pod["containers"][0]
@@ -28,6 +31,8 @@ def probe_pod(cluster: Cluster, template: Object) -> Object:
         "topologyKey": "kubernetes.io/hostname",
         "labelSelector": {"matchLabels": names.selector(name)},
     }
+    source = {"claimName": claim, "readOnly": True}
+    volumes = {"volumes": [{"name": names.DATA_VOLUME, "persistentVolumeClaim": source}]}
     return {
         "apiVersion": "v1",
         "kind": "Pod",
@@ -36,13 +41,14 @@ def probe_pod(cluster: Cluster, template: Object) -> Object:
             "labels": names.inherit(cluster, {**cluster.spec.pod_template.labels, **LABELS})[
                 "labels"
             ],
-            "annotations": template["metadata"]["annotations"],
+            "annotations": template["metadata"]["annotations"] | (NO_SCALE_UP if claim else {}),
         },
         "spec": {
             **{
                 key: value for key, value in pod.items() if key not in ("volumes", "initContainers")
             },
             "containers": [{"name": "probe", "args": ["--version"], **container}],
+            **(volumes if claim else {}),
             "restartPolicy": "Never",
             "affinity": {
                 **affinity,

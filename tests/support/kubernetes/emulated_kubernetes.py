@@ -52,7 +52,7 @@ PLURALS = {
 """The supported kinds. Others, such as monitors, count as not installed."""
 
 PATH = re.compile(
-    r"/apis?/[a-z0-9./]*?v[a-z0-9]+/namespaces/([^/]+)/([a-z]+)(?:/([^/]+))?(/status)?"
+    r"/apis?/[a-z0-9./]*?v[a-z0-9]+/namespaces/([^/]+)/([a-z]+)(?:/([^/]+))?(/status|/eviction)?"
 )
 APPLIED_MAPS = ["data"] + [
     f"{at}metadata.{part}"
@@ -231,6 +231,9 @@ class EmulatedKubernetes:
                 }
             case "GET", _:
                 return self.get(kind, namespace, name)
+            case "POST", _ if status == "/eviction":
+                self.delete(kind, namespace, name, body["deleteOptions"]["preconditions"]["uid"])
+                return {"kind": "Status"}
             case "POST", _ if "dryRun" in request.query:
                 if said := self.refuses(body):
                     raise ApiError(403, said)
@@ -312,6 +315,8 @@ class EmulatedCluster:
         """Whether the StatefulSet controller creates no pod until the StatefulSet changes."""
         self._set_seen, self._cluster_id = b"", ""
         self._configured_ids: dict[str, str] = {}
+        self.machines: dict[int, str] = {}
+        """The machine that the node of each ordinal reports."""
         self.epoch = 0
         self.fails: Callable[[int, Object], Object | None] = lambda _ordinal, _spec: None
         """Called with ordinal and pod spec when a pod is created. Returns the status of a pod that
@@ -569,7 +574,11 @@ class EmulatedCluster:
         world.begun = is_noted
         assert shown is not None
         nodes = [
-            msgspec.structs.replace(node, name=node.name.replace("c-", f"{self._name}-"))
+            msgspec.structs.replace(
+                node,
+                name=node.name.replace("c-", f"{self._name}-"),
+                machine=self.machines.get(world.numbers[node.number], ""),
+            )
             for node in shown.nodes
         ]
         return msgspec.structs.replace(shown, nodes=nodes, epoch=self.epoch)
