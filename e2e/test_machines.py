@@ -164,7 +164,7 @@ def test_a_scale_down_leaves_no_majority_on_one_machine(
     another: Callable[..., Cluster], three_machines: list[str]
 ) -> None:
     with cordoned(three_machines[0]):
-        cluster = another("crowded")
+        cluster = another("crowded", rebalance={"mode": "Manual"})
         cluster.wait_ready(3)
     ((machine, _),) = Counter(cluster.machines().values()).most_common(1)
     assert "delete pod" in wait_message(cluster, SURVIVES, f"Machine {machine} holds a majority")
@@ -172,7 +172,7 @@ def test_a_scale_down_leaves_no_majority_on_one_machine(
         "the headline names the machine",
         lambda: f"achine {machine} holds a majority" in view(cluster)["headline"],
     )
-    cluster.apply(replicas=4)
+    cluster.apply(replicas=4, rebalance={"mode": "Auto"})
     cluster.wait_ready(4)
     wait_spread(cluster)
     cluster.apply(replicas=3)

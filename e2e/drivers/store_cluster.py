@@ -2,17 +2,21 @@
 
 import base64
 import json
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from statistics import median
+from typing import Any, NamedTuple
 
 from drivers import validator
 from drivers.kubernetes_cli import apply, condition, exec_with_long_output, get, kubectl, until
 from drivers.watches import PodWatch
+from support.cluster.leader_shares import excess, longest_excess_s
 
 LOAD = Path(__file__).resolve().parent / "load.py"
+ANSWERS = LOAD.with_name("answers.py")
 APPS = "contextstore.dev/e2e=app"
 """Label of the pods with apps."""
 ASK = """
@@ -30,6 +34,15 @@ try:
 except urllib.error.HTTPError as error:
     print(json.dumps([error.code, json.loads(error.read() or "null")]))
 """
+
+
+class Answered(NamedTuple):
+    """What an app with live answers has seen."""
+
+    updates: float
+    """How often a second tab got new text during an answer of 20 words, in the median."""
+    excess_s: float
+    """The longest time for which a node led far more shards than its share."""
 
 
 @dataclass
@@ -208,8 +221,11 @@ class Cluster:
 
     # --- an app -------------------------------------------------------------------------------
 
-    def start_app(self, run_name: str, machine: str = "") -> None:
-        """Start an app pod that writes and reads until `stop_app`; by default on any machine."""
+    def start_app(
+        self, run_name: str, machine: str = "", program: Path = LOAD, proxy_url: str = ""
+    ) -> None:
+        """Start an app pod that writes and reads until `stop_app`; by default on any machine. With
+        the program `ANSWERS`, it streams answers until `stop_answers`."""
         is_tls = self.spec.get("tls", {}).get("mode", "Disabled") != "Disabled"
         ref = self.spec.get("auth", {}).get("apiKeysSecretRef", {}).get("name")
         key = {
@@ -218,10 +234,11 @@ class Cluster:
                 "key": "app" if ref else "api-key",
             }
         }
+        admin_key = {"name": f"{self.name}-cluster", "key": "operator-key"}
         container: dict[str, Any] = {
             "name": "app",
             "image": self.image,
-            "command": ["python3", "-c", LOAD.read_text()],
+            "command": ["python3", "-c", program.read_text()],
             "env": [
                 {
                     "name": "URL",
@@ -230,6 +247,7 @@ class Cluster:
                     ),
                 },
                 {"name": "KEY", "valueFrom": key},
+                {"name": "ADMIN_KEY", "valueFrom": {"secretKeyRef": admin_key}},
                 {"name": "RUN", "value": run_name},
             ],
             "securityContext": {
@@ -247,6 +265,9 @@ class Cluster:
             # The app is the validator. It must survive a short failure of its machine.
             "tolerations": [{"operator": "Exists", "effect": "NoExecute"}],
         }
+        if proxy_url:
+            container["env"][0]["value"] = proxy_url
+            container["env"].append({"name": "PROXY", "value": "true"})
         if is_tls:
             container["env"].append({"name": "CA_FILE", "value": "/trust/ca.crt"})
             container["volumeMounts"] = [{"name": "trust", "mountPath": "/trust"}]
@@ -274,19 +295,32 @@ class Cluster:
     def stop_app(self, run_name: str) -> validator.Verdict:
         """Stop the app, and fail the test unless one order of all operations explains every
         response."""
-        kubectl("-n", self.namespace, "exec", run_name, "--", "touch", "/tmp/stop")
-
-        def is_over() -> bool:
-            log = kubectl("-n", self.namespace, "logs", run_name, "--tail=5")
-            assert "Traceback" not in log, log
-            return "HISTORY IS COMPLETE" in log
-
-        until("the app has read everything back", is_over)
-        verdict = validator.validate(
-            exec_with_long_output(self.namespace, run_name, "cat", "/tmp/history")
-        )
-        kubectl("-n", self.namespace, "delete", "pod", run_name, "--wait=false")
+        verdict = validator.validate(self._history(run_name))
         print(f"{run_name}: {verdict}")
         assert verdict.wrong == []
         assert verdict.acknowledged >= 200
         return verdict
+
+    def stop_answers(self, run_name: str) -> Answered:
+        """Stop the app, and fail the test unless every answer has ended whole."""
+        records = [*map(json.loads, self._history(run_name).splitlines())]
+        answers = [each[1:] for each in records if each[0] == "answer"]
+        samples = [(each[1], excess(each[2])) for each in records if each[0] == "view"]
+        endings = Counter((ending, is_whole) for ending, is_whole, _ in answers)
+        found = Answered(median(each[2] for each in answers), longest_excess_s(samples))
+        print(f"{run_name}: {dict(endings)}, {len(samples)} looks at the leaders, {found}")
+        assert endings.keys() == {("completed", True)}
+        return found
+
+    def _history(self, run_name: str) -> str:
+        kubectl("-n", self.namespace, "exec", run_name, "--", "touch", "/tmp/stop")
+
+        def is_over() -> bool:
+            log = kubectl("-n", self.namespace, "logs", run_name, "--tail=40")
+            assert "Traceback" not in log, log
+            return "HISTORY IS COMPLETE" in log
+
+        until("the app has read everything back", is_over)
+        history = exec_with_long_output(self.namespace, run_name, "cat", "/tmp/history")
+        kubectl("-n", self.namespace, "delete", "pod", run_name, "--wait=false")
+        return history
