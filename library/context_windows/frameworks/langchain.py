@@ -4,7 +4,6 @@ agent = create_agent(model, tools, middleware=[WindowMiddleware(budget=32_000)])
 """
 
 import json
-import sys
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, Unpack
 
@@ -31,8 +30,7 @@ class WindowMiddleware(AgentMiddleware):
 
     The model, the system prompt, the tools and the response format are taken from each call. The
     agent's state keeps all messages, and one instance can serve any number of conversations. Put it
-    last in the list of middleware, so that it counts what the others add. In deepagents, it
-    replaces the built-in summarization.
+    last in the list of middleware, so that it counts what the others add.
 
     The model gets the agent's own message objects. Only a message that the window has shortened, or
     that gets a cache breakpoint, is a copy.
@@ -42,6 +40,8 @@ class WindowMiddleware(AgentMiddleware):
             which the model can look up any message of the agent's state.
         on_window: A function that is called with each window, for example to log what was left out.
             Its format is `parts`.
+        replaces_summarizer: Set this in deepagents. The middleware then takes the place of the
+            built-in summarization, which would read the whole state, also in the sub-agent.
         options: The arguments of `fit` with the same names, such as `budget` and `policy`.
 
     Raises:
@@ -54,23 +54,22 @@ class WindowMiddleware(AgentMiddleware):
         *,
         history_tools: bool = False,
         on_window: Callable[[FittedWindow[Any]], object] | None = None,
+        replaces_summarizer: bool = False,
         **options: Unpack[MiddlewareOptions],
     ) -> None:
         super().__init__()
         check_options(options)
         self._options = options
         self._on_window = on_window
+        self._replaces_summarizer = replaces_summarizer
         definitions = HistoryTools.definitions() if history_tools else []
         self.tools = [_history_tool(each["function"]) for each in definitions]
 
     @property
     def name(self) -> str:
         """The name by which a framework tells middleware apart."""
-        # Only under this name does deepagents remove its summarizer, which would read the whole
-        # state, and pass the middleware on to its sub-agent. But `create_agent` rejects a repeated
-        # name, and its list may have LangChain's summarizer. So the name depends on the caller.
-        caller = sys._getframe(1).f_globals.get("__name__", "")
-        return "SummarizationMiddleware" if caller == "deepagents.graph" else type(self).__name__
+        # deepagents replaces a built-in middleware with the user's if both have the same name.
+        return "SummarizationMiddleware" if self._replaces_summarizer else type(self).__name__
 
     def wrap_model_call(
         self, request: ModelRequest, handler: Callable[[ModelRequest], ModelResponse]

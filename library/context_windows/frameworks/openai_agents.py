@@ -4,11 +4,9 @@ config = RunConfig(call_model_input_filter=WindowFilter(budget=32_000))
 await Runner.run(agent, question, session=session, run_config=config)
 """
 
-import inspect
 import json
 import re
 import warnings
-from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from itertools import groupby, pairwise
@@ -44,9 +42,6 @@ _CHAT_ID = "__fake_id__"
 _BREAKPOINT = "prompt_cache_breakpoint"
 """The only kind of cache breakpoint that the SDK passes on. LiteLLM translates it for Claude."""
 
-_REJECTIONS_MAX = 10_000
-"""How many rejected calls a filter remembers. The SDK forgets them when their run ends."""
-
 _USER_RECORD = re.compile(r'\d+\. (user[: ]|\{.*"role": "user")')
 """Matches a user's message in a nested history, which has one line for each item."""
 
@@ -69,6 +64,9 @@ class WindowFilter:
         model: The model, if the `RunConfig` overrides the agent's. The SDK does not show that to a
             filter.
         on_window: Is called with each window.
+        rejection_prefix: The text with which your `rejection_message`s begin, such as "Rejected:".
+            A call that a person has rejected stays in the window, but the SDK does not mark its
+            result. Its default message is recognized in any case.
         options: The arguments of `fit`, such as `budget` and `policy`.
     """
 
@@ -77,6 +75,7 @@ class WindowFilter:
         *,
         model: str | None = None,
         on_window: Callable[[FittedWindow[Any]], object] | None = None,
+        rejection_prefix: str = "",
         **options: Unpack[MiddlewareOptions],
     ) -> None:
         if "history_tools" in options:
@@ -88,7 +87,7 @@ class WindowFilter:
         self._model = model
         self._options = options
         self._on_window = on_window
-        self._rejections = deque[int](maxlen=_REJECTIONS_MAX)
+        self._rejections = DEFAULT_APPROVAL_REJECTION_MESSAGE, *filter(None, [rejection_prefix])
         self.history_tools = [self._tool(**each["function"]) for each in HistoryTools.definitions()]
         """The tools `search_history` and `read_message`, with which the model can read what the
         window leaves out. Add them to the agent's `tools`."""
@@ -101,7 +100,7 @@ class WindowFilter:
             warnings.warn(NEEDS_WHOLE_HISTORY.format(settings), FitWarning, stacklevel=2)
             return call.model_data
         groups = _grouped(call.model_data.input)
-        messages = [*self._marked(groups, _calling_run())]
+        messages = [*map(self._marked, groups)]
         _history.set(messages)
         tools = await _tools(call.agent, call.context)
         window, fitted = await to_thread.run_sync(self._fit, call, groups, messages, tools)
@@ -109,28 +108,16 @@ class WindowFilter:
             self._on_window(window)
         return fitted
 
-    def _marked(
-        self, groups: list[list[Json]], run: RunContextWrapper[Any] | None
-    ) -> Iterator[Json]:
-        """Yield the message for each group, with metadata if it has a person's words."""
-        calls: dict[object, Json] = {}
-        rejections = set(self._rejections)
-        for group in groups:
-            message = _message_for_fit(group)
-            if _is_nested_history(message):
-                parts = _nested_parts(message)
-                message = {"role": "assistant", "parts": parts, "metadata": {"written_by": "user"}}
-            elif _is_result(message) and isinstance(message.get("output"), str):
-                call_id = message.get("call_id")
-                key = hash((call_id, message["output"]))
-                if key in rejections:
-                    message["metadata"] = {"denied": True}
-                elif _is_rejection(message, calls.get(call_id, {}), run):
-                    message["metadata"] = {"denied": True}
-                    self._rejections.append(key)
-            else:
-                calls.update({item["call_id"]: item for item in group if "call_id" in item})
-            yield message
+    def _marked(self, group: list[Json]) -> Json:
+        """Return the message for a group, with metadata if it has a person's words."""
+        message = _message_for_fit(group)
+        if _is_nested_history(message):
+            parts = _nested_parts(message)
+            return {"role": "assistant", "parts": parts, "metadata": {"written_by": "user"}}
+        output = message.get("output") if _is_result(message) else None
+        if isinstance(output, str) and output.startswith(self._rejections):
+            message["metadata"] = {"denied": True}
+        return message
 
     def _fit(
         self,
@@ -205,16 +192,6 @@ def _tool_key(tool: Any) -> object:
     return tool.qualified_name if isinstance(tool, FunctionTool) else id(tool)
 
 
-def _calling_run() -> RunContextWrapper[Any] | None:
-    """Return the context of the run that is calling the filter, or None outside a run. Only that
-    object knows which calls were rejected, and the SDK does not pass it to a filter."""
-    frame = inspect.currentframe()
-    while frame and not frame.f_globals.get("__name__", "").startswith("agents."):
-        frame = frame.f_back
-    values = frame.f_locals.values() if frame else ()
-    return next((each for each in values if isinstance(each, RunContextWrapper)), None)
-
-
 def _is_nested_history(item: Json) -> bool:
     """Whether this is the message into which `nest_handoff_history` has put the conversation."""
     if item.get("role") != "assistant" or item.get("id"):
@@ -244,15 +221,6 @@ def _rejoined(item: Json) -> Json:
         return item
     # The format of the Responses API has put empty lines between the parts.
     return {"role": "assistant", "content": _text(item).replace("\n\n", "\n")}
-
-
-def _is_rejection(result: Json, call: Json, run: RunContextWrapper[Any] | None) -> bool:
-    """Whether a result is the message with which a person has rejected its call."""
-    if run is None or "name" not in call:
-        return bool(result.get("output") == DEFAULT_APPROVAL_REJECTION_MESSAGE)
-    namespace = call.get("namespace")
-    reason = run.get_rejection_message(call["name"], call["call_id"], tool_namespace=namespace)
-    return bool(result.get("output") == (reason or DEFAULT_APPROVAL_REJECTION_MESSAGE))
 
 
 def _lacks_its_calls(items: Sequence[Json]) -> bool:

@@ -187,7 +187,7 @@ def test_parallel_sub_agents_have_their_own_branches(store: Store, chat_id: str)
 
     model, line = (
         Model(model="claude-opus-5-5", answer=answer),
-        [ContextStoreWindow(store, budget=16_000)],
+        [ContextStoreWindow(store, budget=16_000, replaces_summarizer=True)],
     )
     agent = create_deep_agent(model, [find], system_prompt="Hi.", middleware=line)
     state = ask(agent, chat_id, [HumanMessage("Count.")])

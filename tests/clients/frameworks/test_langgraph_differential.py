@@ -34,8 +34,6 @@ BUDGET = 1_000_000
 class ContextStoreWindow(AgentMiddleware):
     """Changes nothing, but adds the same nodes to a graph as the real one."""
 
-    name = langchain_agents.ContextStoreWindow.name
-
     def trim(self, messages: Sequence[BaseMessage]) -> Sequence[BaseMessage]:
         return messages
 

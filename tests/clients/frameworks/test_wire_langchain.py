@@ -124,7 +124,7 @@ def wire() -> Iterator[Wire]:
 def window(request: pytest.FixtureRequest) -> Callable[..., Any]:
     if request.param == "library":
         return WindowMiddleware
-    return lambda budget: ContextStoreWindow(request.getfixturevalue("store"), budget=budget)
+    return lambda **options: ContextStoreWindow(request.getfixturevalue("store"), **options)
 
 
 def tool(name: str, description: str = "Finds rows.", rows: str = ROWS) -> StructuredTool:
@@ -453,6 +453,9 @@ FILES = {
 EQUIPPED = {"skills": ["/skills/"], "memory": ["/AGENTS.md"]}
 
 
+DEEP: Json = {"replaces_summarizer": True}
+
+
 def deep_agent(wire: Wire, provider: str, *middleware: Any, **named: Any) -> Any:
     model, tools = wire.model(provider), [tool("find", rows=ROWS * 5)]
     return create_deep_agent(model, tools, system_prompt="Hi.", middleware=middleware, **named)
@@ -464,14 +467,16 @@ def test_deepagents_sends_the_same_request(provider: str, named: Json, wire: Wir
     given = {"messages": [ASK, *steps(2)], "files": FILES}
     own, ours = (
         wire.last_request(deep_agent(wire, provider, *line, **named), deepcopy(given))
-        for line in ([], [WindowMiddleware()])
+        for line in ([], [WindowMiddleware(**DEEP)])
     )
     assert ours == own
 
 
 def test_deepagents_skills_and_memory_are_counted(wire: Wire) -> None:
     windows: list[Any] = []
-    agent = deep_agent(wire, "claude", WindowMiddleware(on_window=windows.append), **EQUIPPED)
+    agent = deep_agent(
+        wire, "claude", WindowMiddleware(on_window=windows.append, **DEEP), **EQUIPPED
+    )
     body = wire.last_request(agent, {"messages": [ASK], "files": FILES})
     sent = "".join(block["text"] for block in body["system"])
     assert len(windows[0].request["instructions"]) == pytest.approx(len(sent), rel=0.05)
@@ -480,7 +485,7 @@ def test_deepagents_skills_and_memory_are_counted(wire: Wire) -> None:
 def test_deepagents_sub_agent_gets_a_window(window: Any, wire: Wire, chat_id: str) -> None:
     wire.script = [use("t", "task", description="Count them.", subagent_type="general-purpose")]
     wire.script += [use(f"a{number}") for number in range(8)]
-    agent = deep_agent(wire, "claude", window(budget=16_000))
+    agent = deep_agent(wire, "claude", window(budget=16_000, **DEEP))
     sent = str(wire.last_request(agent, {"messages": [ASK]}, chat_id)["messages"])
     assert max(map(breakpoints, wire.bodies)) <= 4
     assert "Count them." in sent and "a7" in sent and sent.count("row 99 ") < 20
@@ -490,7 +495,7 @@ def test_deepagents_does_not_summarize_the_whole_state(
     window: Any, wire: Wire, chat_id: str
 ) -> None:
     chat = [ASK, *(each for n in range(40) for each in step(f"a{n}", ROWS * 12))]
-    agent = deep_agent(wire, "chat", window(budget=16_000))
+    agent = deep_agent(wire, "chat", window(budget=16_000, **DEEP))
     body = wire.last_request(agent, {"messages": chat}, chat_id)
     assert wire.bodies == [body] and "tools" in body and len(str(body).split()) < 16_000
 
@@ -498,7 +503,9 @@ def test_deepagents_does_not_summarize_the_whole_state(
 @pytest.mark.parametrize("is_pinned", [False, True])
 def test_a_loaded_skill_stays(is_pinned: bool, window: Any, wire: Wire, chat_id: str) -> None:
     saver = InMemorySaver()
-    agent = deep_agent(wire, "claude", window(budget=20_000), checkpointer=saver, **EQUIPPED)
+    agent = deep_agent(
+        wire, "claude", window(budget=20_000, **DEEP), checkpointer=saver, **EQUIPPED
+    )
     wire.script = [*([] if is_pinned else [use("s", "read_file", file_path=SKILL)]), text("Read.")]
     given = {"messages": [ASK, *steps(3)], "files": FILES, "pinned_skills": ["rows"] * is_pinned}
     agent.invoke(given, {"configurable": {"thread_id": chat_id}})

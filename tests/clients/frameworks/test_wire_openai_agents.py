@@ -103,7 +103,8 @@ async def test_a_conversation_that_openai_keeps_is_passed_on_with_a_warning(inpu
 def window(request: pytest.FixtureRequest, async_store: AsyncStore, chat_id: str) -> Any:
     """The arguments of `run` for a small window."""
     if request.param == "library":
-        return {"filter": WindowFilter(budget=2500), "session": SQLiteSession(chat_id)}
+        fit = WindowFilter(budget=2500, rejection_prefix="Rejected:")
+        return {"filter": fit, "session": SQLiteSession(chat_id)}
     session = ContextStoreSession(chat_id, async_store, budget=2500)
     return {"filter": session.fit, "session": session}
 
@@ -114,7 +115,9 @@ async def test_the_reason_for_a_rejection_outlasts_compactions(kind: Any, window
     agent = Agent("a", model=kind("gpt-5.2", api.openai), tools=TOOLS)
     stopped = await run(agent, "Pay the bill.", **window)
     state = stopped.to_state()
-    state.reject(stopped.interruptions[0], rejection_message="Never pay on a day of rain.")
+    state.reject(
+        stopped.interruptions[0], rejection_message="Rejected: Never pay on a day of rain."
+    )
     await run(agent, state, **window)
     await run(agent, "Go on.", **window)
     assert api.last.count(LONG) < 10 and "Never pay on a day of rain." in api.last

@@ -13,7 +13,6 @@ import json
 import mimetypes
 import posixpath
 import re
-import sys
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from hashlib import blake2b
@@ -88,8 +87,7 @@ class ContextStoreWindow(AgentMiddleware):
     prompt cache breakpoints.
 
     The window is sized for each call's model, system prompt, tools and response format. Put this
-    middleware last, so that it counts what other middleware adds. In the `deepagents` package, it
-    replaces the built-in summarization.
+    middleware last, so that it counts what other middleware adds.
 
     Args:
         store: The client.
@@ -102,6 +100,8 @@ class ContextStoreWindow(AgentMiddleware):
             `RunnableConfig`.
         retention: How long a context is kept after its last write, such as `30d`.
         cache_marks: Whether to add the prompt cache breakpoints that the model needs.
+        replaces_summarizer: Set this in deepagents. The middleware then takes the place of the
+            built-in summarization, which would read the whole state, also in the sub-agent.
     """
 
     @checked_keywords
@@ -115,6 +115,7 @@ class ContextStoreWindow(AgentMiddleware):
         metadata: Metadata[RunnableConfig] = None,
         retention: str | EllipsisType | None = ...,
         cache_marks: bool = True,
+        replaces_summarizer: bool = False,
     ) -> None:
         super().__init__()
         self._store = store
@@ -123,15 +124,13 @@ class ContextStoreWindow(AgentMiddleware):
         self._model = model
         self._metadata = metadata
         self._cache_marks = cache_marks
+        self._replaces_summarizer = replaces_summarizer
 
     @property
     def name(self) -> str:
         """The name that identifies this middleware to LangChain and deepagents."""
-        # Only under this name does deepagents remove its summarizer, which would read the whole
-        # state, and pass the middleware on to its sub-agent. But `create_agent` rejects a repeated
-        # name, and its list may have LangChain's summarizer. So the name depends on the caller.
-        caller = sys._getframe(1).f_globals.get("__name__", "")
-        return "SummarizationMiddleware" if caller == "deepagents.graph" else type(self).__name__
+        # deepagents replaces a built-in middleware with the user's if both have the same name.
+        return "SummarizationMiddleware" if self._replaces_summarizer else type(self).__name__
 
     def trim(
         self,
