@@ -94,7 +94,7 @@ class Draft:
     piece: Piece | None = None
     may_store_piece: bool = False
     """Whether the node may save the streamed but unsaved text of this answer if the app fails to
-    finish it. The app chooses this."""
+    finish it. That is so unless the writer's key has a storage limit."""
     unsaved: Piece | None = None
     """The text of a turn's draft since its last save. None until the writer's next heartbeat."""
     unsaved_ticks: int = 0

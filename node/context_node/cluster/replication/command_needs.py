@@ -175,7 +175,7 @@ def needs_stored_rows(command: Command, state: ShardState) -> bool:
     return is_closed and bool(state.changes.loaded) and not isinstance(command, LoadRows)
 
 
-def without_references(
+def resolve_references(
     command: Command, context_of: Callable[[str], Context | None], store: StateStore
 ) -> Command:
     """Load the stored messages that a Raft command refers to, and return the command with them

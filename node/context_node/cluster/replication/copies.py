@@ -11,7 +11,7 @@ from typing import NamedTuple, TypeVar
 from context_node.cluster.replication.command_needs import (
     found_for,
     load_context,
-    without_references,
+    resolve_references,
 )
 from context_node.state.apply.machine import Machine
 from context_node.state.shard.commands import Command
@@ -35,7 +35,7 @@ class MachineCopy(NamedTuple):
         """Apply a command to this copy of a shard's state, leaving the live state untouched.
         `index` is the command's position in the Raft log."""
         machine, context_of = self.machine, self.machine.contexts.get
-        command = without_references(command, context_of, self.store)
+        command = resolve_references(command, context_of, self.store)
         outcome = machine.apply(index, command, found_for(command, machine, context_of, self.store))
         # Load the whole window now, so that it stays usable after the database connection closes.
         for context in machine.contexts.values():

@@ -27,7 +27,7 @@ from context_node.cluster.replication.command_needs import (
     load_context,
     may_have_erased_text,
     needs_stored_rows,
-    without_references,
+    resolve_references,
 )
 from context_node.cluster.replication.copies import (
     MachineCopy,
@@ -489,7 +489,7 @@ class Replica:
             self.flusher.flush()
         recorded, charged = len(self.machine.changes.audit), len(self.machine.changes.charges)
         if copied is None:
-            whole = without_references(command, self.context, self.store) if reads_rows else command
+            whole = resolve_references(command, self.context, self.store) if reads_rows else command
             found = found_for(whole, self.machine, self.context, self.store)
             result, event = self.machine.apply(index, whole, found)
         else:

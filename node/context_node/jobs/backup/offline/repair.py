@@ -19,7 +19,7 @@ from context_node.cluster.replication.command_needs import (
     found_for,
     load_context,
     needs_stored_rows,
-    without_references,
+    resolve_references,
 )
 from context_node.jobs.backup.copies import ContextCopy, as_loaded, new_window
 from context_node.jobs.backup.destination import Destination
@@ -142,7 +142,7 @@ class Replay:
         machine = self.machine
         if reads_rows := needs_stored_rows(command, machine):
             self.flush()
-            command = without_references(command, self._context, self._store)
+            command = resolve_references(command, self._context, self._store)
         found = found_for(command, machine, self._context, self._store)
         result, _ = machine.apply(index, command, found)
         is_full = (
