@@ -96,7 +96,8 @@ format: setup ## Format Python and Rust
 	$(BIN)/ruff format .
 	$(WITH) rust cargo fmt $(CRATE)
 
-generate: setup console/node_modules/.installed clients/typescript/node_modules/.installed ## Renew the generated files: reference pages, dashboards, client code, the console
+generate: setup console/node_modules/.installed clients/typescript/node_modules/.installed ## Renew the generated files: reference pages, the chart's CRDs, dashboards, client code, the console
+	cp crds/*.yaml helm/contextstore/crds-files/
 	$(BIN)/python tools/settings_docs.py docs/reference/settings.md
 	$(BIN)/python tools/resource_docs.py docs/reference/resources.md
 	$(BIN)/python tools/monitoring_files.py
