@@ -8,8 +8,8 @@ miss later changes to that field. Patching them restarts no pod.
 from collections.abc import AsyncIterator, Callable
 
 from context_operator.actions.applier import APPLY_AGAIN_S, suppress_missing
+from context_operator.actions.key_resources import list_keys
 from context_operator.clients.kube_client import KubeClient
-from context_operator.credentials.context_keys import list_keys
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from context_operator.actions import recreation
 from context_operator.actions.applier import suppress_missing
+from context_operator.actions.key_resources import list_keys
 from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.credentials.entries import Unusable, entries
 from context_operator.planning import wording
@@ -330,26 +331,6 @@ class ContextKeyKeeper:
                 if problem.status not in (404, 409):
                     raise
         return None
-
-
-async def list_keys(kube: KubeClient, namespace: str | None, cluster: str = "") -> list[ContextKey]:
-    """List the ContextKeys of a cluster, or of all clusters if `cluster` is empty. Raises
-    `KubeError`."""
-    found: list[Object] = []
-    with suppress_missing():  # the CRD is not installed
-        found = await kube.list(KIND, namespace)
-    keys = [
-        msgspec.convert(one, ContextKey)
-        for one in found
-        if cluster in ("", one["spec"]["clusterRef"]["name"])
-        and "deletionTimestamp" not in one["metadata"]
-    ]
-    # A status that was meant for a deleted resource of the same name must not keep its keys valid.
-    return [
-        key if key.status.uid == uid else replace(key, status=context_key.KeyStatus(uid))
-        for key in keys
-        for uid in (key.metadata.uid,)
-    ]
 
 
 async def report_orphans(
