@@ -1,8 +1,9 @@
-"""The page of promises is complete, and each promise names tests that exist. So is the page of
-rules: comments name promises and rules by number."""
+"""The page of promises is complete, and each promise has a test that is named after it. The page of
+rules is complete too: comments name promises and rules by number."""
 
 import ast
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -14,46 +15,27 @@ COUNTS = {"H": 10, "W": 20, "S": 8, "B": 6}
 NUMBERS = [f"{kind}{at}" for kind, count in COUNTS.items() for at in range(1, count + 1)]
 
 
-def promises() -> list[tuple[str, list[str]]]:
-    """The number of each promise with its tests, in the order of the page."""
-    _, *sections = re.split(r"^\*\*([HWSB]\d+)\*\*$", PAGE.split("## Tests")[1], flags=re.MULTILINE)
-    numbers, texts = sections[::2], sections[1::2]
-    return [
-        (number, re.findall(r"^- `(tests/[^`]+)`$", text, re.MULTILINE))
-        for number, text in zip(numbers, texts, strict=True)
-    ]
-
-
-def test_every_promise_is_on_the_page_with_a_test() -> None:
+def test_every_promise_is_on_the_page() -> None:
     assert re.findall(r"^- \*\*([HWSB]\d+)\*\* ", PAGE, re.MULTILINE) == NUMBERS
-    assert [number for number, tests in promises() if tests] == NUMBERS
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize(("number", "tests"), promises())
-def test_the_tests_that_a_promise_names_exist(number: str, tests: list[str]) -> None:
-    for test in tests:
-        path, _, name = test.partition("::")
-        tree = ast.parse((ROOT / path).read_text(encoding="utf-8"))
-        names = {
-            node.name
-            for node in ast.walk(tree)
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-        }
-        names |= {
-            target.id
-            for node in tree.body
-            if isinstance(node, ast.Assign)
-            for target in node.targets
-            if isinstance(target, ast.Name)
-        }
-        assert name in names, f"{number} names {test}, which does not exist"
+@pytest.mark.parametrize("number", NUMBERS)
+def test_make_test_has_a_test_of_each_promise(number: str) -> None:
+    tests = numbered_tests().get(number, [])
+    assert not all(map(is_marked_slow, tests)), f"`make test` has no test_{number.lower()}_…"
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize(("number", "tests"), promises())
-def test_make_test_has_a_test_of_each_promise(number: str, tests: list[str]) -> None:
-    assert not all(map(is_marked_slow, tests)), f"`make test` has no test of {number}"
+@cache
+def numbered_tests() -> dict[str, list[str]]:
+    """The tests as `PATH::NAME`, by each number at the beginning of their names."""
+    tests: dict[str, list[str]] = {}
+    for path in sorted(ROOT.glob("tests/*/test_*.py")):
+        text = path.read_text(encoding="utf-8")
+        for numbers, rest in re.findall(r"def test_((?:[a-z]\d+_)+)([^(]*)", text):
+            for number in numbers.upper().split("_")[:-1]:
+                tests.setdefault(number, []).append(f"{path}::test_{numbers}{rest}")
+    return tests
 
 
 def is_marked_slow(test: str) -> bool:
