@@ -37,8 +37,9 @@ nav:
   - Overview: index.md
   - Get started:
       - Quick start: using/quickstart.md
-      - TypeScript client: clients/typescript.md
-      - Python client: clients/python.md
+      - A chat in TypeScript: clients/typescript.md
+      - A chat in Python: clients/python.md
+      - Take your chat to production: using/production.md
   - Build a chat:
       - A whole chat product: using/chat.md
       - From Postgres and Redis: using/moving.md
@@ -88,6 +89,8 @@ nav:
       - Keys, usage and health: api/node.md
       - Clients for Go and Java: api/generated-clients.md
   - Reference:
+      - Python client: reference/python.md
+      - TypeScript client: reference/typescript.md
       - Settings: reference/settings.md
       - Command line: reference/cli.md
       - Log events: reference/events.md

@@ -34,7 +34,7 @@ CHATS = [*read_conversations(Path(os.environ.get("TEST_CONVERSATIONS") or SAMPLE
 IP = "203.0.113.77"
 
 ROWS_COMMANDS, CHATS_COMMANDS = re.findall(
-    r"```sh\n(psql .*?)```", (ROOT / "docs/using/quickstart.md").read_text("utf-8"), re.DOTALL
+    r"```sh\n(psql .*?)```", (ROOT / "docs/using/moving.md").read_text("utf-8"), re.DOTALL
 )
 CSV_COMMANDS = """
 psql "$DATABASE_URL" -Xc "\\copy (SELECT * FROM messages ORDER BY created_at) TO m.csv CSV HEADER"

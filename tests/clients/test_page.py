@@ -12,7 +12,7 @@ from support.machine.environments import PYTHON_SDKS
 from support.machine.manual import block_with
 from support.nodes.processes import RunningNode
 
-PAGE = "docs/clients/python.md"
+PAGE = "docs/reference/python.md"
 ANSWER = "It is 21 degrees and sunny."
 
 pytestmark = pytest.mark.slow

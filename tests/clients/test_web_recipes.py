@@ -25,12 +25,9 @@ def recipe(words: str) -> str:
 FASTAPI = """
 from fastapi import Request
 
-TOOLS = [{"name": "track", "parameters": {"type": "object", "properties": {}}}]
-run_tool = lambda call: "Shipped."
-
 def current_user(request: Request):
     return request.cookies["user"]
-""" + recipe("FastAPI(")
+""" + "".join(map(recipe, ["TOOLS = ", "FastAPI(", "def edit(", "def chats("]))
 
 FOR_CLAUDE = {
     "from openai": "from anthropic",
@@ -95,6 +92,13 @@ def test_the_recipe_for_fastapi_runs_a_tool_with_either_sdk(
         assert http.post(f"{path}/stop").is_success
         with browser(port, "bob") as other:
             assert other.get(path).status_code == other.post(f"{path}/stop").status_code == 404
+
+        edited = {"id": "q2", "text": "Cold?", "replaces": "q"}
+        http.post(f"{path}/edit", json=edited).raise_for_status()
+        http.post(f"{path}/regenerate", json={"id": "q2", "name": "again"}).raise_for_status()
+        assert http.get("/chats").json()["titles"][path.removeprefix("/chats/")] == "Cold?"
+        assert http.delete(path).is_success and http.get(path).status_code == 404
+        assert http.delete("/chats").is_success and not http.get("/chats").json()["titles"]
 
 
 @pytest.mark.parametrize("code", [DJANGO, FLASK], ids=["django", "flask"])

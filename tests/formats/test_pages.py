@@ -50,15 +50,10 @@ def history(node: RunningNode, chat: str) -> list[dict[str, Any]]:
     return list(send(f"{node.url}/v1/contexts/{chat}/messages")["messages"])
 
 
-@pytest.mark.parametrize(
-    ("page", "chat", "turns"),
-    [("docs/using/quickstart.md", "hello", 1), ("docs/using/formats.md", "weather", 6)],
-)
 @pytest.mark.full
-def test_each_python_example_answers_once(
-    page: str, chat: str, turns: int, node: RunningNode
-) -> None:
-    code = examples(page, "python", node)
+def test_each_python_example_answers_once(node: RunningNode) -> None:
+    chat, turns = "weather", 6
+    code = examples("docs/using/formats.md", "python", node)
     assert code.count("\nreply(") == turns
     command = [PYTHON.arguments[0], "-c", code]
     with running() as provider:
@@ -95,7 +90,7 @@ DECLARED_FOR_ROUTE = 'declare const instructions: string, tools: import("ai").To
 
 @pytest.mark.full
 def test_strict_typescript_accepts_the_examples(app: Path) -> None:
-    page = "docs/clients/typescript.md"
+    page = "docs/reference/typescript.md"
     parts = [block_with(words, page) for words in ("new OpenAI()", "chat.turn(", "chat.history(")]
     (app / "chat.ts").write_text(parts[0] + DECLARED + parts[1] + parts[2])
     (app / "route.ts").write_text(DECLARED_FOR_ROUTE + block_with("function POST", page))
@@ -126,9 +121,8 @@ console.log(await reply("chat-42", question) === await reply("chat-42", question
 
 def test_the_examples_of_the_typescript_client_run(node: RunningNode, app: Path) -> None:
     """Those with OpenAI's client."""
-    first, turn = (
-        block_with(words, "docs/clients/typescript.md") for words in ("new OpenAI()", "chat.turn(")
-    )
+    page = "docs/reference/typescript.md"
+    first, turn = (block_with(words, page) for words in ("new OpenAI()", "chat.turn("))
     program = (first + turn + TURNS).replace('"http://127.0.0.1:4000"', "undefined")
     write_module(file := app / "chat.mjs", program)
     with running() as provider:

@@ -15,7 +15,7 @@ import { store } from "./support.mjs";
 const read = (path) => readFileSync(new URL(`../../../docs/${path}`, import.meta.url), "utf8");
 /** @param {string} text */
 const examples = (text) => [...text.matchAll(/```ts\n(.*?)```/gs)].map(([, code]) => code);
-const EXAMPLES = examples(read("clients/typescript.md"));
+const EXAMPLES = examples(read("reference/typescript.md"));
 const NODE = /"http:\/\/127.0.0.1:4000"/;
 
 /**
@@ -70,9 +70,6 @@ test("the examples with OpenAI's client", async () => {
     asked.map((request) => request.messages.length),
     [1, 3],
   );
-
-  await run("quickstart", examples(read("using/quickstart.md"))[0]);
-  assert.equal((await store.context("hello").info()).last_seq, 2);
 
   // The last example follows the conversation until someone stops it.
   const lines = await run(
@@ -136,7 +133,7 @@ for (const [index, section] of read("using/chat.md").split("\n## ").entries()) {
   if (code) test(`the recipe ${section.split("\n")[0]}`, () => run(`recipe-${index}`, code));
 }
 
-test("the guide for moving an app", async () => {
+test("the chat with useChat, and the recipes for moving an app", async () => {
   const model = mockModel(["On its way."]);
   const usage = { inputTokens: {}, outputTokens: {} };
   const title = { content: [{ type: "text", text: "An order" }], finishReason: {}, usage };
@@ -145,9 +142,8 @@ test("the guide for moving an app", async () => {
   const app = await run(
     "moving",
     `export const session = { user: "mia" };
-     const model = "openai/gpt-5.2", instructions = "Be brief.", after = () => {};
-     const currentUser = () => session.user, createTools = () => ({});
-     ${examples(read("using/moving.md"))
+     const currentUser = () => session.user, after = () => {};
+     ${examples(read("clients/typescript.md") + read("using/moving.md"))
        .join("\n")
        .replace(/.*next\/server.*/, "")}`,
   );

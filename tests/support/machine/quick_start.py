@@ -114,7 +114,7 @@ def responds(url: str) -> bool:
 
 
 def with_node(folder: Path, environment: dict[str, str]) -> None:
-    page = "docs/clients/typescript.md"
+    page = "docs/reference/typescript.md"
     code = example("ts", page).replace('{ baseUrl: "http://127.0.0.1:4000" }', "")
     (folder / "chat.mjs").write_text(f"{code}{SAY['node']}\n")
     with running_node(folder / "data") as node:
