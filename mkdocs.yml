@@ -52,7 +52,10 @@ nav:
       - Frameworks: clients/frameworks.md
       - Console: using/console.md
   - Run a cluster:
-      - Kubernetes: operating/kubernetes.md
+      - Install on Kubernetes: operating/install.md
+      - Go to production: operating/production.md
+      - Back up, restore and upgrade: operating/maintenance.md
+      - Kubernetes in detail: operating/kubernetes.md
       - Cluster: operating/cluster.md
       - One machine: operating/one-machine.md
       - Operations: operating/operations.md

@@ -115,7 +115,7 @@ def operator(image: str) -> str:
 @pytest.fixture(scope="session")
 def shared(operator: str, image: str) -> Cluster:
     """The cluster of the documentation, ready."""
-    page = (ROOT / "docs/operating/kubernetes.md").read_text()
+    page = (ROOT / "docs/operating/install.md").read_text()
     found = re.search(r"^kubectl apply -f - <<EOF\n(.*?)^EOF$", page, re.DOTALL | re.MULTILINE)
     assert found is not None
     example = yaml.safe_load(found[1])

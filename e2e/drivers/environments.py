@@ -74,7 +74,7 @@ def local(name: str) -> "Kind | Localkube":
     if os.geteuid() or not shutil.which("apt-get"):
         raise Unavailable(
             "a local Kubernetes needs Docker, or root on Debian 12. Start Docker, and check that"
-            " `docker info` works for you. docs/operating/kubernetes.md shows how to use a"
+            " `docker info` works for you. docs/operating/install.md shows how to use a"
             " Kubernetes that you have."
         )
     return Localkube(name)
