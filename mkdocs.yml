@@ -41,7 +41,7 @@ nav:
       - A chat in Python: clients/python.md
       - Take your chat to production: using/production.md
   - Build a chat:
-      - A whole chat product: using/chat.md
+      - Recipes: using/chat.md
       - From Postgres and Redis: using/moving.md
       - Windows: using/windows.md
       - The default window: using/agents.md
