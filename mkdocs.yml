@@ -35,70 +35,71 @@ markdown_extensions:
       check_paths: true
 nav:
   - Overview: index.md
-  - Get started:
-      - Quick start: using/quickstart.md
-      - A chat in TypeScript: clients/typescript.md
-      - A chat in Python: clients/python.md
-      - Take your chat to production: using/production.md
   - Build a chat:
-      - Recipes: using/chat.md
-      - From Postgres and Redis: using/moving.md
-      - Windows: using/windows.md
-      - The default window: using/agents.md
-      - Policies: using/policies.md
-      - Formats: using/formats.md
-      - Self-hosted models: using/self-hosted.md
-      - Search and memory: using/memory.md
-      - Frameworks: clients/frameworks.md
-      - Console: using/console.md
+      - Quick start: using/quickstart.md
+      - A chat in Python: clients/python.md
+      - A chat in TypeScript: clients/typescript.md
+      - Take your chat to production: using/production.md
   - Run a cluster:
       - Install on Kubernetes: operating/install.md
+      - Choose the sizes: operating/sizing.md
       - Go to production: operating/production.md
       - Back up, restore and upgrade: operating/maintenance.md
-      - Kubernetes in detail: operating/kubernetes.md
-      - Cluster: operating/cluster.md
-      - One machine: operating/one-machine.md
-      - Operations: operating/operations.md
-      - Security: operating/security.md
-      - Tenants and keys: operating/tenants.md
-      - Privacy: operating/privacy.md
-      - Sizing: operating/sizing.md
-      - Files: operating/files.md
-      - Embeddings: operating/embeddings.md
-      - Backups: operating/backups.md
-      - Archive: operating/archive.md
-      - Analytics with SQL: operating/analytics.md
-      - Monitoring: operating/monitoring.md
-      - Troubleshooting: operating/troubleshooting.md
-  - Without a server:
-      - The library: using/library.md
-      - The gateway: using/gateway.md
-  - Promises and figures:
-      - Promises: promises.md
-      - Figures: figures.md
-      - Compared with a table in Postgres: figures/report.md
-      - Recall, compared with memory libraries: figures/recall.md
-  - HTTP API:
-      - Overview: api/index.md
-      - Contexts: api/contexts.md
-      - Messages: api/messages.md
-      - Windows: api/windows.md
-      - Branches and forks: api/branches.md
-      - Files: api/files.md
-      - Search: api/search.md
-      - Turns: api/turns.md
-      - Streams: api/streams.md
-      - Exports and erasures: api/privacy.md
-      - Keys, usage and health: api/node.md
-      - Clients for Go and Java: api/generated-clients.md
   - Reference:
-      - Python client: reference/python.md
-      - TypeScript client: reference/typescript.md
-      - Settings: reference/settings.md
-      - Command line: reference/cli.md
-      - Log events: reference/events.md
-      - Resources: reference/resources.md
+      - For apps:
+          - Recipes: using/chat.md
+          - Python client: reference/python.md
+          - TypeScript client: reference/typescript.md
+          - From Postgres and Redis: using/moving.md
+          - Windows: using/windows.md
+          - The default window: using/agents.md
+          - Policies: using/policies.md
+          - Formats: using/formats.md
+          - Self-hosted models: using/self-hosted.md
+          - Search and memory: using/memory.md
+          - Console: using/console.md
+      - HTTP API:
+          - Overview: api/index.md
+          - Contexts: api/contexts.md
+          - Messages: api/messages.md
+          - Windows: api/windows.md
+          - Branches and forks: api/branches.md
+          - Files: api/files.md
+          - Search: api/search.md
+          - Turns: api/turns.md
+          - Streams: api/streams.md
+          - Exports and erasures: api/privacy.md
+          - Keys, usage and health: api/node.md
+          - Clients for Go and Java: api/generated-clients.md
+      - For clusters:
+          - Kubernetes in detail: operating/kubernetes.md
+          - A cluster without Kubernetes: operating/cluster.md
+          - One machine: operating/one-machine.md
+          - Operations: operating/operations.md
+          - Security: operating/security.md
+          - Tenants and keys: operating/tenants.md
+          - Privacy: operating/privacy.md
+          - Files: operating/files.md
+          - Embeddings: operating/embeddings.md
+          - Backups: operating/backups.md
+          - Archive: operating/archive.md
+          - Analytics with SQL: operating/analytics.md
+          - Monitoring: operating/monitoring.md
+          - Troubleshooting: operating/troubleshooting.md
+          - Resources: reference/resources.md
+          - Settings: reference/settings.md
+          - Command line: reference/cli.md
+          - Log events: reference/events.md
+      - Promises and figures:
+          - Promises: promises.md
+          - Figures: figures.md
+          - Compared with a table in Postgres: figures/report.md
+          - Recall, compared with memory libraries: figures/recall.md
       - Changelog: changelog.md
+  - Extras:
+      - The library: using/library.md
+      - Frameworks: clients/frameworks.md
+      - The gateway: using/gateway.md
   - Internals:
       - Architecture: internals/architecture.md
       - Rules by number: internals/rules.md
