@@ -36,14 +36,13 @@ def documentation() -> str:
         lines += [
             f"## {group}",
             "",
-            "| setting | default | unit | range | meaning |",
-            "| --- | --- | --- | --- | --- |",
+            "| setting | default | range | meaning |",
+            "| --- | --- | --- | --- |",
         ]
         for row in rows:
             cells = (
                 f"`{row.name}`",
                 value_text(row, row.default),
-                row.unit or "–",
                 range_text(row) or "–",
                 row.reason,
             )
