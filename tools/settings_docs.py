@@ -40,10 +40,12 @@ def documentation() -> str:
             "| --- | --- | --- | --- |",
         ]
         for row in rows:
+            # A size shows its unit, and most names and meanings have theirs.
+            unit = "" if row.unit in f"bytes {row.name} {row.reason}" else f" {row.unit}"
             cells = (
                 f"`{row.name}`",
                 value_text(row, row.default),
-                range_text(row) or "–",
+                range_text(row) + unit or "–",
                 row.reason,
             )
             lines.append("| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |")
