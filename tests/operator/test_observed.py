@@ -13,6 +13,7 @@ from context_operator.planning.observed import (
     parse_pod,
     pod_addresses,
 )
+from context_operator.planning.steps import Problem
 from context_operator.resources import names
 from context_operator.resources.spec import parse_cluster, parse_policy
 
@@ -122,7 +123,9 @@ def test_the_status_of_a_policy_counts_the_nodes_that_loaded_it() -> None:
         "2026-01-01T00:00:00Z",
     )
     assert (whole["loaded"], whole["loadedGeneration"]) == ("2/2", 4)
-    refused = policy_status(policy, "limit must be at least 1", follows, "", "2026-01-01T00:00:00Z")
+    refused = policy_status(
+        policy, Problem("limit must be at least 1"), follows, "", "2026-01-01T00:00:00Z"
+    )
     accepted = refused["conditions"][0]
     assert (accepted["type"], accepted["status"], accepted["message"]) == (
         "Accepted",

@@ -640,7 +640,7 @@ def test_every_alert_leads_to_a_section_of_the_runbook_that_the_nodes_serve() ->
 def test_the_charts_values_and_their_schema_have_the_same_fields() -> None:
     values = yaml.safe_load((ROOT / "helm/contextstore/values.yaml").read_text())
     schema = json.loads((ROOT / "helm/contextstore/values.schema.json").read_text())
-    assert set(values) == set(schema["properties"]) - {"global"}
+    assert set(values) == set(schema["properties"]) - {"global", "enabled"}  # of a parent chart
     for name, inner in schema["properties"].items():
         if inner.get("properties"):
             assert set(values[name]) == set(inner["properties"])
