@@ -112,8 +112,9 @@ generate: setup console/node_modules/.installed clients/typescript/node_modules/
 lock: $(VENV)/.python ## Renew all lock files (ARGS=--upgrade for newer versions)
 	PATH="$(abspath $(BIN)):$$PATH" $(WITH) rust,node,go tools/lock.sh $(ARGS)
 
+# With --quiet, mkdocs would not count its warnings, and --strict would never fail.
 docs: setup ## Build the documentation into site/
-	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict --quiet
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
 dist: setup ## Build wheels, clients, chart, install.yaml, SBOM and checksums into dist/ (IMAGE=REPOSITORY:TAG)
 	$(WITH) rust,node,helm,syft $(BIN)/python tools/dist.py --image "$(IMAGE)" $(ARGS)
