@@ -1,7 +1,7 @@
 """A reader who takes a gap note at face value learns nothing false (W20), and its room goes to
 facts. Each case runs through the library and the store."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import Any
 from uuid import uuid4
 
@@ -10,7 +10,6 @@ import pytest
 from context_windows import fit
 from contextstore import Store
 from support.media import png
-from support.nodes.processes import running_node
 
 Json = dict[str, Any]
 Window = Callable[..., list[Json]]
@@ -28,15 +27,6 @@ TOPICS = [
     "mosaics",
     "kites",
 ]
-
-
-@pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Store]:
-    with (
-        running_node(tmp_path_factory.mktemp("node"), "--shards", "2") as node,
-        Store(node.url) as store,
-    ):
-        yield store
 
 
 @pytest.fixture

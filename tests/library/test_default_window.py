@@ -24,12 +24,12 @@ Window = Callable[[list[Json]], list[Json]]
 
 
 @pytest.fixture(scope="module")
-def roomy(node: RunningNode, keys: dict[str, str]) -> Iterator[tuple[Gateway, Model]]:
+def roomy(node: RunningNode) -> Iterator[tuple[Gateway, Model]]:
     """A gateway with `BUDGET`, before a model that refuses and counts nothing."""
     limit = "--context-tokens", str(BUDGET * 4 // 3)
     with (
         running_model() as model,
-        running_gateway(node.url, model.url, *limit, key=keys["acme"]) as gateway,
+        running_gateway(node.url, model.url, *limit) as gateway,
     ):
         model.bills = False
         yield gateway, model

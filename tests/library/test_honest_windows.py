@@ -15,7 +15,7 @@ import pytest
 
 from context_windows import fit
 from contextstore import Store
-from gateway.test_default_window import MODEL, assistant, excerpts, lines, step, talk, text_of, work
+from library.test_default_window import MODEL, assistant, excerpts, lines, step, talk, text_of, work
 from support.contexts.ordinary_chats import REFUSAL
 from support.gateway.gateways import running_gateway, user
 from support.gateway.model_server import Json, running_model
@@ -26,11 +26,11 @@ Window = Callable[..., list[Json]]
 
 
 @pytest.fixture(scope="module")
-def through_gateway(node: RunningNode, keys: dict[str, str]) -> Iterator[Window]:
+def through_gateway(node: RunningNode) -> Iterator[Window]:
     limit = "--context-tokens", str(BUDGET * 4 // 3)
     with (
         running_model() as model,
-        running_gateway(node.url, model.url, *limit, key=keys["acme"]) as gateway,
+        running_gateway(node.url, model.url, *limit) as gateway,
     ):
         model.bills = False
 
