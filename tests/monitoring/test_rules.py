@@ -273,3 +273,31 @@ def test_a_cluster_gets_an_alert_without_a_gateway_that_reaches_it(tmp_path: Pat
         story("no pod has ever run", nodes, down),
     ]
     check(tmp_path, file, stories)
+
+
+@pytest.mark.slow
+def test_a_resource_with_a_misspelt_cluster_gets_an_alert_in_its_namespace(tmp_path: Path) -> None:
+    rules_of_demo = alerts.rules("", alerts.Target("a", "demo", 1))
+    stalled = [rule for rule in rules_of_demo if "ResourceStalled" in rule.get("alert", "")]
+    file = tmp_path / "rules.yml"
+    file.write_text(yaml.safe_dump({"groups": [{"name": "a", "rules": stalled}]}))
+
+    def policy_of(cluster: str, namespace: str = "a") -> dict[str, int | str]:
+        """A stalled policy, beside the clusters demo and other."""
+        kinds = [("a", name, "ContextCluster", "False") for name in ("demo", "other")]
+        return {
+            f'contextstore_operator_condition{{cluster_namespace="{home}",context_cluster="{name}",'
+            f'kind="{kind}",name="p",type="Stalled",status="{status}"}}': 1
+            for home, name, kind, status in (*kinds, (namespace, cluster, "ContextPolicy", "True"))
+        }
+
+    alert = (
+        'ResourceStalled cluster_namespace="a",context_cluster="demo",kind="ContextPolicy",name="p"'
+        ',namespace="a"'
+    )
+    stories = [
+        story("it is misspelt", policy_of("dmeo"), alert),
+        story("it is of another cluster", policy_of("other")),
+        story("it is in another namespace", policy_of("dmeo", "b")),
+    ]
+    check(tmp_path, file, stories)

@@ -438,11 +438,18 @@ def _of_operator(target: Target | None) -> Iterator[Alert]:
     yield Alert("OperatorDown", down, "5m", "critical", summary, "the-operator-is-down")
     # A failed backup stays stalled for ever, and has alerts of its own.
     matchers = 'type="Stalled",status="True",kind!="ContextBackup"'
-    matchers += f",{target.operator_matchers}" if target else ""
+    metric = "contextstore_operator_condition"
+    stalled = f"{metric}{{{matchers}}}"
+    if target:
+        # A resource whose clusterRef is misspelt has no cluster with rules of its own.
+        orphans = (
+            f'{metric}{{{matchers},cluster_namespace="{target.namespace}"}}'
+            f' unless on (cluster_namespace, context_cluster) {metric}{{kind="ContextCluster"}}'
+        )
+        stalled = f"{metric}{{{matchers},{target.operator_matchers}}} or ({orphans})"
     yield Alert(
         "ResourceStalled",
-        f"group by ({CLUSTER}, cluster_namespace, kind, name)"
-        f" (contextstore_operator_condition{{{matchers}}})",
+        f"group by ({CLUSTER}, cluster_namespace, kind, name) ({stalled})",
         "2m",
         "warning",
         "{{ $labels.kind }} {{ $labels.name }} is stalled, and needs a person.",
