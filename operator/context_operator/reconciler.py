@@ -261,7 +261,9 @@ class ClusterReconciler:
         claims = await self._claims()
         observed, admin = await self._observe(cluster, identity_map, stateful_set, pods, claims)
         cluster, desired, scaling_stall = keep_factor(cluster, desired, observed)
-        probe = _wanted_probe(cluster, desired, observed, stateful_set)
+        refusal = self._probe.refusal or self._executor.refused_move
+        observed = replace(observed, probes=self._probe.tries, move_refusal=refusal)
+        probe = _wanted_probe(cluster, desired, observed, stateful_set) if credentials else None
         with _collect_rejection(errors):
             observed = replace(observed, has_free_machine=await self._probe.read(cluster, probe))
 
@@ -290,6 +292,8 @@ class ClusterReconciler:
         cluster, observed, credentials = state.cluster, state.observed, state.credentials
         if state.stateful_set is not None and not state.desired.paused:
             progress.errors += await self._applier.budget(cluster, observed)
+        with _collect_rejection(progress.errors):
+            await self._probe.reconcile(cluster, state.probe)
         if credentials is None or observed.is_restoring:
             await report_delay(self._kube, cluster, self._environment.now())
         if credentials is None:
@@ -299,8 +303,6 @@ class ClusterReconciler:
         with _collect_rejection(progress.errors):
             waiting = await self._deliver_credentials(cluster, credentials, observed, state.pods)
             progress.outcome = replace(progress.outcome, credentials=waiting)
-        with _collect_rejection(progress.errors):
-            await self._probe.reconcile(cluster, state.probe)
         try:
             await self._apply_objects(state, progress)
             await self._take_step(state, progress)

@@ -4,7 +4,6 @@ from typing import Any
 
 import pytest
 
-from context_operator.resources import names
 from support.kubernetes.emulated_kubernetes import ApiError
 from support.kubernetes.operator_runner import Operator, Run
 
@@ -82,24 +81,38 @@ def test_a_pod_that_returns_to_its_place_is_not_moved_again(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_a_move_that_the_budget_has_refused_is_no_failed_move(run: Run) -> None:
-    def refuse(_method: str, path: str) -> None:
-        if path.endswith("/eviction"):
-            raise ApiError(429, "Cannot evict pod as it would violate the pod's disruption budget.")
+@pytest.mark.parametrize(("refused", "status"), [("/eviction", 429), ("/pods", 403)])
+def test_a_budget_or_a_quota_only_delays_the_move(run: Run, refused: str, status: int) -> None:
+    def refuse(method: str, path: str) -> None:
+        if method == "POST" and path.endswith(refused):
+            raise ApiError(status, "Not now")
 
     async def check(operator: Operator) -> None:
         scheduler = await drained(operator)
         scheduler.free, operator.kubernetes.fails = "a", refuse
-        await scheduler.run(60)
-        assert (
-            names.LAST_MOVE in operator.kubernetes.get("ConfigMap", "apps", "demo-identity")["data"]
-        )
-        assert "Kubernetes refused" not in str(operator.events())
-        operator.kubernetes.delete("Pod", "apps", "demo-2")  # The drain that had the budget
+        await scheduler.run(150)
+        assert "(Not now)" in operator.condition("SurvivesMachineLoss")["message"]
+        assert operator.condition("Degraded")["status"] == "False" and not operator.stall()
+
+        operator.kubernetes.delete("Pod", "apps", "demo-1")  # This is no failed move of ours.
         await operator.cluster.settle()
         operator.kubernetes.fails = lambda _method, _path: None
         await scheduler.run(180)
         assert scheduler.evicted == [1]
+
+    run(check)
+
+
+def test_a_probe_preempts_nothing_and_goes_when_the_cluster_is_paused(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        await drained(operator, priorityClassName="high")
+        await operator.reconcile()
+        assert "priorityClassName" not in operator.kubernetes.objects[PROBE]["spec"]
+
+        operator.wish(paused=True)
+        await operator.reconcile()
+        assert PROBE not in operator.kubernetes.objects
+        assert "delete pod demo-1" in operator.condition("SurvivesMachineLoss")["message"]
 
     run(check)
 

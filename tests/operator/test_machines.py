@@ -10,6 +10,7 @@ from context_operator.planning import machine_status, machines, plan, steps
 from context_operator.planning.observed import Desired, Observed, Pod, parse_pod
 from context_operator.planning.steps import Diagnosis
 from context_operator.resources.spec import Cluster, ClusterSpec, Meta
+from support.cluster.leader_shares import excess, longest_excess_s
 from support.kubernetes.operated_cluster import SYSTEM, World
 
 AFTER_S = 600.0
@@ -29,6 +30,8 @@ class Machines(World):
     staying: dict[int, str] = field(default_factory=dict)
     homes: dict[int, str] = field(default_factory=dict)
     """The machine of each member."""
+    excesses: list[float] = field(default_factory=list)
+    """After each step, the most shards that a node leads, over its fair share."""
 
     def cut_power(self, machine: str) -> None:
         self.stranded |= {ordinal for ordinal, at in enumerate(self.at) if at == machine}
@@ -86,6 +89,8 @@ class Machines(World):
         if isinstance(step, steps.DeletePod):
             self.pods.setdefault(step.ordinal, "")
         super().take(step, moves_max, wanted_hash)
+        if view := self.view():
+            self.excesses.append(excess(msgspec.to_builtins(view)))
 
     def survives(self) -> bool | None:
         return machine_status.condition(CLUSTER, self.observed())[0]
@@ -191,6 +196,21 @@ def test_a_crowded_pod_moves_before_a_scale_down_and_no_step_is_a_risk() -> None
     world.free, world.is_watched = "c", True
     world.drive(3)
     assert (world.size, world.at[:3]) == (3, ["a", "c", "b"])
+
+
+def test_leaders_stay_even_in_a_scale_down_that_moves_a_pod() -> None:
+    """The moved pod used to lead nothing until the end. Time is counted in reconciles here."""
+    world = Machines(at=list("aabcc"), shard_count=32)
+    world.drive(5)
+    world.free, world.excesses = "c", []
+    world.drive(3)
+    assert longest_excess_s(enumerate(world.excesses)) <= 2
+
+
+def test_the_crowded_machines_take_turns_in_the_search_for_a_free_one() -> None:
+    observed, desired = running_on("aabb").observed(), Desired(4, 3, "")
+    pods = [machines.pod_for_free_machine(desired, replace(observed, probes=n)) for n in range(3)]
+    assert [pod.ordinal for pod in pods] == [1, 3, 1]
 
 
 def test_a_scale_down_waits_for_a_person_if_the_crowded_pod_cannot_move() -> None:

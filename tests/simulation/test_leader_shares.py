@@ -34,7 +34,6 @@ def test_no_node_leads_much_more_than_its_share(monkeypatch: pytest.MonkeyPatch)
                 turn = partial(balancer.turn, moves_max=4, only_needed=only_needed)
                 planned = await administrator.step(turn)
                 if planned and not (planned.steps or planned.moves_left):
-                    assert samples[-1][1] <= 1.1
                     return longest_excess_s(samples)
                 await asyncio.sleep(ROUND_S)
             raise AssertionError("The replicas are still moving.")

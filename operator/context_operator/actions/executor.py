@@ -11,7 +11,7 @@ from context_node.control.admin import balancer
 from context_node.control.admin.client import AdminError
 from context_node.control.placement.model import TransferLeader
 from context_operator.actions.applier import Applier
-from context_operator.clients.kube_client import KubeClient
+from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.clients.node_client import NodeClient, OperatorAdmin
 from context_operator.planning import steps
 from context_operator.planning.observed import Observed, age_s, pod_addresses
@@ -63,6 +63,8 @@ class Executor:
         self._hands_over: tuple[str, float] | None = None
         """Tracks how long the operator has been moving shard leaders off a pod that it wants to
         restart, as `(pod uid, start time)`."""
+        self.refused_move = ""
+        """Why Kubernetes has refused the last eviction of a pod, if it has."""
 
     async def take(
         self,
@@ -110,10 +112,8 @@ class Executor:
                 await self._hand_over(cluster, step, observed, admin)
             case steps.DeletePod(ordinal, uid, is_forced):
                 await self._delete_pod(cluster, ordinal, uid, is_forced=is_forced)
-            case steps.MovePod(ordinal, uid, record):
-                await self._record(cluster, names.LAST_MOVE, record)
-                # Unlike a deletion, an eviction cannot coincide with the drain of another machine.
-                await self._kube.evict(meta.namespace, names.pod(meta.name, ordinal), uid)
+            case steps.MovePod():
+                await self._move_pod(cluster, step)
             case steps.ForgetMove():
                 await self._record(cluster, names.LAST_MOVE, None)
             case steps.DeleteVolume(ordinal, is_forced):
@@ -159,6 +159,18 @@ class Executor:
         await self._kube.delete(
             "Pod", meta.namespace, names.pod(meta.name, ordinal), uid, is_forced=is_forced
         )
+
+    async def _move_pod(self, cluster: Cluster, step: steps.MovePod) -> None:
+        meta, self.refused_move = cluster.metadata, ""
+        await self._record(cluster, names.LAST_MOVE, step.record)
+        try:
+            # Unlike a deletion, an eviction cannot coincide with the drain of another machine.
+            await self._kube.evict(meta.namespace, names.pod(meta.name, step.ordinal), step.uid)
+        except KubeError as error:
+            if not error.status:
+                raise
+            self.refused_move = str(error)
+            await self._record(cluster, names.LAST_MOVE, None)
 
     async def _hand_over(
         self,

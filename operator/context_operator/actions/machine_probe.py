@@ -9,7 +9,7 @@ decided, because a small Kubernetes cluster may never have a free machine.
 from collections.abc import Callable
 
 from context_node.base.backoff import Backoff
-from context_operator.clients.kube_client import KubeClient
+from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.resources import names
 from context_operator.resources.probe import LABELS
 from context_operator.resources.spec import Cluster, Object
@@ -27,7 +27,11 @@ class MachineProbe:
         self._found: Object | None = None
         # An earlier operator may have left a probe pod behind.
         self._may_exist = True
-        self._tries, self._due = 0, 0.0
+        self._due = 0.0
+        self.tries = 0
+        """How many probes have been made for pods that share a machine."""
+        self.refusal = ""
+        """Why Kubernetes has refused the last of these probes, as for a full quota."""
         self.is_pending = False
         """Whether a probe has just been created, so that its result is worth an early look."""
 
@@ -49,11 +53,10 @@ class MachineProbe:
         """Create the probe, or delete one that is outdated or has done its work."""
         meta, found = cluster.metadata, self._found
         if desired is None:
-            self._tries, self._due = 0, 0.0
+            self.tries, self._due, self.refusal = 0, 0.0, ""
         if found is None:
             if desired is not None and (self._clock() >= self._due or not _has_volume(desired)):
-                self._may_exist = True
-                self.is_pending = await self._kube.create(desired)
+                await self._create(desired)
             return
         owners = _owners(found)
         # A probe that was restored from a backup has lost its owner, but kept its labels.
@@ -63,10 +66,24 @@ class MachineProbe:
         if desired is not None and _is_current(cluster, found, desired):
             if not (_has_volume(found) and _is_decided(found)):
                 return
-            self._due, self._tries = self._clock() + RETRIES.pause_s(self._tries), self._tries + 1
+            self._pause()
         # By force: while the probe exists, its anti-affinity keeps nodes off the free machine.
         at = "Pod", meta.namespace, names.probe(meta.name)
         await self._kube.delete(*at, found["metadata"]["uid"], is_forced=True)
+
+    async def _create(self, probe: Object) -> None:
+        self._may_exist, self.refusal = True, ""
+        try:
+            self.is_pending = await self._kube.create(probe)
+        except KubeError as error:
+            # A crowded cluster serves, so a refused probe must not make it unready.
+            if not (error.status and _has_volume(probe)):
+                raise
+            self.refusal = str(error)
+            self._pause()
+
+    def _pause(self) -> None:
+        self._due, self.tries = self._clock() + RETRIES.pause_s(self.tries), self.tries + 1
 
 
 def _is_current(cluster: Cluster, found: Object, desired: Object) -> bool:

@@ -205,19 +205,15 @@ class KubeClient:
                 raise
 
     async def evict(self, namespace: str, name: str, uid: str) -> None:
-        """Delete the pod with this uid if its disruption budget allows that now. It is not an error
-        if the budget does not, or if the pod is gone."""
+        """Delete the pod with this uid. Raises `KubeError` if its disruption budget forbids
+        that."""
         body = {
             "apiVersion": "policy/v1",
             "kind": "Eviction",
             "metadata": {"name": name, "namespace": namespace},
             "deleteOptions": {"preconditions": {"uid": uid}},
         }
-        try:
-            await self._call("POST", f"{_path('Pod', namespace, name)}/eviction", body=body)
-        except KubeError as error:
-            if error.status not in (404, 409, 429):
-                raise
+        await self._call("POST", f"{_path('Pod', namespace, name)}/eviction", body=body)
 
     async def _call(
         self,

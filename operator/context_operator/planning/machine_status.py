@@ -106,16 +106,17 @@ def _advice(cluster: Cluster, observed: Observed, view: ClusterView, machine: st
         if cluster.spec.rebalance.mode == "Auto":
             return "The operator moves the replicas while all pods are ready."
         return "To move the replicas, set rebalance.mode to Auto."
-    spec, delete = (
-        cluster.spec,
-        f"kubectl -n {meta.namespace} delete pod {names.pod(meta.name, ordinal)}",
-    )
-    if has_moved_in_vain(observed):
-        how = f"A moved pod did not go to the free machine. Check spec.affinity, and run: {delete}"
-    elif spec.rebalance.mode == "Auto" and spec.update_strategy.type == "RollingUpdate":
-        how = f"The operator moves pod {ordinal} when another machine is free"
+    spec, pod = cluster.spec, names.pod(meta.name, ordinal)
+    is_automatic = spec.rebalance.mode == "Auto" and spec.update_strategy.type == "RollingUpdate"
+    by_hand = f"When another machine is free, run: kubectl -n {meta.namespace} delete pod {pod}"
+    if spec.paused or not is_automatic:
+        how = by_hand
+    elif has_moved_in_vain(observed):
+        how = f"A moved pod did not go to the free machine; check spec.affinity. {by_hand}"
+    elif observed.move_refusal:
+        how = f"Kubernetes refused the last try to move one ({observed.move_refusal}). {by_hand}"
     else:
-        how = f"When another machine is free, move one there: {delete}"
+        how = f"The operator moves pod {ordinal} when another machine is free"
     return (
         f"The pods run on too few machines. {how}. If its volume cannot move, run:"
         f" {_replace_command(cluster, ordinal)}"

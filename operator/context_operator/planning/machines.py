@@ -131,7 +131,7 @@ def crowded_pod(desired: Desired, observed: Observed) -> Pod | None:
         or not can_spread(machines.values(), desired.factor)
     ):
         return None
-    return _last_on_fullest(observed, staying)
+    return _last_on(observed, staying, Counter(staying.values()).most_common(1)[0][0])
 
 
 def pod_to_move(desired: Desired, observed: Observed) -> Pod | None:
@@ -193,7 +193,9 @@ def pod_for_free_machine(desired: Desired, observed: Observed) -> Pod | None:
         or has_moved_in_vain(observed)
     ):
         return None
-    return _last_on_fullest(observed, machines)
+    # The crowded machines take turns, because a free machine may be in the zone of only one.
+    crowded = [at for at, count in Counter(machines.values()).most_common() if count > 1]
+    return _last_on(observed, machines, crowded[observed.probes % len(crowded)])
 
 
 def has_moved_in_vain(observed: Observed) -> bool:
@@ -216,7 +218,7 @@ def use_free_machine(desired: Desired, observed: Observed) -> Decision | None:
     machines, name = _machines(observed), f"pod {pod.ordinal}"
     others = [other.uid for other in observed.pods if other is not pod]
     record = " ".join([str(len(set(machines.values()))), pod.uid, *others])
-    message = f"Moving {name} to a free machine, because {machines[pod.ordinal]} holds a majority."
+    message = f"Moving {name} to a free machine, so that no machine holds a majority."
     return Decision(MovePod(pod.ordinal, pod.uid, record), "Rebalance", name, message)
 
 
@@ -228,6 +230,5 @@ def _machines(observed: Observed) -> dict[int, str]:
     return {at: node.machine or node.name for at, node in members_by_ordinal(observed).items()}
 
 
-def _last_on_fullest(observed: Observed, machines: dict[int, str]) -> Pod | None:
-    ((fullest, _),) = Counter(machines.values()).most_common(1)
-    return next((pod for pod in observed.pods[::-1] if machines.get(pod.ordinal) == fullest), None)
+def _last_on(observed: Observed, machines: dict[int, str], machine: str) -> Pod | None:
+    return next((pod for pod in observed.pods[::-1] if machines.get(pod.ordinal) == machine), None)

@@ -118,6 +118,10 @@ class Observed:
     operator finds out by scheduling a test pod."""
     last_move: str = ""
     """The `record` of the last `MovePod`, until that has succeeded."""
+    probes: int = 0
+    """How often the operator has looked for a free machine for a crowded pod."""
+    move_refusal: str = ""
+    """Why Kubernetes has refused the last probe or eviction for such a pod, if it has."""
     set_hash: str = ""
     """The hash of the pod settings in the StatefulSet's current template. It shows whether a
     recreated pod would get the desired settings yet."""

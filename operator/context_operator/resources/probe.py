@@ -31,6 +31,8 @@ def probe_pod(cluster: Cluster, template: Object, claim: str = "") -> Object:
         "topologyKey": "kubernetes.io/hostname",
         "labelSelector": {"matchLabels": names.selector(name)},
     }
+    # A probe that only looks around must not preempt the pods of others.
+    left_out = "volumes", "initContainers", "priorityClassName" if claim else ""
     source = {"claimName": claim, "readOnly": True}
     volumes = {"volumes": [{"name": names.DATA_VOLUME, "persistentVolumeClaim": source}]}
     return {
@@ -44,9 +46,7 @@ def probe_pod(cluster: Cluster, template: Object, claim: str = "") -> Object:
             "annotations": template["metadata"]["annotations"] | (NO_SCALE_UP if claim else {}),
         },
         "spec": {
-            **{
-                key: value for key, value in pod.items() if key not in ("volumes", "initContainers")
-            },
+            **{key: value for key, value in pod.items() if key not in left_out},
             "containers": [{"name": "probe", "args": ["--version"], **container}],
             **(volumes if claim else {}),
             "restartPolicy": "Never",
