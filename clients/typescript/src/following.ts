@@ -101,7 +101,11 @@ export async function* follow<F extends Format>(
     let failure: Unavailable | undefined;
     let busyMs = 0;
     try {
-      const query = new URLSearchParams({ cursor: `${cursor}`, format: format ?? "parts", ...view });
+      const query = new URLSearchParams({
+        cursor: `${cursor}`,
+        format: format ?? "parts",
+        ...view,
+      });
       if (media) query.set("media", media);
       if (ticket) query.set("ticket", await ticket());
       const response = await within(
