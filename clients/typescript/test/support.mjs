@@ -68,7 +68,7 @@ export function network(seed) {
     requests: 0,
     store: new Store({
       async fetch(url, init) {
-        counted.requests++;
+        if (!`${url}`.endsWith("/v1/live")) counted.requests++; // Heartbeats depend on the time.
         if (seed !== undefined && init?.method !== "GET") await sleep(choose([0, 0, 2, 20]));
         return fetch(url, init);
       },
