@@ -14,6 +14,8 @@ from drivers.store_cluster import ANSWERS, Cluster
 from support.machine.manual import block_with
 from support.machine.project_tools import tool
 
+pytestmark = pytest.mark.core
+
 MODULE = "sigs.k8s.io/gateway-api@v1.5.1"
 MODULE_SUM = "h1:RqVRIlkhLhUO8wOHKTLnTJA6o/1un4po4/6M1nRzdd0="
 HOST = "edge.default.svc"

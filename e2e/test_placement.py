@@ -3,11 +3,15 @@
 import time
 from collections.abc import Callable
 
+import pytest
+
 from drivers.kubernetes_cli import TIMEOUT_FACTOR, kubectl, until
 from drivers.store_cluster import ANSWERS, Cluster
 from support.cluster.leader_shares import EXCESS_S_MAX
 from test_faults import cordoned, drain, needs_class
 from test_machines import SURVIVES, on_three, wait_message, workers
+
+pytestmark = pytest.mark.core
 
 
 def is_spread(cluster: Cluster) -> bool:
