@@ -131,6 +131,23 @@ async def test_w12_a_rebuild_is_not_undone(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+async def test_w12_a_summary_by_hand_keeps_no_message_out_of_an_earlier_fork(
+    tmp_path: Path,
+) -> None:
+    messages = [message for number in range(12) for message in turn(number)]
+    async with served(tmp_path) as one:
+        await talk(one, "c", range(12), SMALL)
+        await one.ask("POST", "/contexts/c/compact", {"rebuild": True})
+        await talk(one, "c", range(12, 14), SMALL)
+        await replace(one, 1, len(messages) + 4, "A summary.")
+        fork = await one.ask("POST", "/contexts/c/fork", {"seq": len(messages)})
+
+        assert (await window(one, LARGE, fork["id"]))["messages"] == messages
+        own = (await window(one, LARGE))["messages"]
+        assert own == [{"role": "user", "content": "A summary."}, *turn(13)]
+
+
+@pytest.mark.slow
 async def test_w4_w12_a_small_change_keeps_the_window_and_many_of_them_refill_it(
     tmp_path: Path,
 ) -> None:

@@ -235,7 +235,7 @@ class PastWindows:
             replacements = replacements_since(extents, reversed(passed), stays, replacements)
             extents = without_replaced_entries(extents, replacements, meta.window.by_hand)
             if not _serves(rewrite, wanted):  # There is no better window to begin with.
-                extents, evicted = _untrimmed(meta, extents, rewrite.head_seq, stays)
+                extents, evicted = _untrimmed(meta, extents, rewrite, stays)
                 returning = merged([*returning, *evicted])
         too_old, unnamed = list[Range](), list[Range]()
         if changed or returning:  # These may be any number of messages.
@@ -459,16 +459,22 @@ def _after_prompt(meta: ContextMeta, branch: Branch, prompt_seq: int) -> Branch:
 
 
 def _untrimmed(
-    meta: ContextMeta, extents: Sequence[Extent], head_seq: int, stays: Callable[[Summary], bool]
+    meta: ContextMeta,
+    extents: Sequence[Extent],
+    base: RewriteRecord,
+    stays: Callable[[Summary], bool],
 ) -> tuple[list[Extent], list[Range]]:
-    """Undo the trimming of a saved window that ends at `head_seq`.
+    """Undo the trimming of the saved window `base`, whose contents are `extents`.
 
     Returns the window with its messages at full length, and the seq ranges that may return to it
     because no remaining summary covers them.
     """
     kept = [_uncut(at) for at in extents if type(at) is not Summary or stays(at)]
     summarized = [(at.first, at.last) for at in kept if type(at) is Summary]
-    return kept, without([(1, head_seq)], merged([*summarized, *meta.window.by_hand]))
+    # A rebuild undoes all that clients had replaced. What they have replaced since comes with its
+    # own summary, unless that was written after this fork or on another branch.
+    by_hand = () if base.why.command == "rebuild" else meta.window.by_hand
+    return kept, without([(1, base.head_seq)], merged([*summarized, *by_hand]))
 
 
 def _changed_seqs(meta: ContextMeta, base: Rewritten, changes: _Changes) -> list[int]:
