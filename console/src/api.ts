@@ -13,7 +13,7 @@ import type {
 } from "../../clients/typescript/src/api.js";
 
 export type { ContextResponse, Message, PolicyPreviewResponse, WindowResponse };
-export type { SearchResponse, SearchResult };
+export type { ContextsResponse, SearchResponse, SearchResult };
 export type Explained = components["schemas"]["Explained"];
 export type Item = components["schemas"]["WindowItem"];
 export type UsageRow = components["schemas"]["UsageRow"];
@@ -113,7 +113,9 @@ export function parseSearch(search: string) {
     if (name && value.length) metadata[`metadata.${name}`] = value.join("=");
     else if (/^attention:(over_budget|failing_summaries|poor_cache)$/.test(word))
       attention = word.split(":")[1];
-    else if (/^turn:(,?(waiting|running|paused|completed|length|stopped|failed|abandoned))+$/.test(word))
+    else if (
+      /^turn:(,?(waiting|running|paused|completed|length|stopped|failed|abandoned))+$/.test(word)
+    )
       turn = word.split(":")[1];
     else words.push(word);
   }

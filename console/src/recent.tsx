@@ -1,7 +1,13 @@
 /** The chats that were active last, and those of their answers that have failed. */
 
 import { addressOf } from "./address.ts";
-import { ApiError, type ContextResponse, type ContextsResponse, getPage, listContexts } from "./api.ts";
+import {
+  ApiError,
+  type ContextResponse,
+  type ContextsResponse,
+  getPage,
+  listContexts,
+} from "./api.ts";
 import { ago, count, moment, nameOf, number, percent } from "./words.ts";
 
 const ROWS = 8;

@@ -9,7 +9,16 @@ import { HidingButtons } from "./hiding.tsx";
 import { UsageTable } from "./usage.tsx";
 
 /** Fields that the clients write. */
-const OWN_FIELDS = ["ending", "incomplete", "lease", "unfinished", "model", "turn", "joined", "regenerate"];
+const OWN_FIELDS = [
+  "ending",
+  "incomplete",
+  "lease",
+  "unfinished",
+  "model",
+  "turn",
+  "joined",
+  "regenerate",
+];
 const FIELDS_MAX = 4;
 
 interface Props {
