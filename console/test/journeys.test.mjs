@@ -130,7 +130,7 @@ test("a policy with summaries is tried, and says why it fails", async () => {
   const page = await open(browser, `${node.url}/#/failing`);
   await page.getByText("The last summary failed: The endpoint cannot be reached").waitFor();
   await page.getByRole("button", { name: "Try a policy" }).click();
-  await page.getByRole("row", { name: /^Of these, in a summary 1 to \d+/ }).waitFor();
+  await page.getByRole("row", { name: /^Of these, in a summary 2 to \d+/ }).waitFor();
   assert.deepEqual(page.problems, []);
 });
 

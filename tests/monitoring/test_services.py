@@ -140,5 +140,8 @@ def need_summaries(url: str, model_url: str) -> None:
     assert call(f"{url}/v1/policies/p", "PUT", policy)[0] == 200
     for name in (f"chat-{number}" for number in range(5)):
         call(f"{url}/v1/contexts/{name}", "PUT", {"token_budget": 1000, "policy": {"ref": "p"}})
-        for role in ("user", "assistant") * 3:
-            append(url, name, role, " word" * 120)
+        for role in (
+            "user",
+            "assistant",
+        ) * 6:  # The opening and the newest turn are never summarized.
+            append(url, name, role, " word" * 60)
