@@ -64,7 +64,7 @@ class World:
 
         def is_there() -> bool:
             nonlocal last
-            last = self.message()
+            last = self.sentence()
             return last == wanted
 
         try:
