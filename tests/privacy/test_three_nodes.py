@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from context_node.base.config.settings import MaintenanceLimits
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.service.privacy import expiry
 from context_node.service.privacy.selections import FIRST_PAGE, Selector
@@ -31,7 +32,12 @@ def test_w5_quiesced_shards_expire_alike_and_no_erasure_ends_without_quorum(
     async def check() -> None:
         clock = Clock()
         cluster = TestCluster(
-            tmp_path, clock=clock, shards=2, retention="10min", idempotency_ttl_s=600
+            tmp_path,
+            clock=clock,
+            shards=2,
+            retention="10min",
+            idempotency_ttl_s=600,
+            maintenance=MaintenanceLimits(dirty_age_s_max=1),  # The test reads the databases.
         )
         await cluster.start(3)
         service = cluster.nodes[1].service
