@@ -12,6 +12,7 @@ from context_node.jobs.backup.catalog import list_entries, manifest_path, newest
 from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.resharding import plan_restore, restore_id
+from context_node.service.answers import drafts
 from context_node.service.transfer import backups
 from context_node.state.api.errors import Unavailable, Unprocessable
 from context_node.state.api.requests import (
@@ -72,7 +73,10 @@ async def pair(path: Path, old: int = 1, new: int = 2, **options: object) -> Asy
 @pytest.mark.full
 @pytest.mark.generated
 @pytest.mark.parametrize("seed", range(max(1, round(10 * EFFORT))))
-def test_b3_a_restored_node_equals_its_origin_and_goes_on_alike(tmp_path: Path, seed: int) -> None:
+def test_b3_a_restored_node_equals_its_origin_and_goes_on_alike(
+    tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(drafts, "TICK_S", 1e6)  # Each node would end silent turns in its own time.
     old, new = ((1, 3), (3, 2), (2, 2), (4, 1), (2, 5))[seed % 5]
 
     async def check() -> None:

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from context_node.service.answers import drafts
 from context_node.state.api.views import ContextView
 from support.api.service_calls import everything
 from support.fault_runs.node_lives import random_write
@@ -122,9 +123,12 @@ class Shaken:
 @pytest.mark.full
 @pytest.mark.generated
 @pytest.mark.parametrize("seed", seeds(20))
-def test_w5_a_disturbed_node_responds_like_an_undisturbed_one(tmp_path: Path, seed: int) -> None:
+def test_w5_a_disturbed_node_responds_like_an_undisturbed_one(
+    tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """W5: both get the same requests. One is restarted, killed, evicted, truncated, vacuumed and
     moved by snapshots at random."""
+    monkeypatch.setattr(drafts, "TICK_S", 1e6)  # Each node would end silent turns in its own time.
 
     async def check() -> None:
         time = Time()

@@ -85,7 +85,7 @@ def comparable(value: Any) -> Any:
     """A result without what belongs to one cluster: incarnation and archive position."""
     if hasattr(value, "incarnation"):
         return replace(value, incarnation="", archived_seq=0)
-    if hasattr(value, "view"):
+    if hasattr(value, "is_created"):
         return value.is_created, comparable(value.view)
     return value
 
