@@ -79,9 +79,9 @@ A word counts as rare if at most `RARE_MAX` sentences contain it. For a common w
 
 _FROM_APP = re.compile(
     GENERATED.pattern
-    + r"|\s*+(?:(?:observation|tool result|execution logs|call id):|(?:output|result):\n)"
+    + r"|\A\s*+(?:(?:observation|tool result|execution logs|call id):|(?:output|result):\n)"
 )
-_PLAIN_LABEL = re.compile(r"\s*+(?:observation|output|result):", re.ASCII | re.IGNORECASE)
+_PLAIN_LABEL = re.compile(r"\A\s*+(?:observation|output|result):", re.ASCII | re.IGNORECASE)
 _LIKE_OUR_LINE = re.compile(
     r"(?<=[\n\r])(?=[ \t]*+(?:(?:user|assistant)(?::| \(| called)|\[End of excerpts))", re.I | re.A
 )

@@ -71,7 +71,7 @@ def _any_of(patterns: Iterable[str], before: str = "") -> str:
     return f"(?ai){before}(?:{'|'.join(filter(None, patterns))})"
 
 
-GENERATED = re.compile(_any_of([app.generated for app in APPS.values()], before=r"\s*+"))
+GENERATED = re.compile(_any_of([app.generated for app in APPS.values()], before=r"\A\s*+"))
 ASKING_TOOL = re.compile(_any_of([app.asking_tools for app in APPS.values()]))
 PLAN_TOOL = re.compile(_any_of([app.plan_tools for app in APPS.values()]))
 ITEM_TOOL = re.compile(_any_of([app.item_tools for app in APPS.values()]))
