@@ -92,6 +92,11 @@ def is_empty_file(part: Part) -> bool:
     return any(_has_inline_field(holder, part) for holder in holders)
 
 
+def is_speech(part: Part) -> bool:
+    """Whether a part stands for speech: it has a `transcript`, or is a bare audio part."""
+    return "transcript" in part or part == {"type": "input_audio"}
+
+
 def _has_inline_field(holder: dict[str, Any], part: Part) -> bool:
     """Whether `holder`, which is a media part or an object inside it, has a field that is meant to
     contain a file's base64."""

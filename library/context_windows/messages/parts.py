@@ -393,6 +393,21 @@ def is_hosted(piece: Piece) -> bool:
     return piece.part.get("providerExecuted") is True or piece.part["type"] == "mcp_call"
 
 
+def is_run_by_app(part: Mapping[str, Any]) -> bool:
+    """Whether a part is a tool call that the app has to run, and not the provider."""
+    return part_kind(part) == CALL and not part.get("providerExecuted")
+
+
+def is_interim(part: Mapping[str, Any]) -> bool:
+    """Whether a model that ends a message with this part has more to say.
+
+    Claude's `pause_turn` ends with a tool that Anthropic runs, and OpenAI's Responses API has
+    reasoning and hosted calls as items of their own.
+    """
+    steps = "_tool_use", "_tool_result", "_search_call", "mcp_call", APPROVAL_REQUEST
+    return part_kind(part) == REASONING or part["type"].endswith(steps)
+
+
 def reasoning_text(part: Mapping[str, Any]) -> str:
     """The readable text of a reasoning part; "" if all of it is encrypted."""
     for name in REASONING_TEXT_FIELDS:
@@ -669,9 +684,9 @@ def without_output(part: Mapping[str, Any]) -> Part:
     return {name: "" if name in emptied else value for name, value in part.items()}
 
 
-def marker_part(call_id: str) -> Part:
+def marker_part(call_id: str, text: str = MARKER_TEXT) -> Part:
     """Create the stand-in result for a tool call whose real result never arrived."""
-    return {"type": "tool_result", "tool_call_id": call_id, "output": MARKER_TEXT}
+    return {"type": "tool_result", "tool_call_id": call_id, "output": text}
 
 
 def call_and_result(call_id: str, name: str, arguments: Any, output: str) -> tuple[Part, Part]:

@@ -28,6 +28,7 @@ from context_windows.messages.media import (
     Media,
     document_text,
     file_part,
+    is_speech,
     media_kind,
     parse_media,
     read_claims,
@@ -76,7 +77,7 @@ def media_tokens(part: Part, media: Media | None, model: ModelProfile) -> int | 
     if text := text_in(media) if media else document_text(part):
         stub = parse_stub(media.data) if media else None
         return min(MEDIA_TOKENS_MAX, stub.measures.text_tokens) if stub else text
-    if media is None and ("transcript" in part or part == {"type": "input_audio"}):
+    if media is None and is_speech(part):
         # Speech without sound or words is sent as a note.
         return NOTE_TOKENS
     claims = read_claims(part, MEASURE_MAX)

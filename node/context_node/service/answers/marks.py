@@ -111,7 +111,7 @@ def open_calls(calls: Iterable[str], parts: Iterable[Part]) -> tuple[str, ...]:
         if part_kind(part) not in (kinds.CALL, kinds.RESULT) or part["type"] in _APPROVALS:
             continue
         info = describe_part(part, 0)
-        if info.kind == kinds.CALL and not part.get("providerExecuted"):
+        if kinds.is_run_by_app(part):
             waiting.append(info.call_id)
         elif info.kind == kinds.RESULT and info.ended and info.call_id in waiting:
             waiting.remove(info.call_id)
@@ -133,8 +133,7 @@ def result_ids(parts: Sequence[Part]) -> list[str]:
 
 def stopped_result(call_id: str) -> NewMessage:
     """Return the result that tells the model that a call was stopped."""
-    part = {"type": "tool_result", "tool_call_id": call_id, "output": CANCELLED}
-    return NewMessage("tool", [part], open=True)
+    return NewMessage("tool", [kinds.marker_part(call_id, CANCELLED)], open=True)
 
 
 def ending_of(message: NewMessage, finish_reason: str | None) -> Ending | None:
@@ -144,13 +143,7 @@ def ending_of(message: NewMessage, finish_reason: str | None) -> Ending | None:
         return None
     if reason in _CUT or reason in _FAILED:
         return "length" if reason in _CUT else "failed"
-    last = message.parts[-1] if message.parts else BLANK.parts[0]
-    # Claude's `pause_turn` ends with a tool that Anthropic runs, and OpenAI's Responses API has
-    # reasoning and hosted calls as items of their own.
-    is_step = part_kind(last) == kinds.REASONING or last["type"].endswith(
-        ("_tool_use", "_tool_result", "_search_call", "mcp_call", kinds.APPROVAL_REQUEST)
-    )
-    return None if is_step else "completed"
+    return None if message.parts and kinds.is_interim(message.parts[-1]) else "completed"
 
 
 def answer_text(messages: Iterable[Mapping[str, Any]]) -> str:
