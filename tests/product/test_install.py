@@ -63,7 +63,7 @@ def test_make_run_needs_no_compiler_and_installs_only_a_node(tmp_path: Path) -> 
     clone, path = tmp_path / "a clone", tmp_path / "bin"
     tool("dist").copy_source(clone)
     path.mkdir()
-    for name in ("make", "sh", "sed", "touch", "uname"):
+    for name in ("make", "sh", "sed", "rm", "touch", "uname"):
         (path / name).symlink_to(str(shutil.which(name)))
     (path / "python3").symlink_to(Path(sys.executable).resolve())
     settings = {"PATH": str(path), "CARGO_TARGET_DIR": str(tmp_path / "cargo")}
@@ -100,9 +100,12 @@ def test_the_library_installs_alone_without_a_compiler(tmp_path: Path, program: 
     run(*uv, "venv", "-p", tool("programs").install(program) / "python", "venv")
     run(*install, "--no-binary=context-windows", "./library", "pytest")
     shutil.rmtree(tmp_path / "library")
+    for file in (tmp_path / "tests/library").glob("*.py"):
+        if "from contextstore import" in file.read_text("utf-8"):  # It compares with a node.
+            file.unlink()
     of_extra = "--ignore=tests/library/test_replay.py"  # `make demo` installs that extra.
     options = "-Werror", "-Wignore::pytest.PytestUnknownMarkWarning", "-opythonpath=tests"
-    of_release = "-knot in_release_0_2"  # It builds that release from the repository's history.
+    of_release = "-knot earlier_releases"  # It builds them from the repository's history.
     run(
         python, "-m", "pytest", "-q", "--rootdir=.", *options, of_extra, of_release, "tests/library"
     )
