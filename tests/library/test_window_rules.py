@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+from operator import itemgetter
 from pathlib import Path
 
 import pytest
@@ -27,6 +28,25 @@ def test_w15_w16_w17_w18_w20_hold_in_generated_chats(seed: int) -> None:
 def test_w15_holds_under_every_strategy(policy: str, seed: int) -> None:
     broken = {promise for promise, _ in faults_in(*generated(seed), policy)} - {"calls"}
     assert not broken if policy == "manual" else "W15" not in broken
+
+
+@pytest.mark.parametrize(
+    "question", ["My dog is number {}.", "My cat is {0}. It all looks fine to you. My dog is {0}."]
+)
+@pytest.mark.parametrize(
+    ("model", "tokenizer"), [("claude-opus-4-7", "claude-4.7-estimate"), ("gpt-5", "o200k_base")]
+)
+def test_w1_a_note_of_many_quotes_costs_no_more_than_it_says(
+    model: str, tokenizer: str, question: str
+) -> None:
+    chat = []
+    for number in range(100, 180):
+        chat.append({"role": "user", "content": question.format(number)})
+        chat.append({"role": "assistant", "content": "That is all well and good. " * 10})
+    window = fit(chat[:-1], model=model, budget=3_000, format="parts").messages
+    note = max((each for each in window if each["seq"] is None), key=itemgetter("token_count"))
+    assert str(note["parts"]).count("user: ") > 20
+    assert sum(tokens.count_parts(tokenizer, note["parts"], model)) < note["token_count"]
 
 
 @pytest.mark.sampled

@@ -61,6 +61,8 @@ LABEL_TOKENS = 4
 as "(failed)"."""
 SPEAKER_TOKENS = 2
 """The tokens of "user:". Each sentence pays one more, for the sign or line break after it."""
+EXTRA_SIGN_TOKENS_MAX = 2
+"""The greatest `extra_sign_tokens`. A sentence pays it if it was counted for another model."""
 LONG_CHARS = 600
 """A message with more characters, or with several lines, may be a pasted text."""
 QUESTION_WORDS_MIN = 6
@@ -93,14 +95,20 @@ def count_sentences(part: Mapping[str, Any], role: str, count: CountText) -> byt
     """
     if role != "user" or part_kind(part) != TEXT:
         return b""
-    text, costs = _typed(part), [0]
-    if len(sentences := _sentences(text)) == 1 and text == part["text"]:
+    text, costs, extra = _typed(part), [0], extra_sign_tokens(count)
+    if len(sentences := _sentences(text)) == 1 and text == part["text"] and not extra:
         return b""  # The part has its count already.
     for before, sentence in pairwise(["", *sentences]):
         # It follows a space, or else the sentence before it directly.
         spaces = (" ",) if before[-1:] in " " else (" ", "")
-        costs.append(max([count(space + sentence.rstrip(" ")) for space in spaces]))
+        costs.append(extra + max([count(space + sentence.rstrip(" ")) for space in spaces]))
     return bytes([cost if cost < 256 else 0 for cost in costs]) if sentences else b""
+
+
+def extra_sign_tokens(count: CountText) -> int:
+    """Return by how much the signs around a quoted sentence may exceed what the note reserves for
+    them. That is 0 for most tokenizers, and up to `EXTRA_SIGN_TOKENS_MAX` for Claude's."""
+    return max(0, count("user:\n") - SPEAKER_TOKENS - 1, count(" …") - 1)
 
 
 def quote(texts: Sequence[Typed], count: CountText | None) -> list[ListEntry]:
@@ -139,8 +147,9 @@ def _counted(
         # Without counts, each sentence of a short text would be charged as much as all of it.
         sentences = ["".join(sentences)] if len(text) <= LONG_CHARS else sentences
         costs = bytes(len(sentences) + 1)
+    extra = 0 if item.counts is None else EXTRA_SIGN_TOKENS_MAX
     return [
-        (sentence, cost or bound(item, at, sentence) + 2 * sentence.count("\n> "))
+        (sentence, cost or bound(item, at, sentence) + 2 * sentence.count("\n> ") + extra)
         for sentence, cost in zip(sentences, costs[1:], strict=True)
     ]
 

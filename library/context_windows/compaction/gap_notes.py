@@ -41,6 +41,7 @@ from context_windows.window.list_entries import (
     EARLIER_MESSAGE,
     GAP,
     LEAD_IN,
+    LEAD_IN_KEY_TOKENS,
     MARKER_LINE_TOKENS,
     MARKUP_TOKENS,
     OUTPUT,
@@ -208,7 +209,7 @@ class LeftOut:
             if not is_present:
                 self.entries += _with_question(excerpts.quote(quotable, self._count), question)
             elif question and question.seq not in self._present:
-                self.entries.append(replace(question, key=LEAD_IN, key_tokens=REPLY_TOKENS))
+                self.entries.append(replace(question, key=LEAD_IN, key_tokens=LEAD_IN_KEY_TOKENS))
 
     def _requests(self) -> Iterator[tuple[MessageItem, list[Typed], MessageItem | None]]:
         """Yield each request with its texts, and with the last message of another speaker. That is
@@ -250,7 +251,7 @@ class LeftOut:
                         entry, value=f'{quote[0].value}: "{words}"', value_tokens=tokens
                     )
                 if item.role == "assistant" and item.is_answer():
-                    self.entries.append(replace(entry, key=LEAD_IN, key_tokens=REPLY_TOKENS))
+                    self.entries.append(replace(entry, key=LEAD_IN, key_tokens=LEAD_IN_KEY_TOKENS))
 
     def _read_steps(self, before: Sequence[Item]) -> None:
         """Add a marker for each evicted message, and a line for each call that has left."""

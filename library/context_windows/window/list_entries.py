@@ -60,8 +60,8 @@ EXCERPTS = *QUOTED, QUESTION, LEAD_IN, CALLED, SAID, ASKED
 OUTPUT = "output"
 """The key of a hidden entry which records that an app has sent an output as a user message."""
 EARLIER_MESSAGE = "an earlier message"
-REPLY_TOKENS = 9
-"""An upper bound for the words around a question or a lead-in, with `EARLIER_MESSAGE`."""
+REPLY_TOKENS, LEAD_IN_KEY_TOKENS = 9, 17
+"""Upper bounds for the words around a question and around a lead-in, with `EARLIER_MESSAGE`."""
 MARKERS = {
     GAP: "[Earlier messages and their answers are left out here]",
     STEPS: "[Some of the assistant's steps from here on are left out]",

@@ -27,6 +27,7 @@ from context_node.state.shard.context import Config
 from context_node.state.shard.preamble_changes import PreambleChange
 from context_node.vocabularies import needs_thread
 from context_windows import tokens
+from context_windows.compaction.excerpts import extra_sign_tokens
 from context_windows.compaction.plan import Strategy
 from context_windows.compaction.strategies import DEFAULT_STRATEGY
 from context_windows.formats.writing.preamble import (
@@ -263,8 +264,11 @@ def _recount(
 ) -> Recount:
     if type(item) is ListItem:
         count = partial(tokens.count_text, tokenizer)
-        pairs = [count_pair(each.key, each.value, count) for each in item.entries]
-        return Recount(item.kind, item.seq, tuple([cost for pair in pairs for cost in pair]))
+        extra, costs = extra_sign_tokens(count), list[int]()
+        for entry in item.entries:
+            key, value = count_pair(entry.key, entry.value, count)
+            costs += key, value + (extra if entry.is_excerpt else 0)
+        return Recount(item.kind, item.seq, tuple(costs))
     # The server adds an overhead for each message, so a total without it came from the client.
     is_given = message["token_count"] == sum(info.tokens for info in item.parts)
     is_recounted = type(item) is MessageItem and item.counts is not None
