@@ -257,8 +257,8 @@ class LeaderTransfers:
         self.endpoint.serve(rpc.transfer_leader, self.transfer_leader)
 
     async def transfer_leader(self, shard: int, node: int) -> None:
-        """Hand the leadership of a shard from this node to `node`, and wait until this node has
-        stepped down. Raises `Unavailable` if `node` does not take over."""
+        """Hand the leadership of a shard from this node to `node`, and wait until that one
+        leads. Raises `Unavailable` if `node` does not take over."""
         if self.reports.find_leader(shard) == node:
             return
         leader = self.endpoint.require_leader(shard)
@@ -270,15 +270,16 @@ class LeaderTransfers:
         engine, options = self.store.running_engine(), self.connections.options
         now = self._loop.time()
         until, asks, asks_at = now + TRANSFER_TIMEOUT_S, 0, now
+        refused = Unavailable(
+            f"Node {node} did not take over the leadership of shard {shard}; try again.",
+            retry_after_s=1,
+        )
         # Each attempt blocks the shard's writes, so make only a few, and only while the target
         # responds.
         while leader.leads:
             status, now = leader.group.status(), self._loop.time()
             if now > until or (asks == TRANSFER_ATTEMPTS and not status.transferee):
-                raise Unavailable(
-                    f"Node {node} did not take over the leadership of shard {shard}; try again.",
-                    retry_after_s=1,
-                )
+                raise refused
             # Raft resets `recent_active` of every member at the end of each election timeout.
             is_heard = any(one.replica_id == to and one.recent_active for one in status.progress)
             if (
@@ -289,6 +290,11 @@ class LeaderTransfers:
             ):
                 # Pause between attempts for as long as one takes, so that writes get through.
                 asks, asks_at = asks + 1, now + 2 * options.raft_tick_s * options.election_ticks
+            await asyncio.sleep(0.01)
+        # A leader also steps down if it has lost its majority, and then any voter may follow.
+        while leader.failure is None and self.reports.find_leader(shard) != node:
+            if self._loop.time() > until or leader.group.leader_id not in (0, to):
+                raise refused
             await asyncio.sleep(0.01)
         if leader.failure is not None:
             raise NotShardLeader()
