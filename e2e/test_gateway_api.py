@@ -20,6 +20,12 @@ MODULE = "sigs.k8s.io/gateway-api@v1.5.1"
 MODULE_SUM = "h1:RqVRIlkhLhUO8wOHKTLnTJA6o/1un4po4/6M1nRzdd0="
 HOST = "edge.default.svc"
 
+PROBE = f"""
+import ssl, sys, urllib.request
+trust = ssl.create_default_context(cadata=sys.stdin.read())
+print(urllib.request.urlopen("https://{HOST}:8443/health/ready", context=trust).status)
+"""
+
 TRAEFIK = """
 - {{apiVersion: gateway.networking.k8s.io/v1, kind: GatewayClass, metadata: {{name: traefik}},
    spec: {{controllerName: traefik.io/gateway-controller}}}}
@@ -73,7 +79,10 @@ def test_live_answers_pass_a_gateway_with_tls_on_both_sides(
         "chats-example-com", "demo-node-tls"
     )
     apply(*yaml.safe_load_all(example), namespace="default")
-    until("Traefik has the route", lambda: get("httproute", "demo", "default")["status"]["parents"])
+    # Traefik reports a route some seconds before it serves it.
+    authority = get("configmap", "demo-ca", "default")["data"]["ca.crt"]
+    probe = "exec", "-i", "edge", "--", "python3", "-c", PROBE
+    until("Traefik serves the route", lambda: kubectl(*probe, stdin=authority))
 
     cluster.start_app("edge-app", program=ANSWERS, proxy_url=f"https://{HOST}:8443")
     until("many answers have passed", lambda: kubectl("logs", "edge").count("POST /v1/live") > 200)
