@@ -360,6 +360,8 @@ class Copier:
 
     async def _copy_ledger(self, replica: Replica, led: LedShard) -> TurnResult:
         """Copy the daily totals of token usage that have changed, the newest day first."""
+        if replica.machine.changes.charges:  # The totals are summed in the shard's database.
+            await replica.flusher.stored()
         store = replica.store
         if led.ledger_days is None:  # A new leader does not know what its predecessor copied.
             led.ledger_days = {day for (day,) in store.query(ledger.DAYS)}
