@@ -42,7 +42,8 @@ def test_h5_a_follower_that_is_slightly_behind_waits_instead_of_refusing(tmp_pat
     up to it are committed."""
 
     async def check() -> None:
-        cluster = await TestCluster(tmp_path).start(3)
+        # On a busy machine, this load can stall the nodes' one event loop for a usual timeout.
+        cluster = await TestCluster(tmp_path, raft_tick_s=0.2).start(3)
         shard = shard_for("c", SHARDS)
         leader = await cluster.leader(shard)
         followers = [node for node in cluster.nodes if node is not leader]

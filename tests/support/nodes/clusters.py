@@ -59,11 +59,17 @@ class TestCluster:
     __test__ = False
 
     def __init__(
-        self, folder: Path, *, clock: Callable[[], int] | None = None, **changes: Any
+        self,
+        folder: Path,
+        *,
+        clock: Callable[[], int] | None = None,
+        raft_tick_s: float = 0.02,
+        **changes: Any,
     ) -> None:
         """`clock` replaces the nodes' own clocks, which advance with every call."""
         self.folder = folder
         self.clock = clock
+        self.raft_tick_s = raft_tick_s
         self.changes = changes
         self.nodes: list[NodeLife] = []
         self.ports: list[int] = []
@@ -86,7 +92,7 @@ class TestCluster:
             cluster_secret=SECRET,
             machine=machine,
             join=tuple(f"127.0.0.1:{each}" for each in self.ports),
-            raft_tick_s=0.02,
+            raft_tick_s=self.raft_tick_s,
             report_s=0.05,
         )
         name = name or f"n{index}"
