@@ -110,6 +110,7 @@ def converse(url: str, secret: tuple[str, str]) -> dict[str, Any]:
         ask("PUT", "/policies/former-default", {"strategy": "auto", "default": is_default})
     append(ask, "stopped", said("user", "Tell a story.", inserted_at="2026-01-01T00:00:00Z"))
     append(ask, "stopped", said("assistant", "Once", metadata={"ending": "stopped"}))
+    take_turns(ask)
 
     with running_model() as model, running_gateway(url, model.url, *secret) as gateway:
         first = gateway.post("My name is Ana.", user="ana").json()["id"]
@@ -120,6 +121,33 @@ def converse(url: str, secret: tuple[str, str]) -> dict[str, Any]:
             wait_until(lambda: recordings(gateway) == before + turn, "the recording")  # noqa: B023
         paths = [f"/responses/{second}", f"/responses/{second}/input_items"]
         return {path: gateway.http.get(path).json() for path in paths}
+
+
+def take_turns(ask: Ask) -> None:
+    """Leave a chat with each kind of ending, and one whose turn is paused at a tool call."""
+
+    def begin(context_id: str, token: str, **more: Any) -> str:
+        ask("POST", f"/contexts/{context_id}/turns?create=true", {"token": token, **more})
+        return f"/contexts/{context_id}/turns/{token}/messages"
+
+    question, call, result, answer = tool_turn(1)
+    first = begin("turns", "first-turn", message={**question, "id": "q1"})
+    for message in call, result, answer:
+        ask("POST", first, {"messages": [message]})
+    again = begin("turns", "second-turn", question="q1", regenerate="again")
+    ask("POST", again, {"messages": [said("assistant", "It is")], "finish_reason": "length"})
+    broken = begin("turns", "third-turn", message=said("user", "And when?", id="q2"))
+    ask("POST", broken, {"ending": "failed"})
+    begin("turns", "fourth-turn", message=said("user", "Tell a story.", id="q3"))
+    ask(
+        "POST",
+        "/live",
+        {"turns": [{"context_id": "turns", "token": "fourth-turn", "text": "Once"}]},
+    )
+    ask("POST", "/contexts/turns/stop", {"turn": "q3"})
+
+    paused = begin("paused", "paused-turn", message={**question, "id": "q1"})
+    ask("POST", paused, {"messages": [call], "pause": True})
 
 
 def revise(url: str) -> None:
