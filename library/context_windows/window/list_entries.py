@@ -61,7 +61,8 @@ OUTPUT = "output"
 """The key of a hidden entry which records that an app has sent an output as a user message."""
 EARLIER_MESSAGE = "an earlier message"
 REPLY_TOKENS, LEAD_IN_KEY_TOKENS = 9, 17
-"""Upper bounds for the words around a question and around a lead-in, with `EARLIER_MESSAGE`."""
+"""The tokens reserved for the words around a question and around a lead-in, with
+`EARLIER_MESSAGE`. The estimate for Claude 4.7 counts up to 12 for the former."""
 MARKERS = {
     GAP: "[Earlier messages and their answers are left out here]",
     STEPS: "[Some of the assistant's steps from here on are left out]",

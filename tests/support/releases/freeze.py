@@ -124,7 +124,7 @@ def converse(url: str, secret: tuple[str, str]) -> dict[str, Any]:
 
 
 def take_turns(ask: Ask) -> None:
-    """Leave a chat with each kind of ending, and one whose turn is paused at a tool call."""
+    """Leave turns that are completed, cut, failed and stopped, and one paused at a tool call."""
 
     def begin(context_id: str, token: str, **more: Any) -> str:
         ask("POST", f"/contexts/{context_id}/turns?create=true", {"token": token, **more})
