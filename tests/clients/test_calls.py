@@ -97,8 +97,7 @@ def test_boto3_gives_and_gets_bytes(chat: Context) -> None:
 
     assert chat.window("bedrock").request == {"system": [], "messages": [asked, answer]}
     assert list(chat.history("bedrock")) == [asked, answer]
-    with pytest.deprecated_call():
-        assert next(chat.follow(format="bedrock")) == asked
+    assert next(chat.follow(format="bedrock")) == asked
 
 
 def test_an_answer_has_the_role_of_an_assistant(chat: Context) -> None:

@@ -101,22 +101,3 @@ def test_a_body_ends_after_its_duration_and_a_foreign_id_is_refused(chat: Contex
     assert b"".join(chat.sse(duration_s=0)).startswith(b"retry: 250\n\n")
     with pytest.raises(InvalidRequest):
         chat.sse("1&format=x")
-
-
-def test_the_callbacks_of_follow_still_work_but_warn(chat: Context) -> None:
-    chat.append(QUESTION)
-    chat.append({**QUESTION, "id": "edited"}, replaces=1)
-    switches: list[dict[str, Any]] = []
-
-    with closing(chat.follow(1, on_branch=switches.append)) as stream, pytest.deprecated_call():
-        assert next(stream)["id"] == "edited"
-
-    assert [each["keep_seq"] for each in switches] == [0]
-
-
-def test_follow_refuses_a_callback_that_it_would_never_await(chat: Context) -> None:
-    async def show(delta: object) -> None:
-        pass
-
-    with pytest.raises(TypeError, match="Use events"):
-        next(chat.follow(on_delta=show))

@@ -114,8 +114,7 @@ def test_a_stream_ends_with_its_context() -> None:
 def test_a_real_stream_has_the_format_of_an_sdk(chat: Context, store: Store) -> None:
     chat.append({"role": "user", "content": "Hello"}, {"role": "assistant", "content": "Hi"})
     following = chat.follow(format="anthropic")
-    with pytest.deprecated_call():
-        assert [next(following)["content"] for _ in range(2)] == ["Hello", "Hi"]
+    assert [next(following)["content"] for _ in range(2)] == ["Hello", "Hi"]
     chat.delete(purge=True)
     assert list(following) == []
 

@@ -2,9 +2,7 @@
 from this file."""
 
 import asyncio
-import inspect
 import math
-import warnings
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from copy import deepcopy
@@ -40,7 +38,7 @@ from contextstore.core.exchange import (
     Spawn,
     Steps,
 )
-from contextstore.core.following import Follower, Frame, call_back
+from contextstore.core.following import Follower, Frame
 from contextstore.core.keywords import checked_methods
 from contextstore.core.live import LiveChannel
 from contextstore.core.messages import Branch, Media, encode, with_bytes
@@ -1132,31 +1130,14 @@ class AsyncContext:
         after_seq: int = 0,
         format: str = "parts",
         *,
-        on_delta: Callable[[dict[str, Any]], object] | None = None,
-        on_branch: Callable[[dict[str, Any]], object] | None = None,
         media: Media = "inline",
-        on_metadata: Callable[[dict[str, Any]], object] | None = None,
-        on_erased: Callable[[int], object] | None = None,
-        on_hidden: Callable[[dict[str, Any]], object] | None = None,
     ) -> AsyncGenerator[dict[str, Any], None]:
         """Yield the messages after `after_seq` as dicts, and then each new or changed one.
 
-        `events` replaces this method, and tells more. The callbacks, and any `format` but the
-        default, are deprecated.
+        For a page, use `events`, which also reports edits, erasures and the state of the turn.
         """
-        given = {"delta": on_delta, "branch": on_branch, "metadata": on_metadata}
-        given |= {"erased": on_erased, "hidden": on_hidden}  # type: ignore[dict-item]
-        callbacks = {name: each for name, each in given.items() if each is not None}
-        if any(map(inspect.iscoroutinefunction, callbacks.values())):
-            raise TypeError("follow() cannot call a coroutine function. Use events() instead.")
-        if callbacks or format != "parts":
-            text = "The callbacks and formats of follow() are deprecated, and on_delta may miss the"
-            text += " last words of an answer. Use events() instead."
-            warnings.warn(text, DeprecationWarning, stacklevel=2)
-        hiding: dict[str, Any] = {}
         async with aclosing(self._frames(self._follower(after_seq, format, media))) as frames:
             async for frame in frames:
-                call_back(frame, callbacks, hiding)
                 if frame.name in ("message", "delta"):
                     data = with_bytes(deepcopy(frame.data), format)
                     for message in [data] if format == "parts" else data["messages"]:

@@ -2,7 +2,7 @@
 The caller does the I/O."""
 
 import json
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from copy import deepcopy
 from typing import Any, NamedTuple
 from urllib.parse import quote
@@ -21,21 +21,6 @@ class Frame(NamedTuple):
 
     name: str
     data: Any
-    delta: Any = None
-    """For `delta`, the changes as the node has sent them."""
-
-
-def call_back(
-    frame: Frame, callbacks: Mapping[str, Callable[[Any], object]], seen: JsonObject
-) -> None:
-    """Pass a frame to the callback of `follow` that wants it. `seen` has the last hidden ranges."""
-    name, data, delta = frame
-    if name in ("context", "compaction") and "hidden" in data:  # A purged context has no state.
-        hiding = {field: data[field] for field in ("hidden", "cleared_seq")}
-        name, data = "hidden" if hiding != seen else "", deepcopy(hiding)
-        seen.update(hiding)
-    if name in callbacks:
-        callbacks[name](delta if name == "delta" else data["seq"] if name == "erased" else data)
 
 
 class Follower:
@@ -117,7 +102,7 @@ class Follower:
                 # Live text is not saved yet, so it comes without a new revision.
                 is_live = "live" in self._newest and data.get("changes") != []
                 if self._advance(data["seq"], data.get("revision", 0)) or is_live:
-                    yield Frame(event, self._newest, data)
+                    yield Frame(event, self._newest)
                 continue
             if event == "gap":
                 self.is_behind = True
