@@ -1,6 +1,5 @@
-"""Leases, live text and stops, as an app without our clients uses them."""
+"""Live text, and the drafts that belong to no turn, as an app without our clients sees them."""
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -9,12 +8,12 @@ from typing import Any
 import pytest
 
 from context_node.base.config.settings import HttpLimits
-from context_node.service.answers import leases
-from context_node.state.api.answers import LEASE_S, PIECE_CHARS_MAX
+from context_node.service.answers import drafts
 from contextstore import AsyncStore
 from support.api.http_api import Api, Response
 from support.machine.waiting import until
 from support.media import png
+from support.nodes import clusters
 from support.nodes.in_process import NodeLife, http_api, life
 
 CHAT = "/v1/contexts/c"
@@ -23,7 +22,7 @@ MARKS = {"unfinished": True, "lease": "w"}
 
 @pytest.fixture
 def quick_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leases, "TICK_S", 0.005)
+    monkeypatch.setattr(drafts, "TICK_S", 0.005)
 
 
 @asynccontextmanager
@@ -36,70 +35,69 @@ async def running(folder: Path, **options: Any) -> AsyncIterator[tuple[Api, Node
         await one.stop()
 
 
+async def begin(api: Api) -> None:
+    body = {"token": "t", "message": {"id": "q", "role": "user", "content": "Well?"}}
+    assert (await api.call("POST", f"{CHAT}/turns?create=true", body)).status == 200
+
+
+async def write(api: Api, text: str, *, is_open: bool) -> None:
+    answer = {"id": "a", "role": "assistant", "content": text, "open": is_open}
+    assert (
+        await api.call("POST", f"{CHAT}/turns/t/messages", {"messages": [answer]})
+    ).status == 200
+
+
+async def show(api: Api, offset: int, text: str) -> Any:
+    progress = {"context_id": "c", "token": "t", "offset": offset, "text": text}
+    return (await api.call("POST", "/v1/live", {"turns": [progress]})).json["turns"][0]
+
+
 async def save(api: Api, text: str, **fields: Any) -> Response:
+    """Store a draft without a turn, as an import of a running chat does."""
     draft = {"id": "a", "role": "assistant", "open": True, "metadata": MARKS}
     message = {**draft, "parts": [{"type": "text", "text": text}], **fields}
     return await api.call("POST", f"{CHAT}/messages?create=true", {"message": message})
 
 
-async def show(api: Api, offset: int, text: str, **fields: int) -> int:
-    piece = {"seq": 1, "offset": offset, "text": text, **fields}
-    return (await api.call("POST", f"{CHAT}/live", piece)).status
-
-
-async def stored(api: Api) -> Any:
-    return (await api.get(f"{CHAT}/tail")).json["messages"][-1]
-
-
 @pytest.mark.sampled
 @pytest.mark.parametrize("format", ["parts", "openai", "gemini", "ai-sdk"])
-@pytest.mark.filterwarnings("ignore:The callbacks and formats of follow")  # `events` has no formats
 async def test_live_text_reaches_followers_but_not_the_log(tmp_path: Path, format: str) -> None:
     async with running(tmp_path) as (api, one), AsyncStore(api.server.url) as store:
-        await save(api, "It")
-        told = asyncio.create_task(
-            api.call("PUT", f"{CHAT}/leases/w", {"wait_s": 6, "draft_seq": 1})
-        )
-        stream = store.context("c").follow(format=format)
+        await begin(api)
+        await write(api, "It", is_open=True)
+        stream = store.context("c").follow(1, format)
         await anext(stream)
-        assert (await told).json == {"status": "held", "followed": True, "draft_seq": 1}
         index = one.engine.replicas[0].applied_index
 
-        assert await show(api, 2, " is on") == 204
+        assert (await show(api, 2, " is on"))["followed"]
         assert "'It is on'" in str(await anext(stream))
-        late = store.context("c").follow(format=format)
+        late = store.context("c").follow(1, format)
         assert "'It is on'" in str(await anext(late))
         assert one.engine.replicas[0].applied_index == index
 
-        await save(api, "It is")  # A save that was overtaken takes no text back.
-        assert "'It is on'" in str(await anext(stream))
-        for offset, text in (2, " i"), (40, "hole"), (2, " was never on"), (5, " on time"):
+        for offset, text in (2, " i"), (40, "hole"), (5, " on time"):
             await show(api, offset, text)
         assert "'It is on time'" in str(await anext(stream))
-        await save(api, "It is", open=False, metadata={"ending": "completed"})
-        assert await anext(stream) == (await store.context("c").page(format=format)).messages[0]
+        await write(api, "It is", is_open=False)
+        assert await anext(stream) == (await store.context("c").page(format=format)).messages[-1]
         await stream.aclose()
         await late.aclose()
 
 
 async def test_h8_limits_and_erasure_apply_to_live_text(tmp_path: Path) -> None:
     async with running(tmp_path, limits=HttpLimits(message_bytes_max=1_000)) as (api, one):
-        assert await show(api, 0, "x") == 404
-        await save(api, "It")
-        assert await show(api, 2, "x" * 1_000) == 413
-        assert await show(api, 2, "x" * (PIECE_CHARS_MAX + 1)) == 400
-        assert await show(api, 2, " is secret", seq=2) == 404
-        assert await show(api, 2, " is secret") == 204
+        await begin(api)
+        assert (await show(api, 0, "x" * 1_000))["error"]["error"] == "too_large"
+        assert (await show(api, 0, "It is secret"))["length"] == 12
 
-        await api.call("DELETE", f"{CHAT}/messages/1")
+        await api.call("DELETE", f"{CHAT}/messages/2")
 
-        assert one.service.answers.piece("c", 1) is None
-        assert await show(api, 2, " is secret too") == 404
-        assert (await api.call("PUT", f"{CHAT}/leases/w")).json["draft_seq"] == 0
+        assert one.service.answers.piece("c", 2) is None
+        assert (await show(api, 12, " too"))["state"] == "stopped"
 
 
 @pytest.mark.slow
-async def test_a_stop_seals_what_followers_saw_if_the_writer_does_not(tmp_path: Path) -> None:
+async def test_a_stop_seals_a_draft_that_belongs_to_no_turn(tmp_path: Path) -> None:
     picture = {
         "type": "file",
         "mediaType": "image/png",
@@ -108,29 +106,16 @@ async def test_a_stop_seals_what_followers_saw_if_the_writer_does_not(tmp_path: 
     call = {"type": "tool-pay", "toolCallId": "c", "state": "input-available", "input": {}}
     async with running(tmp_path) as (api, one):
         await save(api, "", parts=[{"type": "text", "text": "It"}, picture, call])
-        await show(api, 2, " is")
-        told = asyncio.create_task(
-            api.call("PUT", f"{CHAT}/leases/w", {"wait_s": 6, "draft_seq": 1})
-        )
 
         assert (await api.call("POST", f"{CHAT}/stop")).json == {"stopped": 1}
 
-        assert (await told).json["status"] == "stopped"
-        text, file, result = (answer := await stored(api))["parts"]
-        assert (text["text"], file, result["state"]) == ("It is", picture, "output-error")
+        (answer,) = (await api.get(f"{CHAT}/tail")).json["messages"]
+        text, file, result = answer["parts"]
+        assert (text["text"], file, result["state"]) == ("It", picture, "output-error")
         assert answer["metadata"] == {"ending": "stopped"}
         assert (await save(api, "It is late")).status == 409
         assert (await api.call("POST", f"{CHAT}/stop")).json == {"stopped": 0}
         assert one.service.answers.endings["stopped"] == 1
-
-
-async def test_h9_a_lease_expires_within_15_ticks_of_its_last_renewal(tmp_path: Path) -> None:
-    async with running(tmp_path) as (api, one):
-        await save(api, "It")
-        for _ in range(30):
-            await one.service.leases.acquire_lease("c", "w", 1)
-            assert not any(one.service.leases._tick() for _ in range(LEASE_S))
-        assert LEASE_S + 1 < 15 and one.service.leases._tick()
 
 
 async def test_h9_a_draft_is_abandoned_after_a_restart_and_in_a_fork(
@@ -149,56 +134,55 @@ async def test_h9_a_draft_is_abandoned_after_a_restart_and_in_a_fork(
             assert [each["metadata"] for each in messages] == [{}, {"ending": "abandoned"}]
 
 
+@pytest.mark.usefixtures("quick_ticks")
+async def test_h9_a_fork_of_a_running_turn_gets_an_ending_and_the_turn_goes_on(
+    tmp_path: Path,
+) -> None:
+    async with running(tmp_path) as (api, _):
+        await begin(api)
+        await api.call("POST", f"{CHAT}/fork", {"id": "copy"})
+
+        async def has_ended() -> bool:
+            assert (await show(api, 0, ""))["state"] == "running"
+            copy = (await api.get("/v1/contexts/copy/tail")).json["messages"][-1]
+            return bool(copy["metadata"].get("ending") == "abandoned")
+
+        await clusters.until(has_ended)
+
+
 async def test_a_draft_that_later_messages_have_sealed_gets_an_ending(tmp_path: Path) -> None:
     async with running(tmp_path) as (api, _):
         await save(api, "It")
         questions = [{"role": "user", "content": "?"}] * 101
         await api.call("POST", f"{CHAT}/messages", {"messages": questions})
-        await api.call("DELETE", f"{CHAT}/leases/w?ending=failed")
-        assert (await api.get(f"{CHAT}/messages/by-id/a")).json["metadata"] == {"ending": "failed"}
-
-
-async def test_a_new_leader_keeps_a_turn_for_its_holder_but_delays_no_other(tmp_path: Path) -> None:
-    async def acquire(lease: str) -> str:
-        return str((await api.call("POST", f"{CHAT}/leases/{lease}")).json["status"])
-
-    async with running(tmp_path) as (api, _):
-        await api.append("c")
-        assert [await acquire(each) for each in ("q1:a", "q1:b", "q1:a")] == [
-            "held",
-            "lost",
-            "held",
-        ]
-    async with running(tmp_path) as (api, _):
-        assert [await acquire(each) for each in ("q1:b", "q2:b", "q1:a")] == [
-            "lost",
-            "held",
-            "held",
-        ]
-        await api.call("DELETE", f"{CHAT}/leases/q1:a")
-        assert (await api.call("PUT", f"{CHAT}/leases/q1:a")).json["status"] == "lost"
-        assert await acquire("q1:b") == "held"
-
-
-async def test_a_node_without_free_streams_still_renews_leases(tmp_path: Path) -> None:
-    async with running(tmp_path, limits=HttpLimits(streams_max=0)) as (api, _):
-        await save(api, "It")
-        assert await show(api, 2, " is") == 503
-        renewed = await api.call("PUT", f"{CHAT}/leases/w", {"wait_s": 6, "draft_seq": 1})
-        assert renewed.json["status"] == "held"
-
-
-@pytest.mark.slow
-async def test_a_stop_covers_a_waiting_worker_but_no_later_one(tmp_path: Path) -> None:
-    async with running(tmp_path) as (api, _):
-        await save(api, "It")
-
-        async def acquire(worker: str) -> Any:
-            return (await api.call("POST", f"{CHAT}/leases/q:{worker}", {"seq": 1})).json["status"]
-
-        assert (await acquire("first"), await acquire("waiting")) == ("held", "lost")
         await api.call("POST", f"{CHAT}/stop")
-        await api.call("DELETE", f"{CHAT}/leases/q:first")
-        assert await acquire("waiting") == "stopped"
-        await api.call("DELETE", f"{CHAT}/leases/q:waiting")
-        assert await acquire("later") == "held"
+        assert (await api.get(f"{CHAT}/messages/by-id/a")).json["metadata"] == {"ending": "stopped"}
+
+
+@pytest.mark.usefixtures("quick_ticks")
+async def test_a_node_forgets_a_context_whose_turn_has_ended(tmp_path: Path) -> None:
+    async with running(tmp_path) as (api, one):
+        await begin(api)
+        assert "c" in one.service.answers.contexts
+
+        await write(api, "It is.", is_open=False)
+
+        await until(lambda: not one.service.answers.contexts, "the node to forget it")
+
+
+@pytest.mark.usefixtures("quick_ticks")
+async def test_a_draft_counts_as_followed_only_while_another_node_asks_for_its_text(
+    tmp_path: Path,
+) -> None:
+    async with running(tmp_path) as (api, one):
+        await begin(api)
+        await show(api, 0, "It")
+
+        await one.service.live_text.watch_draft("c", 2, None)
+        assert one.service.answers.contexts["c"].is_followed(2)
+
+        async def is_unfollowed() -> bool:
+            status = await show(api, 2, "")
+            return status["state"] == "running" and not status["followed"]
+
+        await clusters.until(is_unfollowed)

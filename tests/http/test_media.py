@@ -321,12 +321,11 @@ async def test_a_follower_gets_the_file_of_a_growing_message_once(
             {"type": "file", "mediaType": "image/png", "url": url},
             {"type": "text", "text": text},
         ]
-        marks = {"unfinished": True, "lease": "w"}
-        return {"id": "m", "role": "assistant", "parts": parts, "metadata": marks}
+        return {"id": "m", "role": "assistant", "parts": parts}
 
     async with node_api(tmp_path, shards=1) as api:
-        await append(api, ASK)
-        await append(api, {**form("A"), "open": True}, query="&format=ai-sdk")
+        begin = {"token": "t", "message": {**ASK, "id": "q"}, "answer": form("A")}
+        assert (await api.call("POST", f"{CHAT}/turns?create=true", begin)).status == 200
         url = f"{api.server.url}{CHAT}/stream?cursor=1&format=ai-sdk&media={kind}"
         async with api.session.ws_connect(url) as socket:
 
@@ -336,16 +335,15 @@ async def test_a_follower_gets_the_file_of_a_growing_message_once(
                 return frame["data"]
 
             first = await next_frame()
-            await api.call(
-                "POST", f"{CHAT}/live", {"seq": 2, "part": 1, "offset": 1, "text": " cat."}
-            )
+            progress = {"context_id": CHAT.rpartition("/")[2], "token": "t", "part": 1}
+            await api.call("POST", "/v1/live", {"turns": [{**progress, "text": " cat."}]})
             second = await next_frame()
 
-        assert first["messages"] == [form("A", shown)]
+        assert first["messages"][0]["parts"] == form("A", shown)["parts"]
         assert [one["text"] for one in second["changes"] if "text" in one] == [" cat."]
-        await append(api, form("A cat."), query="&format=ai-sdk")
+        await api.call("POST", f"{CHAT}/turns/t/messages", {"messages": [form("A cat.")]})
         by_id = await read(api, f"{CHAT}/messages/by-id/m?format=ai-sdk&media={kind}")
-        assert by_id["messages"] == [form("A cat.", shown)]
+        assert by_id["messages"][0]["parts"] == form("A cat.", shown)["parts"]
 
 
 async def test_a_summary_keeps_a_large_file_only_of_the_messages_that_it_replaces(

@@ -117,7 +117,6 @@ def requests(route: Route) -> Iterator[tuple[str, Any]]:
     bodies = [("", example.body) for example in examples_by_name().get(route.name, [])]
     path = route.path.format(
         id="chat-1",
-        lease="l-1",
         token="t-1",
         seq=1,
         message_id="m-1",

@@ -13,7 +13,6 @@ import pytest
 from context_node.control.placement.shard_ids import shard_for
 from context_node.service.streams import streams
 from context_node.service.streams.streams import RemoteSubscription
-from context_node.state.api.answers import Piece, Renewal
 from context_node.state.api.errors import (
     ApiError,
     ContextNotFound,
@@ -22,6 +21,7 @@ from context_node.state.api.errors import (
     Unavailable,
 )
 from context_node.state.api.requests import Append, ChooseBranch, PutPolicy
+from context_node.state.api.turns import Begin, Progress, TurnStatus
 from context_node.state.api.views import Frame
 from support.api.service_calls import append, message
 from support.nodes.clusters import TestCluster, until
@@ -122,25 +122,31 @@ def test_h4_saves_pass_through_other_nodes_and_survive_their_leader(tmp_path: Pa
 def test_live_text_reaches_every_node_also_under_a_new_leader(tmp_path: Path) -> None:
     async def check() -> None:
         cluster, empty = await with_an_empty_node(tmp_path)
-        marks = {"unfinished": True, "lease": "w"}
-        draft = message("It", "assistant", id="a", open=True, metadata=marks)
-        await empty.service.appends.append("c", Append([draft], create=True))
+        question = Append([message("Well?", id="q")], create=True)
+        await empty.service.turns.begin_turn("c", Begin("t", question), None, 10)
+
+        async def report(text: str = "") -> TurnStatus:
+            progress = Progress("c", "t", text, offset=0)
+            return await empty.service.drafts.report_progress("c", progress, 1_000)
+
+        async def is_followed() -> bool:
+            return (await report()).followed
+
         leader = await cluster.leader(shard_for("c", SHARDS))
         others = [node for node in cluster.nodes[:3] if node is not leader]
-        followers = [await node.service.streams.subscribe("c", 0) for node in others]
-        waiting = Renewal(wait_s=6, draft_seq=1)
-        assert (await empty.service.leases.renew_lease("c", "w", waiting)).followed
-        remote = await empty.service.streams.subscribe("c", 0)
+        followers = [await node.service.streams.subscribe("c", 1) for node in others]
+        await until(is_followed)
+        remote = await empty.service.streams.subscribe("c", 1)
         for each in *followers, remote:
             await take_frames(each, 2)
 
-        await empty.service.live_text.show_piece("c", Piece(1, 2, " is"), 1_000, True)
+        await report("It is")
         for each in *followers, remote:
-            assert b'"text":" is"' in (await take_frames(each, 1))[0].data
+            assert b'"text":"It is"' in (await take_frames(each, 1))[0].data
         remote.close()
         await leader.kill()
-        await until(lambda: empty.service.leases.renew_lease("c", "w", Renewal()))
-        await empty.service.live_text.show_piece("c", Piece(1, 2, " is on"), 1_000, True)
+        await until(is_followed)
+        await report("It is on")
         for each in followers:
             assert b'"text":" on"' in (await take_frames(each, 1))[0].data
             each.close()

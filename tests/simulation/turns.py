@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
-from context_node.service.answers import drafts, leases
+from context_node.service.answers import drafts
 from context_node.service.service import Service
 from simulation.clients import Clients, Lost, NotSent
 from simulation.validator import Validator
@@ -23,7 +23,7 @@ TICK_S = 0.1
 
 @contextmanager
 def quick_ticks() -> Iterator[None]:
-    with patch.object(drafts, "TICK_S", TICK_S), patch.object(leases, "TICK_S", TICK_S):
+    with patch.object(drafts, "TICK_S", TICK_S):
         yield
 
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.service.answers import drafts, leases
+from context_node.service.answers import drafts
 from support.machine.effort import seeds
 from support.nodes.in_process import run
 from support.turns.sites import play_on_one_node, play_on_three_nodes
@@ -33,7 +33,6 @@ def test_h10_random_chats_keep_the_rules_in_every_format(tmp_path: Path, seed: i
 def test_h10_random_chats_keep_the_rules_while_leaders_change(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in drafts, leases:
-        monkeypatch.setattr(module, "TICK_S", 0.04)
+    monkeypatch.setattr(drafts, "TICK_S", 0.04)
 
     run(play_on_three_nodes(tmp_path, seed, ROUNDS), deadline_s=600)

@@ -34,13 +34,6 @@ export interface components {
             recall?: components["schemas"]["RecallResponse"];
             window?: components["schemas"]["FormattedWindow"] | components["schemas"]["WindowResponse"];
             window_error?: components["schemas"]["Problem"];
-            /**
-             * @description The status of the lease named in the request's `Context-Lease` header. A lease is a lock that keeps two processes of your app from answering the same question. The field is absent if the append succeeded but the lease could not be updated.
-             * @enum {string}
-             */
-            lease?: "held" | "lost" | "stopped";
-            /** @description The appended messages as they were stored, followed by any newer messages on any branch. Send `Prefer: return=representation` to get this field and save a second request. It is absent if the messages have attached files, or if reading them back failed. The append has still succeeded. */
-            page?: components["schemas"]["MessagesResponse"];
         };
         /**
          * RecallResponse
@@ -360,66 +353,6 @@ export interface components {
             details: Record<string, unknown>;
         };
         /**
-         * MessagesResponse
-         * @description A page of messages.
-         *
-         *         - `previous`: pass it as `before_seq` to get older messages. Null if there are none.
-         *         - `next`: pass it as `after_seq` to get newer messages. Null if there are none.
-         *         - `last_seq`: the seq of the context's newest message.
-         *         - `head_seq`: the seq at which the chat currently ends. It differs from `last_seq` if the user
-         *           has switched back to an earlier version of an edited chat.
-         */
-        MessagesResponse: {
-            messages: components["schemas"]["Message"][];
-            last_seq: number;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            previous: number | null;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            next: number | null;
-            head_seq: number;
-            /** @description By seq, for the messages of the page that have alternatives: the seqs of all messages with the same parent, oldest first. */
-            siblings: {
-                [key: string]: number[];
-            };
-        };
-        /**
-         * Message
-         * @description A stored message.
-         */
-        Message: {
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
-            seq: number;
-            role: string;
-            /** @description Objects with a string `type`, stored unchanged. */
-            parts: components["schemas"]["Part"][];
-            metadata: Record<string, unknown>;
-            token_count: number;
-            /**
-             * Format: date-time
-             * @description RFC 3339, UTC, with milliseconds.
-             */
-            inserted_at: string;
-            /** @description Version of the window. */
-            window_version?: number;
-            /** @description Number of its first parts that answer a window which has changed since. */
-            overtaken?: number;
-            /** @description The seq of the message that this one follows, 0 for none. It is absent if that is the seq before its own. */
-            parent?: number;
-            /** @description How an SDK wrote the message, where the parts do not tell it. */
-            source?: Record<string, unknown>;
-            /** @description How often an append replaced the message, if it did. */
-            revision?: number;
-            id?: string;
-            pinned?: boolean;
-            usage?: components["schemas"]["MessageUsage"];
-            /** @description The message was erased, and has no content. */
-            erased?: boolean;
-            /** @description The message is hidden from the model, or cleared. */
-            hidden?: boolean;
-            /** @description True if the message is still being generated and includes text that has not been saved yet. This field appears only in event streams. */
-            live?: boolean;
-        };
-        /**
          * AuditResponse
          * @description A page of the audit trail, newest event first. `next_cursor` is null on the last page.
          */
@@ -684,6 +617,43 @@ export interface components {
             advice?: string;
         };
         /**
+         * Message
+         * @description A stored message.
+         */
+        Message: {
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            seq: number;
+            role: string;
+            /** @description Objects with a string `type`, stored unchanged. */
+            parts: components["schemas"]["Part"][];
+            metadata: Record<string, unknown>;
+            token_count: number;
+            /**
+             * Format: date-time
+             * @description RFC 3339, UTC, with milliseconds.
+             */
+            inserted_at: string;
+            /** @description Version of the window. */
+            window_version?: number;
+            /** @description Number of its first parts that answer a window which has changed since. */
+            overtaken?: number;
+            /** @description The seq of the message that this one follows, 0 for none. It is absent if that is the seq before its own. */
+            parent?: number;
+            /** @description How an SDK wrote the message, where the parts do not tell it. */
+            source?: Record<string, unknown>;
+            /** @description How often an append replaced the message, if it did. */
+            revision?: number;
+            id?: string;
+            pinned?: boolean;
+            usage?: components["schemas"]["MessageUsage"];
+            /** @description The message was erased, and has no content. */
+            erased?: boolean;
+            /** @description The message is hidden from the model, or cleared. */
+            hidden?: boolean;
+            /** @description True if the message is still being generated and includes text that has not been saved yet. This field appears only in event streams. */
+            live?: boolean;
+        };
+        /**
          * MessageMetadataResponse
          * @description A message's complete metadata after a change. It is empty if the API key lacks the scope
          *         `read`.
@@ -692,6 +662,29 @@ export interface components {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
             seq: number;
             metadata: Record<string, unknown>;
+        };
+        /**
+         * MessagesResponse
+         * @description A page of messages.
+         *
+         *         - `previous`: pass it as `before_seq` to get older messages. Null if there are none.
+         *         - `next`: pass it as `after_seq` to get newer messages. Null if there are none.
+         *         - `last_seq`: the seq of the context's newest message.
+         *         - `head_seq`: the seq at which the chat currently ends. It differs from `last_seq` if the user
+         *           has switched back to an earlier version of an edited chat.
+         */
+        MessagesResponse: {
+            messages: components["schemas"]["Message"][];
+            last_seq: number;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            previous: number | null;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            next: number | null;
+            head_seq: number;
+            /** @description By seq, for the messages of the page that have alternatives: the seqs of all messages with the same parent, oldest first. */
+            siblings: {
+                [key: string]: number[];
+            };
         };
         /**
          * Profile
@@ -1026,8 +1019,6 @@ export type WindowItem = components['schemas']['WindowItem'];
 export type Part = components['schemas']['Part'];
 export type MessageUsage = components['schemas']['MessageUsage'];
 export type Problem = components['schemas']['Problem'];
-export type MessagesResponse = components['schemas']['MessagesResponse'];
-export type Message = components['schemas']['Message'];
 export type AuditResponse = components['schemas']['AuditResponse'];
 export type AuditEventResponse = components['schemas']['AuditEventResponse'];
 export type ContextResponse = components['schemas']['ContextResponse'];
@@ -1039,7 +1030,9 @@ export type TurnView = components['schemas']['TurnView'];
 export type ContextsResponse = components['schemas']['ContextsResponse'];
 export type ErasedResponse = components['schemas']['ErasedResponse'];
 export type ErasureResponse = components['schemas']['ErasureResponse'];
+export type Message = components['schemas']['Message'];
 export type MessageMetadataResponse = components['schemas']['MessageMetadataResponse'];
+export type MessagesResponse = components['schemas']['MessagesResponse'];
 export type Profile = components['schemas']['Profile'];
 export type ProfileEntry = components['schemas']['ProfileEntry'];
 export type Source = components['schemas']['Source'];

@@ -274,7 +274,7 @@ def cors_headers(origin: str, allowed: frozenset[str]) -> Mapping[str, str]:
 PREFLIGHT_HEADERS = {
     "Access-Control-Allow-Headers": (
         "Authorization, Content-Type, Idempotency-Key, If-None-Match, Last-Event-ID, X-Request-Id,"
-        " Context-Lease, Prefer, Range, traceparent, tracestate"
+        " Range, traceparent, tracestate"
     ),
     "Access-Control-Max-Age": "600",
 }

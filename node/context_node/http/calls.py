@@ -266,16 +266,6 @@ def _read_idempotency_key(request: web.Request) -> str | None:
     return key
 
 
-def _read_lease(request: web.Request) -> str | None:
-    """Return the lease id from the URL path or the `Context-Lease` header, or None if there is
-    none. Raises `InvalidRequest` if it is malformed.
-
-    A lease is a lock that keeps two processes of an app from answering the same user message.
-    """
-    given = request.match_info.get("lease", request.headers.get("Context-Lease"))
-    return None if given is None else valid_id(given, KEY_CHARACTERS_MAX, "lease id")
-
-
 _READERS: Mapping[str, Callable[[web.Request], object]] = {
     "context_id": read_context_id,
     "seq": _read_seq,
@@ -285,7 +275,6 @@ _READERS: Mapping[str, Callable[[web.Request], object]] = {
     "node": lambda request: request.match_info["node"],
     "shard": _read_shard,
     "key": _read_idempotency_key,
-    "lease": _read_lease,
     "token": lambda request: valid_id(request.match_info["token"], KEY_CHARACTERS_MAX, "token"),
 }
 """HTTP handlers receive their arguments by parameter name. This maps each supported name, such as

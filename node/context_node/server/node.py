@@ -420,7 +420,6 @@ class Node:
         self.tasks.spawn(self.service.withdrawals.keep_finishing(), "withdrawals")
         self.tasks.spawn(self.service.other_contexts.keep_probing(), "late shards")
         self.tasks.spawn(self.service.drafts.keep_watching(self.tasks.spawn), "turns")
-        self.tasks.spawn(self.service.leases.keep_expiring(self.tasks.spawn), "leases")
         if self.cluster is None:
             await self.service.policies.reconcile()
         else:

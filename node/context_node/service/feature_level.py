@@ -29,7 +29,7 @@ class FeatureLevel:
         reached.
 
         Raises `Unprocessable` if the upgrade is not finalized, and `Unavailable` if this node
-        cannot find out. `features` begins the error's sentence, and is a plural such as "Leases".
+        cannot find out. `features` begins the error's sentence, and is a plural such as "Turns".
         """
         if not await self.has(level):
             raise Unprocessable(

@@ -1,16 +1,13 @@
-"""Tracks, in a node's memory, the unfinished answers (*drafts*) that apps are streaming.
+"""Tracks, in a node's memory, the running turns and the unfinished answers (*drafts*).
 
-An app shows that it is still writing by renewing a *lease* with the shard's leader. After a
-failover, the new leader gives each draft a fresh lease, as etcd does.
-
-A lease's age is counted in timer ticks instead of clock time. That way, a node that freezes for a
-while does not expire the leases of healthy apps.
+Time is counted in timer ticks instead of clock time. That way, a node that freezes for a while does
+not take healthy writers for dead.
 """
 
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, get_args
 
 import msgspec
@@ -19,17 +16,12 @@ from context_node.cluster.replication.replica import Replica
 from context_node.state.api.answers import (
     ENDING,
     LEASE,
-    LEASE_S,
     UNFINISHED,
     Ending,
-    LeaseStatus,
-    LeaseView,
     Piece,
 )
-from context_node.state.api.errors import VersionConflict
 from context_node.state.api.turns import TurnStatus
 from context_node.state.shard.context import ACTIVE, BodyRow, Context
-from context_node.state.shard.open_messages import OPEN_MS
 from context_node.state.shard.shard_state import Event
 from context_node.state.shard.turns import Turn
 
@@ -37,64 +29,15 @@ Spawn = Callable[[Coroutine[Any, Any, None], str], None]
 """A function that starts a coroutine as a named background task. The task is cancelled when the
 node stops."""
 
-UNLEASED_TICKS = OPEN_MS // 1000
-"""How many seconds a streaming answer may go without being saved before it counts as abandoned.
-Applies to clients that send no heartbeats, such as those of release 0.2, and to all clients while
-they may be unable to send any, as just after an election."""
-
-
-@dataclass(slots=True)
-class Lease:
-    """An app's temporary right to stream an answer into a chat. The app must keep renewing it, or
-    the node assumes that the app has died and ends the answer."""
-
-    status: LeaseStatus = "held"
-    """Whether the app may keep streaming its answer into the chat.
-
-    - `held`: it may.
-    - `stopped`: it was told to stop.
-    - `lost`: it gave up its permission, or did not renew it in time.
-    """
-    idle_ticks: int = 0
-    seq: int = 0
-    """The seq of the newest message that the app has saved in reply to a user's question. Until the
-    first save, it is the seq of the question."""
-    waiting: set[str] = field(default_factory=set)
-    """The app's other workers that are waiting to take over this answer, identified by their lease
-    ids. Only one worker may answer a question at a time."""
-    stopped_waiting: set[str] = field(default_factory=set)
-    """The ids of the app's workers that were waiting to take over this answer when the user stopped
-    it. They must not start generating it again."""
-    is_revoked: bool = False
-    """Whether the answer is no longer wanted, for example because its question was edited or
-    purged."""
-
-    def stop(self) -> None:
-        """Mark a streaming answer as stopped. The app that generates the answer keeps polling the
-        node, and learns of the stop from the response."""
-        self.status, self.stopped_waiting = "stopped", set(self.waiting)
-
-    def revoke(self) -> None:
-        """Cancel a streaming answer that is no longer wanted, for example because its question was
-        edited. The app that is writing it is told to stop, and may not continue it with further
-        messages."""
-        if self.status != "lost":
-            self.stop()
-            self.is_revoked = True
-
 
 @dataclass(slots=True)
 class Draft:
     """The node's in-memory state for an answer that an app is still streaming."""
 
-    lease_id: str
-    """The id under which the app sends heartbeats (lease renewals) while it streams this answer.
-    Empty if the app sends none."""
+    has_token: bool = False
+    """Whether a turn has written it, rather than an app with plain appends."""
     size_bytes: int = 0
     piece: Piece | None = None
-    may_store_piece: bool = False
-    """Whether the node may save the streamed but unsaved text of this answer if the app fails to
-    finish it. That is so unless the writer's key has a storage limit."""
     unsaved: Piece | None = None
     """The text of a turn's draft since its last save. None until the writer's next heartbeat."""
     unsaved_ticks: int = 0
@@ -110,9 +53,6 @@ class LiveContext:
         self.replica, self.id = replica, context_id
         self.drafts: dict[int, Draft] = {}
         """The chat's answers that have been partly streamed but not finished, by seq."""
-        self.leases: dict[str, Lease] = {}
-        """Tracks whether each app that is streaming an answer into this context is still alive.
-        Keyed by the lease id that the app sends with its heartbeats."""
         self.turn: Turn | None = None
         """A copy of the record of the newest turn, so that a heartbeat needs no read."""
         self.idle_ticks = 0
@@ -125,14 +65,14 @@ class LiveContext:
         return self.replica.followed.get(self.id, [])
 
     @property
-    def leased_drafts(self) -> dict[int, Draft]:
-        """The drafts that belong to no turn: those of 0.3's clients, and copies in a fork."""
+    def stray_drafts(self) -> dict[int, Draft]:
+        """The drafts that belong to no turn, such as the copy that a fork or an import has made."""
         own = self.turn.draft_seq if self.turn else 0
         return {seq: draft for seq, draft in self.drafts.items() if seq != own}
 
     @property
     def is_idle(self) -> bool:
-        return not (self.drafts or self.leases or (self.turn and self.turn.needs_worker))
+        return not (self.drafts or (self.turn and self.turn.needs_worker))
 
     def note_turn(self, turn: Turn | None) -> None:
         old, self.turn = self.turn, turn
@@ -151,26 +91,6 @@ class LiveContext:
     def is_followed(self, seq: int) -> bool:
         """Whether a client of any node is reading the draft `seq`."""
         return seq in self.drafts and bool(self.subscriptions or self.drafts[seq].watched_ticks)
-
-    def seqs_of(self, lease_id: str) -> list[int]:
-        """Return the seqs of the unfinished answers that one writer, identified by `lease_id`, is
-        streaming."""
-        return [seq for seq, draft in self.leased_drafts.items() if draft.lease_id == lease_id]
-
-    def view(self, lease_id: str) -> LeaseView:
-        """Build the response to the heartbeat of an app that is streaming an answer. It says
-        whether the app may continue, and whether anyone is watching the answer."""
-        # A node forgets its leases when it stops leading. The holder then asks the next leader.
-        status = self.leases.get(lease_id, Lease()).status
-        seq = max(self.seqs_of(lease_id), default=0)
-        return LeaseView(status, self.is_followed(seq), seq)
-
-    def lease_drafts(self) -> None:
-        """Start a timeout for each unfinished answer that lacks one, for example after a change of
-        leader. Without it, an answer would stay open forever if the app writing it had died."""
-        for seq, draft in self.leased_drafts.items():
-            if draft.lease_id not in self.leases:
-                self.leases[draft.lease_id] = Lease(seq=seq)
 
     def show(self, piece: Piece) -> None:
         """Send a streaming answer's newest, unsaved text to the clients that are watching the chat,
@@ -200,31 +120,14 @@ class LiveContext:
             if condition():
                 done.set()
 
-    def tick(self, *, has_leases: bool) -> list[str]:
-        """Advance the context's lease timers by one second, and return the ids of the expired
-        leases. An app keeps renewing a lease while it streams an answer.
-
-        Pass `has_leases=False` while apps may be unable to renew, such as just after a Raft
-        election. Leases then last longer (`UNLEASED_TICKS`).
-        """
+    def tick(self) -> None:
+        """Count one second. Only the leader counts silence, because only it gets heartbeats."""
+        leads = self.replica.leads
+        self.idle_ticks = self.idle_ticks + 1 if leads else 0
         for draft in self.drafts.values():
+            draft.unsaved_ticks = draft.unsaved_ticks + 1 if leads else 0
             draft.watched_ticks = max(0, draft.watched_ticks - 1)
-        if self.replica.leads:
-            self.lease_drafts()
-        else:
-            self.leases.clear()
-        expired = []
-        for lease_id, lease in list(self.leases.items()):
-            lease.idle_ticks += 1
-            if lease.idle_ticks <= (LEASE_S if has_leases and lease_id else UNLEASED_TICKS):
-                continue
-            # A lost lease is kept for `LEASE_S`, so that a late renewal cannot revive it.
-            if lease.status == "lost" and not self.seqs_of(lease_id):
-                del self.leases[lease_id]
-            else:
-                expired.append(lease_id)
         self.notify()
-        return expired
 
 
 class _Marks(msgspec.Struct):
@@ -261,27 +164,6 @@ class LiveAnswers:
         if live is None or live.replica is not replica:
             live = self.contexts[context_id] = LiveContext(replica, context_id)
         return live
-
-    def check_writer(self, context: Context | None, lease_id: str) -> None:
-        """Raise `VersionConflict` if an app tries to save a stopped answer after the chat has moved
-        on.
-
-        For example, the user stops an answer and edits the question. Saving that answer now would
-        switch the chat back to the old question. `lease_id` identifies the answer.
-        """
-        if context is None or context.meta.status != ACTIVE:
-            return
-        live = self.contexts.get(context.id)
-        lease = live.leases.get(lease_id) if live and not live.seqs_of(lease_id) else None
-        if lease is None or lease.status != "stopped":
-            return
-        if lease.is_revoked or (lease.seq and lease.seq not in context.meta.branch):
-            raise VersionConflict(
-                "This answer was stopped, and the chat has gone on without it.",
-                version=context.meta.version,
-                last_seq=context.meta.last_seq,
-                lease="stopped",
-            )
 
     def piece(self, context_id: str, seq: int) -> Piece | None:
         """Return the text that the streaming message `seq` has gained since it was last saved, or
@@ -343,10 +225,6 @@ class LiveAnswers:
         if is_patched or event.kind == "message_erased":
             live.drafts.pop(event.first_seq, None)
         elif event.kind in ("purged", "tombstoned"):
-            # A writer without a draft may not be listening, and a new context may get this id.
-            live.leases = {id: each for id, each in live.leases.items() if not live.seqs_of(id)}
-            for lease in live.leases.values():
-                lease.revoke()
             live.drafts.clear()
         self._note_change(live)
 
@@ -357,13 +235,9 @@ class LiveAnswers:
             if context_id in self.contexts:
                 self.contexts[context_id].drafts.pop(seq, None)
             return
-        live, named = self.of(replica, context_id), metadata.get(LEASE)
-        draft = live.drafts.setdefault(seq, Draft(""))
-        draft.lease_id, draft.size_bytes = named if type(named) is str else "", len(body)
+        draft = self.of(replica, context_id).drafts.setdefault(seq, Draft())
+        draft.has_token, draft.size_bytes = LEASE in metadata, len(body)
         draft.unsaved, draft.unsaved_ticks = None, 0
-        if replica.leads and seq in live.leased_drafts:
-            lease = live.leases.setdefault(draft.lease_id, Lease())
-            lease.idle_ticks, lease.seq = 0, max(lease.seq, seq)
 
     def _count_ending(self, body: bytes) -> None:
         if (ending := _decode_marks(body).metadata.get(ENDING)) in _ENDINGS:

@@ -11,7 +11,6 @@ from context_node.control.health.conditions import Readiness
 from context_node.jobs.backup.destination import Destination
 from context_node.service.answers.drafts import Drafts
 from context_node.service.answers.endings import Endings
-from context_node.service.answers.leases import Leases
 from context_node.service.answers.live_text import LiveText
 from context_node.service.answers.questions import Questions
 from context_node.service.answers.turn_log import TurnLog
@@ -204,7 +203,6 @@ class Service:
             recaller=Recaller(searcher, others, histories, preparer, recall_timeout_s),
             settings=settings,
             defaults=defaults,
-            answers=self.answers,
             check_derived=self.erasures.check_derived,
         )
         endings = Endings(self.appends, self.writes, histories)
@@ -217,19 +215,16 @@ class Service:
             settings=settings,
             histories=histories,
             answers=self.answers,
-            feature_level=feature_level,
         )
         self.drafts = Drafts(
-            **common, turns=self.turns, log=turn_log, settings=settings, answers=self.answers
-        )
-        self.leases = Leases(
             **common,
-            answers=self.answers,
+            turns=self.turns,
+            log=turn_log,
             endings=endings,
-            writes=self.writes,
-            feature_level=feature_level,
+            settings=settings,
+            answers=self.answers,
         )
-        self.live_text = LiveText(**common, answers=self.answers, level=feature_level.reached)
+        self.live_text = LiveText(**common, answers=self.answers)
         self.withholdings = Withholdings(
             **common,
             withdrawals=self.withdrawals,

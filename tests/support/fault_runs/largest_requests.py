@@ -21,7 +21,6 @@ from context_node.jobs.backup.erasures import PART_EVENTS
 from context_node.server.options import NodeOptions
 from context_node.service.history import ROWS_PER_READ
 from context_node.service.policies import POLICIES_BYTES_MAX
-from context_node.state.api.answers import PIECE_CHARS_MAX
 from context_node.state.api.requests import TOKEN_BUDGET_MAX
 from context_node.state.api.searches import ENTRY_CHARS_MAX, TOKENS_MAX
 from context_node.state.search.words import QUERY_WORDS_MAX
@@ -157,10 +156,6 @@ class LargestRequests:
         add("reportProgress", "", "", body={"turns": reports})
         answer = {"messages": [{**self._largest_messages[0], "role": "assistant"}]}
         add("writeTurn", "", "", body=answer, id="turn-#", token="t")
-        for route in "acquireLease", "renewLease", "releaseLease":
-            add(route, "", "open", id="open-#", lease="turn:" + "w" * 251)
-        piece = {"seq": 1, "offset": 0, "text": "😀" * PIECE_CHARS_MAX}
-        add("sendLiveText", "", "open", body=piece, id="open-#")
         add("stopAnswers", "", "open", id="open-#")
         add("previewPolicy", "given", "", body=lambda _: self._full_batch)
 

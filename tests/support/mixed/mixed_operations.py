@@ -166,20 +166,18 @@ class Chats:
         if saved and is_open:
             self._open.add((self._id, name))
 
-    async def stream_live(self) -> None:
-        """Begin a draft with live text. It ends after another operation, which may erase it."""
+    async def leave_draft(self) -> None:
+        """Save a draft that belongs to no turn. Another operation may erase it before its stop."""
         name, saved = self._marker()[2:], self._text()
         draft = {"id": name, "role": "assistant", "content": saved, "open": True}
-        appended = await self._append({**draft, "metadata": {"unfinished": True, "lease": name}})
-        live, path = self._random.choice(TOPICS), f"/v1/contexts/{self._id}"
-        piece = {"seq": appended["seq"], "offset": len(saved), "text": live}
-        assert (await self.api.call("POST", f"{path}/live", piece)).status == 204
+        appended = await self._append({**draft, "metadata": {"unfinished": True}})
+        path = f"/v1/contexts/{self._id}"
         await self._random.choice([Chats.talk, Chats.hide, Chats.change_model, Chats.erase])(self)
-        assert (await self.api.call("DELETE", f"{path}/leases/{name}?ending=failed")).status == 204
+        assert (await self.api.call("POST", f"{path}/stop", {"seq": appended["seq"]})).status == 200
         ended = await self._ask("GET", f"/messages/by-id/{name}")
         if not ended.get("erased"):
-            assert ended["parts"][0]["text"] == saved + live, "H9"
-            assert ended["metadata"] == {"ending": "failed"}, "H9"
+            assert ended["parts"][0]["text"] == saved, "H9"
+            assert ended["metadata"] == {"ending": "stopped"}, "H9"
 
     async def take_turn(self) -> None:
         """Let a turn pass, with other operations between its steps. They may stop it."""
@@ -544,7 +542,7 @@ OPERATIONS: dict[Operation, int] = {
     Chats.answer_late: 3,
     Chats.stream: 3,
     Chats.go_on: 3,
-    Chats.stream_live: 2,
+    Chats.leave_draft: 2,
     Chats.take_turn: 4,
     Chats.think_in_turn: 2,
     Chats.ask_twice: 1,

@@ -6,7 +6,7 @@ the request before its JSON is parsed, and leaves short placeholders ("stubs") i
 
 import secrets
 from collections.abc import Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, nullcontext
 from hashlib import sha256
 from typing import Any, TypeVar
 
@@ -18,10 +18,9 @@ from context_node.admission.scheduler import in_slices, in_thread, next_slice
 from context_node.base.config.settings import HttpLimits
 from context_node.base.security.key_format import Scope
 from context_node.http.auth import require
-from context_node.http.calls import Call, check_content_type, pre_encoded, read_body
+from context_node.http.calls import Call, check_content_type, read_body
 from context_node.http.handlers.contexts import call_settings
 from context_node.http.handlers.media import window_with_files
-from context_node.http.handlers.messages import encode_page
 from context_node.http.routing import CONTEXT, JSON, PATH, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import AppendBody, WindowBody
@@ -30,7 +29,6 @@ from context_node.http.schema.queries import AppendQuery
 from context_node.http.schema.responses import AppendResponse, Problem, TurnResponse
 from context_node.service.appends.appends import Stepped
 from context_node.service.service import Service
-from context_node.state.api.answers import ENDING
 from context_node.state.api.errors import (
     ApiError,
     FileNotFound,
@@ -56,7 +54,6 @@ from context_windows.messages.file_stubs import (
     STUB_CHARS,
     Spelling,
     Stub,
-    file_keys,
     find_stubs,
     without_keys,
 )
@@ -72,10 +69,6 @@ REFERENCED_FILES_MAX = 4
 """Limits the total size of the files that one request attaches by linking to earlier uploads. The
 limit is this number times the maximum size of one file."""
 
-PAGE_MAX = 200
-"""Maximum number of stored messages that an append sends back if the client asks for them with
-`Prefer: return=representation`."""
-
 Written = TypeVar("Written", bound=AppendResponse | TurnResponse)
 _NO_UPLOAD = nullcontext()
 _APPEND = msgspec.json.Decoder(AppendBody)
@@ -85,7 +78,7 @@ _encode = msgspec.json.Encoder().encode
 
 @routes.add("POST", CONTEXT + "/messages", WRITE, PATH, body=AppendBody, returns=AppendResponse)
 async def append_messages(
-    call: Call, context_id: str, query: AppendQuery, key: str | None, lease: str | None
+    call: Call, context_id: str, query: AppendQuery, key: str | None
 ) -> AppendResponse | web.Response:
     """Append one message, or several atomically.
 
@@ -97,7 +90,7 @@ async def append_messages(
     upload = await read_upload(call, context_id)
     body, is_repaired = parsing.decode_repaired(upload.json, _APPEND, limits.json_depth_max)
     messages = await _new_messages(body, query.format, upload)
-    operation = _operation(call, context_id, query, body, messages, key, lease)
+    operation = _operation(call, context_id, query, body, messages, key)
     read = None if body.window is None else window_read(call, body.window)
     async with upload.stored_files(call, context_id):
         if read is None:
@@ -107,12 +100,6 @@ async def append_messages(
             timeout_s = limits.request_timeout_s / 2
             step = await service.appends.step(context_id, operation, read, timeout_s)
     response = _response(call, step.appended, operation.batch, is_repaired)
-    # Take the lease before reading the messages back, so that they include everything that its
-    # previous holder wrote.
-    if lease is not None:
-        response = await _with_lease(call, context_id, response, lease, messages[-1])
-    if "return=representation" in call.request.headers.get("Prefer", "") and call.may_read:
-        response = await _with_page(call, context_id, response, step.appended)
     return response if read is None else await respond_with_window(call, context_id, response, step)
 
 
@@ -123,7 +110,6 @@ def _operation(
     body: AppendBody,
     messages: Sequence[NewMessage],
     key: str | None,
-    lease: str | None,
 ) -> Append:
     """Validate the options of an append request, and combine them with its messages into an
     `Append` operation."""
@@ -145,50 +131,10 @@ def _operation(
         recall=query.recall,
         settings=call_settings(call, body),
         payer=call.payer(context_id) if any(each.usage for each in messages) else None,
-        lease=lease,
     )
     if operation.settings is not None and query.model is not None:
         raise InvalidRequest("With settings, give the model there.", field="model")
     return operation
-
-
-async def _with_lease(
-    call: Call, context_id: str, response: AppendResponse, lease: str, last: NewMessage
-) -> AppendResponse:
-    """After an append, acquire or renew the app's lease: its exclusive right to answer the user's
-    message. Returns `response` with the lease's status added.
-
-    If the `last` appended message is marked as the end of the answer, the lease is released
-    instead.
-    """
-    leases = call.service.leases
-    # An error here must not hide that the append has succeeded.
-    with suppress(ApiError):
-        await leases.check_level()
-        if ENDING in last.metadata and last.role == "assistant":
-            await leases.release_lease(context_id, lease, response.seq, None)
-            return msgspec.structs.replace(response, lease="lost")
-        view = await leases.acquire_lease(context_id, lease, response.seq)
-        return msgspec.structs.replace(response, lease=view.status)
-    return response
-
-
-async def _with_page(
-    call: Call, context_id: str, response: AppendResponse, appended: Appended
-) -> AppendResponse:
-    """Add the messages, as they were stored, to the response of an append request.
-
-    Clients ask for this with `Prefer: return=representation` (RFC 7240, section 4.2) to save a
-    second request. The response is returned unchanged if the messages have files or cannot be read.
-    """
-    with suppress(ApiError):
-        await call.service.leases.check_level()
-        page = await call.service.reads.page_at_leader(
-            context_id, appended.first_seq, PAGE_MAX, appended.version
-        )
-        if not file_keys(page.messages):
-            return msgspec.structs.replace(response, page=pre_encoded(encode_page(page, "parts")))
-    return response
 
 
 async def respond_with_window(

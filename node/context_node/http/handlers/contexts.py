@@ -129,10 +129,6 @@ async def list_contexts(call: Call, query: ListQuery, filters: dict[str, str]) -
     if not {*states} <= {*get_args(TurnState)}:
         known = ", ".join(get_args(TurnState))
         raise InvalidRequest(f"turn takes one or more of {known}, with commas.", field="turn")
-    if (
-        states and not await call.service.turns.are_enabled()
-    ):  # Nodes of 0.3 would ignore the filter.
-        return ContextsResponse([], None)
     given = msgspec.structs.asdict(query) | {"prefix": prefix, "turn": states}
     operation = ListContexts(**given, metadata=filters)
     views, next_cursor = await call.service.lists.list_contexts(operation)

@@ -47,7 +47,6 @@ async def report_progress(call: Call) -> LiveResponse:
     This is also the writers' heartbeat. Report each turn about once a second, with or without text.
     After 12 seconds of silence, it is `abandoned`.
     """
-    await call.service.turns.check_level()
     turns = await _read_turns(call)
     has_room = await _has_room(call, turns)
     reports = [asyncio.create_task(_report(call, each, has_room)) for each in turns]

@@ -54,7 +54,6 @@ async def begin_turn(call: Call, context_id: str, query: BeginQuery) -> TurnResp
     another worker has answered the question or is still busy, as `state` says. It is always safe to
     send this request again.
     """
-    await call.service.turns.check_level()
     upload = await read_upload(call, context_id)
     body, is_repaired = parsing.decode_repaired(upload.json, _BEGIN, call.limits.json_depth_max)
     request = _begin(call, context_id, query, body, upload)
@@ -89,7 +88,6 @@ async def write_turn(
     call. If the turn has ended, nothing is stored, and the response is 409 with the code
     `turn_ended`.
     """
-    await call.service.turns.check_level()
     upload = await read_upload(call, context_id)
     body, is_repaired = parsing.decode_repaired(upload.json, _WRITE, call.limits.json_depth_max)
     messages = await upload.read_messages(body.messages or (), query.format, "messages")
@@ -126,11 +124,9 @@ async def stop_answers(call: Call, context_id: str, body: StopBody) -> StopRespo
     tool calls without a result are closed.
     """
     service, name = call.service, body.turn or body.seq
-    stopped = (
-        await service.turns.stop_turns(context_id, name) if await service.turns.are_enabled() else 0
-    )
+    stopped = await service.turns.stop_turns(context_id, name)
     if body.turn is None:
-        stopped += await service.leases.stop_answers(context_id, body.seq)
+        stopped += await service.drafts.stop_answers(context_id, body.seq)
     return StopResponse(stopped)
 
 

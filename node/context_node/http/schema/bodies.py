@@ -242,17 +242,6 @@ class ClearBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     through: MessageName | None = None
 
 
-class AcquireBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request for a lease, a lock that keeps two processes of your app from answering the same
-    user message.
-
-    `seq` is the message to continue from, normally the user's. If you resume an interrupted answer,
-    it is the last message stored for that answer, such as a tool result.
-    """
-
-    seq: Count = 0
-
-
 class LiveBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The heartbeats of the turns that one process is writing."""
 

@@ -5,7 +5,6 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from context_node.state.api.answers import Interruption
 from context_node.state.api.fields import Base, Budget, Count, ModelFamily
 from context_windows.formats import FORMATS
 from context_windows.preparation.fields import SEQ_MAX
@@ -119,16 +118,6 @@ class WriteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     format: Format | None = None
     """The format of the messages. By default it is detected from their shape."""
-
-
-class ReleaseQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    ending: Interruption | None = None
-    """Why the model's answer was interrupted. The reason is saved on the partial answer, or on a
-    new, empty message if nothing was written yet."""
-    seq: Count = 0
-    """The seq of the message that the model was responding to when your app stopped generating.
-    This is usually the user's question. If you have since stored tool calls or other messages of
-    the reply, give the last one's seq."""
 
 
 class PolicyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

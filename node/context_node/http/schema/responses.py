@@ -8,7 +8,6 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from context_node.control.health.cluster_view import NodePolicies
-from context_node.state.api.answers import LeaseStatus
 from context_node.state.api.fields import (
     ANY_WINDOW,
     Budget,
@@ -75,17 +74,6 @@ class AppendResponse(msgspec.Struct, frozen=True):
     recall: RecallResult | UnsetType = UNSET
     window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
     window_error: "Problem | UnsetType" = UNSET
-    lease: LeaseStatus | UnsetType = UNSET
-    """The status of the lease named in the request's `Context-Lease` header. A lease is a lock that
-    keeps two processes of your app from answering the same question. The field is absent if the
-    append succeeded but the lease could not be updated."""
-    page: "MessagesResponse | UnsetType" = UNSET
-    """The appended messages as they were stored, followed by any newer messages on any branch. Send
-    `Prefer: return=representation` to get this field and save a second request.
-
-    It is absent if the messages have attached files, or if reading them back failed. The append has
-    still succeeded.
-    """
 
 
 class TurnResponse(msgspec.Struct, frozen=True):

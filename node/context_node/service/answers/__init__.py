@@ -7,6 +7,4 @@
 The *token* names the one worker that may write a turn. The *draft* is the open message that its
 model is writing. Streamed text and heartbeats stay in the leader's memory; all else goes through
 Raft. See docs/design/answers.md.
-
-`leases.py` serves the clients of release 0.3, which know no turns.
 """

@@ -15,18 +15,21 @@ from msgspec.structs import replace
 
 from context_node.base.timers import coalesced
 from context_node.cluster.replication.replica import Replica
+from context_node.service.answers.endings import Endings
 from context_node.service.answers.turn_log import Target, TurnLog
 from context_node.service.answers.turns import Turns
 from context_node.service.contexts.settings import ContextSettings
-from context_node.service.live_answers import LiveAnswers, LiveContext, Spawn
+from context_node.service.live_answers import Draft, LiveAnswers, LiveContext, Spawn
 from context_node.service.lookups import find_context, pause
 from context_node.service.positions import find_positions
-from context_node.service.routing import On, Operations, read
-from context_node.state.api.answers import LEASE_S, PIECE_CHARS_MAX, Piece, with_piece
+from context_node.service.routing import On, Operations, read, write
+from context_node.state.api.answers import LEASE_S, PIECE_CHARS_MAX, Interruption, Piece, with_piece
 from context_node.state.api.errors import (
     ApiError,
     ContextNotFound,
+    ContextTombstoned,
     InvalidRequest,
+    MessageNotFound,
     TooLarge,
     TurnOutdated,
 )
@@ -45,6 +48,9 @@ SAVE_TICKS = 10
 REFRESH_TICKS = OPEN_MS // 2000
 """After how many seconds a draft is saved even without new text, so that it stays open."""
 
+PLAIN_DRAFT_TICKS = OPEN_MS // 1000
+"""After how many seconds without a save a draft is abandoned that an app writes without a turn."""
+
 FOUND_MAX = 500
 """How many contexts with a running turn a new leader looks up at a time."""
 
@@ -57,6 +63,7 @@ class Drafts(Operations):
 
     turns: Turns
     log: TurnLog
+    endings: Endings
     settings: ContextSettings
     answers: LiveAnswers
     _terms: dict[int, int] = field(default_factory=dict)
@@ -84,6 +91,17 @@ class Drafts(Operations):
                 return status
             return replace(status, length=await self._add_text(live, progress, message_bytes_max))
 
+    @write(On.SHARD_LEADER)
+    async def stop_answers(self, context_id: str, seq: int | None) -> int:
+        """Stop the drafts that belong to no turn, or only the draft `seq`. Returns their number."""
+        async with self.settings.lock(context_id):
+            replica, context = await find_context(self.shards, context_id)
+            self.answers.discover(replica, context)
+            live = self.answers.of(replica, context_id)
+            seqs = [each for each in live.stray_drafts if seq in (None, each)]
+            await self._seal(live, seqs, "stopped")
+            return len(seqs)
+
     async def keep_watching(self, spawn: Spawn) -> None:
         """Save drafts, and end the turns whose workers are gone. Runs until cancelled."""
         while True:
@@ -93,9 +111,19 @@ class Drafts(Operations):
                     self._terms[replica.shard] = replica.group.term
                     spawn(self._discover(replica), "running turns")
             for live in list(self.answers.contexts.values()):
-                if (work := self._due(live)) is not None and live not in self._attended:
-                    self._attended.add(live)
-                    spawn(self._attend(live, work), "turn")
+                self._tick(live, spawn)
+
+    def _tick(self, live: LiveContext, spawn: Spawn) -> None:
+        # The replica may have moved to another node, or a snapshot may have replaced it.
+        if self.shards.held(live.replica.shard) is not live.replica:
+            live.drafts.clear()
+            live.note_turn(None)
+        live.tick()
+        if live.is_idle:
+            del self.answers.contexts[live.id]
+        elif live not in self._attended and (work := self._due(live)) is not None:
+            self._attended.add(live)
+            spawn(self._attend(live, work), "turn")
 
     async def _find(self, context_id: str, token: str) -> LiveContext:
         async with self.settings.lock(context_id):
@@ -137,18 +165,19 @@ class Drafts(Operations):
         return offset + len(progress.text) if await self._save(live, piece) else length
 
     def _due(self, live: LiveContext) -> Callable[[], Awaitable[object]] | None:
-        """Count a second for a context's turn, and return what has to be done now, if anything."""
+        """Return what has to be done now for a context's turn or drafts, if anything."""
+        if not live.replica.leads:
+            return None
+        if left := [seq for seq, draft in live.stray_drafts.items() if _is_left(draft)]:
+            return partial(self._seal, live, left, "abandoned")
         turn = live.turn
-        # Ticks and not the clock, so that a node that was frozen takes no writer for dead.
-        live.idle_ticks = live.idle_ticks + 1 if live.replica.leads else 0
-        if turn is None or not turn.needs_worker or not live.replica.leads:
+        if turn is None or not turn.needs_worker:
             return None
         draft = live.drafts.get(turn.draft_seq)
         if live.idle_ticks > LEASE_S or (draft is not None and turn.state != "running"):
             return partial(self._give_up, live)
         if draft is None:
             return None
-        draft.unsaved_ticks += 1
         has_text = draft.unsaved is not None and bool(draft.unsaved.text)
         is_due = draft.unsaved_ticks >= (SAVE_TICKS if has_text else REFRESH_TICKS)
         return partial(self._save, live) if is_due else None
@@ -193,6 +222,17 @@ class Drafts(Operations):
         elif live.idle_ticks > LEASE_S:
             await self.turns.end(target, "abandoned", running=is_running, waiting=not is_running)
 
+    async def _seal(self, live: LiveContext, seqs: list[int], ending: Interruption) -> None:
+        """End drafts that belong to no turn."""
+        try:
+            for seq in seqs:
+                await self.endings.seal(live, seq, ending)
+        except (ContextNotFound, ContextTombstoned, MessageNotFound, TooLarge):
+            # Another attempt would fail too, and would hold up the context's turn.
+            for seq in seqs:
+                live.drafts.pop(seq, None)
+            raise
+
     async def _discover(self, replica: Replica) -> None:
         """Find the turns that were running before this node led their shard."""
         after = None
@@ -206,6 +246,11 @@ class Drafts(Operations):
                 after = found[-1]
         except ApiError:
             self._terms.pop(replica.shard, None)  # The next tick tries again.
+
+
+def _is_left(draft: Draft) -> bool:
+    """Whether a draft that belongs to no turn has gone unsaved for too long."""
+    return draft.unsaved_ticks > (LEASE_S if draft.has_token else PLAIN_DRAFT_TICKS)
 
 
 def _has_other_text(live: LiveContext, seq: int, part: int) -> bool:

@@ -17,7 +17,6 @@ from context_node.state.api.answers import (
     LEASE,
     UNFINISHED,
     Interruption,
-    with_piece,
 )
 from context_node.state.api.errors import IdempotencyConflict, VersionConflict
 from context_node.state.api.requests import Append, ChooseBranch, PatchMetadata
@@ -41,21 +40,17 @@ class Endings:
     histories: HistoryReader
 
     async def seal(self, live: LiveContext, seq: int, ending: Interruption) -> None:
-        """Mark the streaming answer `seq` as interrupted, and record the reason (`ending`) in its
-        metadata. Text that was streamed since the last save is saved too, if the app has allowed
-        that.
+        """Give an ending to the draft `seq`, which belongs to no turn.
 
         Raises `VersionConflict` if a concurrent write, such as the app's own final save, changes
         the context first.
         """
-        context, draft = require_context(live.replica, live.id), live.drafts.get(seq)
-        if draft is None:
+        context = require_context(live.replica, live.id)
+        if seq not in live.drafts:
             return
         # Only its turn can replace a draft without an id.
         if (opened := context.meta.open_message(seq)) and opened.id:
             stored = msgspec.json.decode(context.recent_row(seq)[1])
-            if draft.piece is not None and draft.may_store_piece:
-                stored = with_piece(stored, draft.piece) or stored
             request = Append([_sealed(stored, ending)], if_version=context.meta.version)
             with suppress(IdempotencyConflict):  # It is sealed already.
                 await self.appends.append(live.id, request)
@@ -65,24 +60,6 @@ class Endings:
             patch = PatchMetadata({ENDING: ending, UNFINISHED: None, LEASE: None})
             await self.writes.patch_message_metadata(live.id, seq, patch)
             live.drafts.pop(seq, None)
-
-    async def mark(self, live: LiveContext, seq: int, ending: Interruption) -> int:
-        """Record an interruption when there is no unfinished message to mark: before the answer's
-        first word, or during a tool call. `seq` is the last message before the interruption.
-
-        Appends an empty assistant message with the reason (`ending`) in its metadata, and returns
-        that message's seq. The model never sees it. Returns `seq` if nothing was appended, for
-        example because the chat has already moved on.
-        """
-        meta = require_context(live.replica, live.id).meta
-        version = meta.version
-        if not seq or meta.head_seq != seq:
-            return seq  # The chat has gone on, so the mark would stand in the wrong place.
-        newest = await self._read(live, seq)
-        if ENDING in newest["metadata"] or newest.get("erased"):
-            return seq
-        empty = NewMessage("assistant", [{"type": "text", "text": ""}], {ENDING: ending})
-        return (await self.appends.append(live.id, Append([empty], if_version=version))).last_seq
 
     async def restore_previous_answer(self, live: LiveContext, seq: int) -> None:
         """Undo a failed regeneration: if message `seq` is an empty answer, switch the chat back to

@@ -5,7 +5,6 @@ that node gets the text by long-polling the leader.
 """
 
 import asyncio
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -13,8 +12,8 @@ from context_node.base.timers import coalesced
 from context_node.service.live_answers import LiveAnswers, LiveContext, Spawn
 from context_node.service.lookups import require_context
 from context_node.service.routing import On, Operations, read
-from context_node.state.api.answers import LEASE_LEVEL, Piece
-from context_node.state.api.errors import ApiError, MessageNotFound, TooLarge
+from context_node.state.api.answers import Piece
+from context_node.state.api.errors import ApiError, MessageNotFound
 
 WATCH_S = 2
 """The timeout, in seconds, when another node long-polls a shard's leader for more text of a
@@ -27,39 +26,17 @@ during an election."""
 
 @dataclass(kw_only=True, eq=False)
 class LiveText(Operations):
-    """Passes the text of a streaming answer to watching clients before it is saved. Each operation
-    raises `MessageNotFound` if the given message is not an unfinished answer."""
+    """Passes the text of a streaming answer to watching clients before it is saved."""
 
     answers: LiveAnswers
-    level: Callable[[], int]
     _relayed: set[tuple[LiveContext, int]] = field(default_factory=set)
-
-    @read(On.SHARD_LEADER)
-    async def show_piece(
-        self, context_id: str, piece: Piece, message_bytes_max: int, may_store: bool
-    ) -> None:
-        """Send new text of a streaming answer to the clients that are watching.
-
-        Saving the text is normally left to the app. `may_store` allows the node to save it if the
-        app abandons the answer. Raises `TooLarge` if the message would exceed `message_bytes_max`.
-        """
-        live = self._with_draft(context_id, piece.seq)
-        draft = live.drafts[piece.seq]
-        if draft.size_bytes + len(piece.text.encode()) > message_bytes_max:
-            raise TooLarge(
-                f"With this text, the message would have more than {message_bytes_max} bytes.",
-                field="text",
-                bytes_max=message_bytes_max,
-            )
-        draft.may_store_piece = may_store
-        live.show(piece)
 
     @read(On.SHARD_LEADER)
     async def watch_draft(self, context_id: str, seq: int, known: Piece | None) -> Piece | None:
         """Long-poll for new text in the streaming answer `seq`, for up to `WATCH_S` seconds.
 
         Returns the part of the answer that is not saved yet, or None. Pass the previous result as
-        `known`, to wait until it changes.
+        `known`, to wait until it changes. Raises `MessageNotFound` if the answer has ended.
         """
         live = self._with_draft(context_id, seq)
         draft = live.drafts[seq]
@@ -85,7 +62,7 @@ class LiveText(Operations):
 
     def _needs_relay(self, live: LiveContext, seq: int) -> bool:
         is_followed = seq in live.drafts and bool(live.subscriptions)
-        return is_followed and not live.replica.leads and self.level() >= LEASE_LEVEL
+        return is_followed and not live.replica.leads
 
     async def _relay(self, live: LiveContext, seq: int) -> None:
         piece = None
@@ -108,9 +85,5 @@ class LiveText(Operations):
             self.answers.discover(replica, require_context(replica, context_id))
             live = self.answers.of(replica, context_id)
         if seq not in live.drafts:
-            raise MessageNotFound(
-                f'Message {seq} is not a draft. A draft is saved with "open": true and the metadata'
-                ' "unfinished": true, until it ends or is erased.',
-                seq=seq,
-            )
+            raise MessageNotFound(f"Message {seq} is not a draft.", seq=seq)
         return live

@@ -158,15 +158,15 @@ class Questions:
         return _started(target, seq, kept.steps)
 
     def _state(self, target: Target, answer: Answer) -> TurnState | None:
-        """Return the state of the turn that wrote `answer`. None if it has not begun, or is of 0.3
-        and has only steps."""
+        """Return the state of the turn that wrote `answer`. None if it has not begun, or if
+        it has only steps that were appended without a turn."""
         if answer.ending is not None:
             return answer.ending
         if _is_newest(target, answer):
             return target.turn.state
         if not answer.is_unfinished:
             return None
-        # A client of 0.3 is writing it, or it was copied from another context.
+        # It was copied from another context, and gets its ending soon.
         seq = answer.newest["seq"]
         self.answers.discover(target.replica, target.context, [(seq, answer.messages[-1][0])])
         return "running" if seq in self.answers.of(target.replica, target.id).drafts else "stopped"

@@ -1,7 +1,7 @@
 """Finds a question's answer in the history.
 
 Only the newest turn has a record. A repeat of any older question gets what the messages themselves
-say, so this also works for imported chats and for those of release 0.3.
+say, so this also works for imported chats.
 """
 
 from collections import deque
@@ -228,7 +228,7 @@ class _Search:
 
     def note(self, body: bytes, message: Stored) -> None:
         answer, name = self.answer, _turn_of(message)
-        # Clients of 0.3 add the name of a regeneration to the question's id.
+        # In answers that release 0.3 stored, the name of a regeneration follows the question's id.
         id = _newest_question_id(message) or ""
         asked = self.questions.get(id) or self.questions.get(id.partition(" ")[0])
         if _is_question(message) and asked is None:

@@ -20,7 +20,6 @@ from context_node.service.answers.stored_answers import StoredAnswers
 from context_node.service.answers.turn_log import Target, TurnLog
 from context_node.service.appends.appends import Appends, Stepped
 from context_node.service.contexts.settings import ContextSettings
-from context_node.service.feature_level import FeatureLevel
 from context_node.service.history import HistoryReader
 from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import find_context, find_seq
@@ -35,7 +34,7 @@ from context_node.state.api.errors import (
 )
 from context_node.state.api.requests import Append, MessageName, ReadWindow
 from context_node.state.api.results import Appended
-from context_node.state.api.turns import TURN_LEVEL, Begin, TurnResult, Write
+from context_node.state.api.turns import Begin, TurnResult, Write
 from context_node.state.api.views import TurnView
 from context_node.state.apply.checks import check_active, check_version
 from context_node.state.shard.context import ACTIVE
@@ -58,7 +57,7 @@ class TurnStep(msgspec.Struct, frozen=True):
 
 @dataclass(kw_only=True, eq=False)
 class Turns(Operations):
-    """Carries out the requests about a context's turn. Call `check_level` first."""
+    """Carries out the requests about a context's turn."""
 
     log: TurnLog
     questions: Questions
@@ -66,15 +65,6 @@ class Turns(Operations):
     settings: ContextSettings
     histories: HistoryReader
     answers: LiveAnswers
-    feature_level: FeatureLevel
-
-    async def are_enabled(self) -> bool:
-        """Whether the cluster's upgrade to this release is finalized."""
-        return await self.feature_level.has(TURN_LEVEL)
-
-    async def check_level(self) -> None:
-        """Raise `Unprocessable` unless turns are enabled."""
-        await self.feature_level.require(TURN_LEVEL, "Turns")
 
     @write(On.SHARD_LEADER)
     async def begin_turn(
@@ -149,7 +139,7 @@ class Turns(Operations):
 
         def has_news() -> bool:
             if live.turn is None or known is None or known.state != "running":
-                return not live.leased_drafts  # Only a client of 0.3 can be writing.
+                return not live.stray_drafts  # They end soon.
             return replace(live.turn.view, seq=known.seq) != known or not replica.leads
 
         await live.wait_until(has_news, wait_s)

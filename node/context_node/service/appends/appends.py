@@ -23,7 +23,6 @@ from context_node.cluster.replication.replica import Replica
 from context_node.service.contexts.calibration import answered_extra
 from context_node.service.contexts.settings import NO_CHANGE, ContextSettings, settings_needed
 from context_node.service.history import HistoryReader
-from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import (
     find_context,
     find_seq,
@@ -117,7 +116,6 @@ class Appends(Operations):
     recaller: Recaller
     settings: ContextSettings
     defaults: Defaults
-    answers: LiveAnswers
     check_derived: Callable[[str, int], Awaitable[None]]
     """A callback that erases newly appended messages that were made from an already erased message,
     as a search tool's result might be. It takes the context's id and the seq of the first new
@@ -365,9 +363,6 @@ class Appends(Operations):
         command = await self._build_command(replica, context_id, request, if_version, retry, turn)
         if turn is not None:
             command = await self._with_turn(replica, command, turn, draft)
-        # Check the lease last, because the answer may be stopped while its command is built.
-        if request.lease:
-            self.answers.check_writer(replica.context(context_id), request.lease)
         appended = await self._propose(replica, command, retry)
         # Messages with their own timestamps come from an import, which may not have reached their
         # source context yet.

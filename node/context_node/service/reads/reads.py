@@ -93,14 +93,6 @@ class Reads(Operations):
         ranges = shown.before(start + 1, limit) if descending else shown.after(start - 1, limit)
         return await self._page(replica, context, branch, shown, ranges, descending)
 
-    @read(On.SHARD_LEADER)
-    async def page_at_leader(
-        self, context_id: str, from_seq: int, limit: int, version: int
-    ) -> Page:
-        """Read newly appended messages from the shard's leader, since other replicas may not have
-        them yet. `version` is the context version that the append returned."""
-        return await self.page(context_id, from_seq, limit, False, version, "all")
-
     @read(On.SHARD_REPLICA)
     async def tail(
         self,

@@ -62,9 +62,6 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     messages. None leaves the context's settings as they are."""
     payer: Payer | None = None
     """The tenant and API key to which the messages' token usage is attributed."""
-    lease: str | None = None
-    """The id of the lease (the right to write a streaming answer) that the sender holds, if any.
-    The append is refused if the lease was revoked."""
 
 
 class ChooseBranch(msgspec.Struct, frozen=True):

@@ -5,7 +5,7 @@ The worker that writes the answer proves its right to do so with a *token*. The 
 model is about to write is the turn's *draft*. See docs/design/answers.md.
 """
 
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
@@ -14,9 +14,6 @@ from context_node.state.api.fields import Count, Seq
 from context_node.state.api.requests import Append, MessageName
 from context_node.state.api.views import TurnState
 from context_windows.preparation.new_messages import NewMessage
-
-TURN_LEVEL: Final = 4
-"""The feature level from which a cluster has turns."""
 
 
 class Begin(msgspec.Struct, frozen=True):
