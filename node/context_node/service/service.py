@@ -11,6 +11,7 @@ from context_node.control.health.conditions import Readiness
 from context_node.jobs.backup.destination import Destination
 from context_node.service.answers.drafts import Drafts
 from context_node.service.answers.endings import Endings
+from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.live_text import LiveText
 from context_node.service.answers.questions import Questions
 from context_node.service.answers.turn_log import TurnLog
@@ -23,7 +24,6 @@ from context_node.service.contexts.writes import Writes
 from context_node.service.feature_level import FeatureLevel
 from context_node.service.files.files import Files
 from context_node.service.history import HistoryReader
-from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import Tenants
 from context_node.service.policies import NamedPolicies
 from context_node.service.preparation import MessagePreparer
@@ -161,7 +161,7 @@ class Service:
             withdrawals=self.withdrawals,
         )
         self.answers = LiveAnswers()
-        self.reads = Reads(**common, histories=histories, answers=self.answers)
+        self.reads = Reads(**common, histories=histories, discover_drafts=self.answers.discover)
         self.lists = Lists(**common)
         self.streams = StreamReads(
             **common,

@@ -16,10 +16,10 @@ from msgspec.structs import replace
 from context_node.base.timers import coalesced
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.endings import Endings
+from context_node.service.answers.live_answers import Draft, LiveAnswers, LiveContext, Spawn
 from context_node.service.answers.turn_log import Target, TurnLog
 from context_node.service.answers.turns import Turns
 from context_node.service.contexts.settings import ContextSettings
-from context_node.service.live_answers import Draft, LiveAnswers, LiveContext, Spawn
 from context_node.service.lookups import find_context, pause
 from context_node.service.positions import find_positions
 from context_node.service.routing import On, Operations, read, write

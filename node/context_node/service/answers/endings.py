@@ -7,10 +7,10 @@ from typing import Any
 
 import msgspec
 
+from context_node.service.answers.live_answers import LiveContext
 from context_node.service.appends.appends import Appends
 from context_node.service.contexts.writes import Writes
 from context_node.service.history import HistoryReader
-from context_node.service.live_answers import LiveContext
 from context_node.service.lookups import require_context
 from context_node.state.api.answers import (
     ENDING,

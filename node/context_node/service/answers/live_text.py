@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from context_node.base.timers import coalesced
-from context_node.service.live_answers import LiveAnswers, LiveContext, Spawn
+from context_node.service.answers.live_answers import LiveAnswers, LiveContext, Spawn
 from context_node.service.lookups import require_context
 from context_node.service.routing import On, Operations, read
 from context_node.state.api.answers import Piece

@@ -6,10 +6,10 @@ from msgspec.structs import replace
 
 from context_node.cluster.replication.command_needs import id_rows
 from context_node.service.answers import marks
+from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.stored_answers import Answer, Stored, StoredAnswers
 from context_node.service.answers.turn_log import NO_MESSAGES, Target, TurnLog
 from context_node.service.history import HistoryReader
-from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import find_seq
 from context_node.state.api.errors import TurnOutdated
 from context_node.state.api.requests import Append

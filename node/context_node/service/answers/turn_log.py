@@ -15,10 +15,10 @@ from msgspec.structs import replace
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers import marks
 from context_node.service.answers.endings import Endings
+from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.marks import BLANK, as_draft, marks_of, with_marks
 from context_node.service.appends.appends import Appends
 from context_node.service.contexts.writes import Writes
-from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import require_context
 from context_node.state.api.answers import (
     ENDING,

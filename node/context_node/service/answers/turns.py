@@ -15,13 +15,13 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.service.answers import marks
+from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.questions import Questions
 from context_node.service.answers.stored_answers import StoredAnswers
 from context_node.service.answers.turn_log import Target, TurnLog
 from context_node.service.appends.appends import Appends, Stepped
 from context_node.service.contexts.settings import ContextSettings
 from context_node.service.history import HistoryReader
-from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import find_context, find_seq
 from context_node.service.routing import On, Operations, read, write
 from context_node.state.api.answers import ENDING, LEASE, UNFINISHED, Interruption

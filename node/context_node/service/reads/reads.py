@@ -4,7 +4,7 @@ Messages are returned as their stored JSON bytes, without being decoded.
 """
 
 from bisect import bisect_right
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import accumulate
@@ -12,7 +12,6 @@ from itertools import accumulate
 from context_node.admission.scheduler import LARGE_WORK_BYTES, reserve_memory
 from context_node.cluster.replication.replica import Replica
 from context_node.service.history import HistoryReader, with_patches
-from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import describe_context, find_context, find_seq
 from context_node.service.routing import On, Operations, read
 from context_node.state.api.errors import ContextNotFound
@@ -20,7 +19,7 @@ from context_node.state.api.requests import Shown
 from context_node.state.api.views import ContextView, Page
 from context_node.state.apply.checks import check_seq
 from context_node.state.shard.branches import Branch, Tree
-from context_node.state.shard.context import Context, ContextMeta
+from context_node.state.shard.context import BodyRow, Context, ContextMeta
 from context_node.state.shard.shard_state import not_found
 from context_windows.window.ranges import Range
 
@@ -49,7 +48,8 @@ class Reads(Operations):
     """
 
     histories: HistoryReader
-    answers: LiveAnswers
+    discover_drafts: Callable[[Replica, Context, Iterable[BodyRow]], None]
+    """Gets the rows of each page. A draft that a fork has copied is found only when it is read."""
 
     @read(On.SHARD_REPLICA)
     async def get_context(self, context_id: str, local: int | None = None) -> ContextView:
@@ -159,7 +159,7 @@ class Reads(Operations):
         # If the context has changed, these rows may show an answer as unfinished although it has
         # just ended.
         if replica.context(context.id) is context and context.meta.revision == revision:
-            self.answers.discover(replica, context, rows)
+            self.discover_drafts(replica, context, rows)
         return Page(
             messages=[body for _, body in rows],
             last_seq=last_seq,

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from context_node.admission.streams import StreamBudget, StreamMemory
+from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.history import HistoryReader
-from context_node.service.live_answers import LiveAnswers
 from context_node.service.lookups import find_context
 from context_node.service.routing import On, Operations, read
 from context_node.service.streams.subscriptions import BYTES_PER_PULL, Subscription
