@@ -11,7 +11,6 @@ import asyncpg
 import pytest
 
 from formats.conversations import DIALECTS, conversations, is_models
-from support.api.cluster_calls import send
 from support.archive import archive_calls
 from support.archive.archive_rows import query, until_found
 from support.archive.archived_nodes import archived_node
@@ -22,7 +21,6 @@ from support.machine.effort import seeds
 from support.machine.waiting import wait_until
 from support.nodes.in_process import Served, http_api
 from support.nodes.processes import running_node
-from support.releases.frozen import RELEASES, Release
 
 ASKED, ARGS, ERROR, ANSWER = "Where is my order?", {"id": 7}, "Error: timed out", "I cannot tell."
 TEXT = {"type": "text", "text": ANSWER}
@@ -192,30 +190,3 @@ def test_short_chats_of_the_gateway_add_up_to_the_models_bill(dsn: str, tmp_path
                 lambda sql=sql: sum(row[2] for row in archive_calls.query(dsn, sql)) == billed,
                 "the whole bill",
             )
-
-
-@pytest.mark.slow
-def test_an_archive_of_0_2_gets_the_views_without_a_write(dsn: str, tmp_path: Path) -> None:
-    release = Release(RELEASES / "0.2")
-    release.load_archive(dsn)
-    data, options = release.unpack("data", tmp_path), ("--shards", "2", *archive_calls.QUICK)
-
-    def wait_for(statement: str, *values: object) -> None:
-        rows = [(value,) for value in values]
-        wait_until(lambda: archive_calls.query(dsn, statement) == rows, statement)
-
-    with running_node(data, *options, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn) as node:
-        wait_for("SELECT to_regclass('contextstore.usage') IS NULL", False)
-        wait_for("SELECT seq FROM contextstore.chat_messages WHERE is_active IS NULL")
-        wait_for("SELECT count(*) > 0 FROM contextstore.usage", True)
-        chat = f"{node.url}/v1/contexts/edited"
-        active = [each["seq"] for each in send(f"{chat}/messages")["messages"]]
-        others = [seq for seq in range(1, send(chat)["archived_seq"] + 1) if seq not in active]
-        assert others
-        wait_for(
-            "SELECT seq FROM contextstore.chat_messages"
-            " WHERE context_id = 'edited' AND NOT is_active ORDER BY seq",
-            *others,
-        )
-    # A node of 0.2 would refuse a higher version.
-    wait_for("SELECT value FROM contextstore.meta WHERE key = 'version'", "1")

@@ -25,14 +25,12 @@ from context_node.state.shard.commands import (
     Compare,
     ContextWrite,
     CopyPolicy,
-    CountCuts,
     Defaults,
     DeletePolicyCommand,
     EndWithdrawals,
     EraseMessage,
     FailRun,
     FinishLoad,
-    GrowMessage,
     KeyUse,
     NewHead,
     NoteArchived,
@@ -140,16 +138,6 @@ GOLDEN: list[tuple[Command, str]] = [
     (
         ReportUsage("c", 1, RULES, -2, KEY),
         "96a775736167652f31a163019401020304fe92a16bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b",
-    ),
-    (
-        GrowMessage("c", 1, RULES, 2, 3, PREPARED, (b"a", (4, 5)), b"d", True),
-        "9ca667726f772f31a16301940102030402039da475736572c40d22726f6c65223a22757365722209919e"
-        "00a47465787405a0a0c2c200c29000c0c400c400c41064646464646464646464646464646464a16dc308"
-        "c390c000c292c40161920405c40164c390c0",
-    ),
-    (
-        CountCuts("c", 1, RULES, 2, 3, PREPARED.parts),
-        "97a6637574732f31a1630194010203040203919e00a47465787405a0a0c2c200c29000c0c400c400",
     ),
     (Tombstone("c", 1, RULES), ("94ab746f6d6273746f6e652f31a163019401020304")),
     (Purge("c", 1, RULES), ("98a770757267652f31a16301940102030495a0a0a0a0a772657175657374c0c2c2")),

@@ -5,11 +5,7 @@ from typing import Any
 
 import pytest
 
-from support.api.cluster_calls import send
-from support.archive.postgres import postgres_server
 from support.nodes.in_process import Served, served
-from support.nodes.processes import running_node
-from support.releases.frozen import RELEASES, Release
 
 TEXTS = [f"Message {number}: " + "word " * 500 for number in range(40)]
 NAMED = {"ref": "support"}
@@ -83,21 +79,3 @@ async def test_older_chats_follow_a_new_default_policy(tmp_path: Path) -> None:
         message = {"message": {"role": "user", "content": "Hello"}}
         refused = await one.api.call("POST", "/v1/contexts/small/messages", message)
         assert "new default policy 'support'" in refused.json["message"]
-
-
-@pytest.mark.slow
-def test_a_chat_of_0_2_keeps_its_budget_until_it_is_told_to_follow(tmp_path: Path) -> None:
-    release = Release(RELEASES / "0.2")
-    with postgres_server() as postgres:
-        release.load_archive(postgres.dsn)
-        data = release.unpack("data", tmp_path)
-        with running_node(
-            data, "--shards", "2", CONTEXTSTORE_ARCHIVE_POSTGRES=postgres.dsn
-        ) as node:
-            policy, chat = f"{node.url}/v1/policies/support", f"{node.url}/v1/contexts/agent"
-            send(policy, "PUT", {"strategy": "auto", "token_budget": 2_000})
-            assert send(chat)["token_budget"] == 500
-
-            assert send(chat, "PUT", {"follow_policy": True})["token_budget"] == 2_000
-            send(policy, "PUT", {"strategy": "auto", "token_budget": 3_000})
-            assert send(f"{chat}/context")["token_budget"] == 3_000

@@ -32,11 +32,12 @@ from support.releases.frozen import (
     RELEASES,
     Release,
     assert_reads,
+    files_in,
     gateway_secret,
     releases,
 )
 
-FIRST = Release(RELEASES / "0.1")
+FIRST = Release(RELEASES / "0.4")
 TRANSIENT = {"pending_deletions", "pending_file_deletions"}
 ONLY_WITH_A_BUCKET = {"file_objects"}
 
@@ -52,11 +53,6 @@ def dsn(release: Release) -> Iterator[str]:
     with postgres_server() as postgres:
         release.load_archive(postgres.dsn)
         yield postgres.dsn
-
-
-def files_in(folder: Path) -> dict[Path, bytes]:
-    found = {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
-    return {path: content for path, content in found.items() if content}
 
 
 def write_manifest(path: Path, versions: dict[str, object], shards: str) -> None:
@@ -93,7 +89,6 @@ def test_b5_a_volume_opens_with_its_archive(release: Release, dsn: str, tmp_path
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", releases()[1:], ids=lambda release: release.folder.name)
 def test_b5_a_recorded_chat_continues(release: Release, dsn: str, tmp_path: Path) -> None:
     data = release.unpack("data", tmp_path)
     with (
@@ -202,6 +197,7 @@ def test_a_migration_can_add_tables_to_an_empty_database(tmp_path: Path) -> None
     [
         ({"format": 99, "release": "9.0.0"}, "release 9.0.0 (data format 99)"),
         ({"level": 99, "release": "9.0.0"}, "release 9.0.0 (feature level 99)"),
+        ({"format": 4, "release": "0.3.0"}, "release 0.3.0 (data format 4)"),
         ({"format": 1, "release": None}, "a development version before 0.1 (data format 1)"),
     ],
 )
@@ -219,22 +215,6 @@ def test_b6_a_volume_of_another_release_is_refused_and_left_unchanged(
     for done in (started, rescued):
         assert done.returncode == 2
         assert f"was written by {writer}, and this is {__version__} (" in done.stderr.decode()
-    assert files_in(data) == before
-
-
-@pytest.mark.slow
-def test_h1_b6_a_log_that_needs_older_rules_is_refused_and_left_unchanged(tmp_path: Path) -> None:
-    data = FIRST.unpack("data", tmp_path)
-    for unsynced in data.glob("state/*-wal"):  # A power cut may lose them.
-        unsynced.unlink()
-    before = files_in(data)
-
-    started = run_command("dev", "--data-dir", str(data), "--shards", "2", "--port", "0")
-    rescued = run_command("backup", "create", str(tmp_path / "b"), "--from-data-dir", str(data))
-
-    assert (started.returncode, rescued.returncode) == (2, 2)
-    assert "Start 0.1 on this directory first" in started.stderr.decode()
-    assert "with the release that wrote the data" in rescued.stderr.decode()
     assert files_in(data) == before
 
 

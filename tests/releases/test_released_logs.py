@@ -10,7 +10,6 @@ from random import Random
 from typing import get_args
 
 import pytest
-from msgspec.structs import replace
 
 from context_node import __version__
 from context_node.cluster.transport import handshake
@@ -18,10 +17,7 @@ from context_node.state.shard.commands import (
     NEWEST,
     SINCE,
     Command,
-    CountCuts,
-    GrowMessage,
     decode_command,
-    encode_command,
 )
 from context_windows.compaction import previous_rules
 from context_windows.compaction.revisions import OLDEST_REVISION, REVISION
@@ -101,25 +97,7 @@ def test_w5_the_frozen_logs_of_this_version_replay_too() -> None:
 def test_the_logs_have_every_type_of_command(logs: list[FrozenLog]) -> None:
     released = {kind for kind in get_args(Command) if SINCE.get(kind, 1) <= OLDEST_REVISION}
     found = {type(decode_command(data)) for log in logs for _, data in log.entries}
-    assert found == released - {CountCuts}  # The next test has that one.
-
-
-def test_w5_a_recount_of_cuts_has_the_effect_that_it_had_in_0_3(logs: list[FrozenLog]) -> None:
-    """A leader of 0.3 proposes it for a message that 0.2 has left open."""
-    (log,) = [log for log in logs if "takes_deltas" in log.name]
-    *before, (index, data) = log.entries
-    grown = decode_command(data)
-    assert isinstance(grown, GrowMessage)
-    parts = tuple(replace(part, cut_tokens=(1,)) for part in grown.message.parts)
-    names = grown.context_id, grown.at_ms, grown.rules, grown.incarnation
-    entries = [
-        *before,
-        (index, encode_command(replace(grown, has_cut_bounds=True))),
-        (index + 1, encode_command(CountCuts(*names, grown.base_version + 1, parts))),
-    ]
-
-    assert digests(entries[:-1])[-1] != digests(entries)[-1]
-    assert digests(entries)[-1].hex()[:16] == "329fa1ade8f957e6"
+    assert found == released
 
 
 def test_s4_the_previous_release_can_connect_and_finalizing_gives_the_newest_rules() -> None:

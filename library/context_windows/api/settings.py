@@ -111,9 +111,8 @@ class Settings(NamedTuple):
 
     def counting_key(self) -> bytes:
         """A cache key over the settings that affect the token counts of a message."""
-        strategy = self.plan.strategy
-        options = strategy.compress, strategy.notes
-        return key_of("counting", self.tokenizer, self.model, options, dict(self.deferred))
+        compress = self.plan.strategy.compress
+        return key_of("counting", self.tokenizer, self.model, compress, dict(self.deferred))
 
     def window_key(self) -> bytes:
         """A cache key over the settings that affect which messages a window contains."""

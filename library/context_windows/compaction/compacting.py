@@ -12,14 +12,12 @@ from dataclasses import replace
 from functools import cache
 from math import ceil
 
-from context_windows.compaction import previous_rules
 from context_windows.compaction.gap_notes import (
     LeftOut,
     with_gap_notes,
 )
 from context_windows.compaction.list_builder import (
     NOTES_SHARE,
-    NOTES_TOKENS_MAX,
     VALUES_SHARE,
     VALUES_TOKENS_MAX,
     chosen_values,
@@ -27,7 +25,7 @@ from context_windows.compaction.list_builder import (
     with_list,
     without_lists,
 )
-from context_windows.compaction.note_layout import NoteRoom, with_key
+from context_windows.compaction.note_layout import NoteRoom
 from context_windows.compaction.pauses import Arrival
 from context_windows.compaction.plan import (
     NOTHING,
@@ -50,7 +48,7 @@ from context_windows.window.blocks import (
     without_blocks,
 )
 from context_windows.window.items import Item, MessageItem, window_bytes
-from context_windows.window.list_entries import SPEAKER, ListEntry, is_gap_note
+from context_windows.window.list_entries import ListEntry, is_gap_note
 from context_windows.window.synthetic_items import ListItem, RecalledItem, list_entries
 from context_windows.window.units import (
     discounted,
@@ -177,13 +175,10 @@ def _add_notes(
     is_by_hand: bool = False,
 ) -> None:
     """Add the gap notes to a window that has none. For the limits, see `NoteRoom`."""
-    room, left_out = plan.room(window), LeftOut
+    room = plan.room(window)
     values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX) if plan.strategy.identifiers else 0
-    # A new leader may name the previous rules once more, which would lose the present quotes.
-    if previous_rules.apply_to(plan.revision) and not with_key(list_entries(before), SPEAKER):
-        left_out = previous_rules.WholeQuotes
     count = plan.count_text and cache(plan.count_text)
-    left = left_out(before, window.items, count, is_by_hand=is_by_hand)
+    left = LeftOut(before, window.items, count, is_by_hand=is_by_hand)
     items = with_gap_notes(
         left, NoteRoom(room, free, wanted, values, plan.items_max - window.count)
     )
@@ -243,28 +238,26 @@ def _expects_temporary_text(window: Window, plan: Plan, newest: Item) -> bool:
 
 
 def _renew_list(window: Window, plan: Plan, before: Sequence[Item]) -> None:
-    """Rebuild the generated message that lists identifiers and text saved from removed messages.
-    Call this after messages were removed or edited, with the window's earlier items as `before`."""
-    # Identifiers may take half of the tokens that the messages leave free, and a list with notes
-    # two thirds. The list may always keep its previous size if that fits.
+    """Rebuild the generated message that lists the identifiers of removed messages. Call this after
+    messages were removed or edited, with the window's earlier items as `before`."""
+    # Identifiers may take half of the tokens that the messages leave free. The list may always keep
+    # its previous size if that fits.
     listed = sum([item.tokens for item in before if type(item) is ListItem])
     if listed:
         window.replace_items(without_lists(window.items))
     if window.count >= plan.items_max:
         return
     room, free = plan.room(window), _free_for_list(window, plan, listed)
-    kept, strategy = max(0, min(listed, free)), plan.strategy
+    kept = max(0, min(listed, free))
     values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX, max(free // 2, kept))
-    notes = min(share(room, NOTES_SHARE), NOTES_TOKENS_MAX, max(2 * free // 3, kept))
-    values, notes = values if strategy.identifiers else 0, notes if strategy.notes else 0
+    values = values if plan.strategy.identifiers else 0
     after, count = window.items, plan.count_text and cache(plan.count_text)
 
     def choose(old: list[ListEntry], lost: list[MessageItem]) -> tuple[ListEntry, ...]:
         ranked = ranked_values([at for at in old if not at.is_note], lost, count) if values else []
-        entries = chosen_values(ranked, after, (), values)
-        return previous_rules.with_sentences(entries, old, lost, after, notes) if notes else entries
+        return chosen_values(ranked, after, (), values)
 
-    items = with_list(before, after, max(values, notes), plan.analyse(window), choose)
+    items = with_list(before, after, values, plan.analyse(window), choose)
     if len(items) > window.count and window_bytes(items) <= plan.bytes_max:
         window.replace_items(items)
 

@@ -214,7 +214,7 @@ def _last_user_unless_output(window: Window, plan: Plan, analysis: Analysis) -> 
     if last_user is None or not plan.strategy.is_auto:
         return last_user
     item = window.items[last_user.positions[0]]
-    is_typed = any(typed_texts([item], analysis.signs))
+    is_typed = any(typed_texts([item]))
     return last_user if is_typed else None
 
 

@@ -32,7 +32,6 @@ from context_windows.compaction.note_layout import (
 )
 from context_windows.compaction.quotes import Quotes
 from context_windows.compaction.user_requests import Typed, speaker_name, typed_texts
-from context_windows.messages.app_marks import SIGNS
 from context_windows.messages.parts import OTHER
 from context_windows.window.items import Item, MessageItem, message_items
 from context_windows.window.list_entries import (
@@ -87,7 +86,7 @@ def has_calls(items: Sequence[Item], entries: Iterable[ListEntry]) -> bool:
 
 def with_gap_notes(left: "LeftOut", room: NoteRoom) -> list[Item]:
     """Return the compacted items with the notes on what has `left`."""
-    layout = Layout(left.after, left.requests, left.entries, room, left.follows_summaries)
+    layout = Layout(left.after, left.requests, left.entries, room)
     if not layout.has_room:
         return list(left.after)
     quotes, quoted = left.quotes(room.room)
@@ -130,8 +129,6 @@ class LeftOut:
         is_by_hand: Whether a client has replaced the messages, and so has decided what stays of
             them. They are then neither quoted nor marked as a gap.
     """
-
-    follows_summaries = True
 
     def __init__(
         self,
@@ -224,7 +221,7 @@ class LeftOut:
                 previous, speaker = previous if speaker is None else None, None
                 if has_text and not (previous and _is_postscript(item, previous)):
                     previous = item
-            elif item.is_question() and (typed := [*typed_texts([item], SIGNS)]):
+            elif item.is_question() and (typed := [*typed_texts([item])]):
                 if (name := speaker_name(item)) != speaker:
                     asked, speaker = previous, name
                 if asked and bisect(gaps, asked.seq) != bisect(gaps, item.seq):
@@ -303,7 +300,7 @@ def _with_question(quote: list[ListEntry], question: ListEntry | None) -> list[L
 
 
 def _of_earlier_releases(entries: Sequence[ListEntry]) -> Iterator[ListEntry]:
-    """Convert the quotes in a window that release 0.3 or 0.2 has compacted."""
+    """Convert the quotes of a stored window that has not been compacted since before 0.4."""
     endings, quoted = {entry.seq: entry for entry in with_key(entries, ASKED)}, set[int]()
     for entry in with_key(entries, SAID, QUOTE, "user"):
         label, _, text = (

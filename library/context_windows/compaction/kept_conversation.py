@@ -214,10 +214,10 @@ class KeptConversation(KeptUnits):
         """Keep the steps in which a person denied a call or answered one, newest first. Their words
         came in a result, so they cannot be quoted."""
         requests, share_max = {turn.request for turn in turns}, 0.0
-        signs = self.analysis.signs._replace(exempt=None, reads_authors=False)
         for unit in reversed(self.analysis.units):
             items = [self.items[at] for at in unit.positions]
-            typed = typed_texts(items, signs) if unit in requests and not items[0].is_plain else ()
+            may_have_reply = unit in requests and not items[0].is_plain
+            typed = typed_texts(items, reads_authors=False) if may_have_reply else ()
             ids = {each.item.parts[each.part].call_id for each in typed}
             ids.update(*map(denied_calls, items))
             # The newest reply may be the present task, so it has more room.
@@ -303,7 +303,7 @@ class KeptConversation(KeptUnits):
 
     def _is_quotable(self, request: Unit) -> bool:
         item = self._first(request)
-        typed = [*typed_texts([item], self.analysis.signs)]
+        typed = [*typed_texts([item])]
         tokens = sum([min(item.parts[each.part].tokens, len(each.text.encode())) for each in typed])
         return tokens <= longest_quote(self.room) and all(each.is_quotable for each in typed)
 

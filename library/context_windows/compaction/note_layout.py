@@ -90,7 +90,6 @@ class Layout:
         requests: set[int],
         entries: Sequence[ListEntry],
         room: NoteRoom,
-        follows_summaries: bool,
     ) -> None:
         self._items, self._entries = items, entries
         self._places = _places(items)
@@ -102,10 +101,7 @@ class Layout:
         if not self._places or room.notes_max < 1:
             return
         # The excerpts of summarized messages follow their summary.
-        seqs = [
-            items[at].seq - (type(items[at]) is SummaryItem and follows_summaries)
-            for at in self._places
-        ]
+        seqs = [items[at].seq - (type(items[at]) is SummaryItem) for at in self._places]
         self._seqs = [*accumulate(seqs, max)]
         markers = self._needed_markers(with_key(entries, GAP, STEPS))
         # A user's text between two steps would begin a new turn, and some models then forget their

@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
-from context_windows.compaction import previous_rules
 from context_windows.compaction.compactors import Compactor
 from context_windows.compaction.gap_notes import (
     has_calls,
@@ -93,25 +92,17 @@ class Strategy:
     identifiers: bool = False
     """Whether the window keeps a list of the identifiers, such as ids and paths, from removed
     messages."""
-    notes: bool = False
-    """Whether the list has sentences too. Only the previous rules set this, for `semantic`."""
     compress: Compression | None = None
     """How tool results are compressed when they are appended, or None for no compression."""
     checksum: int = field(default=0, compare=False)
     """A checksum of the settings that decide what is removed. The server uses it to detect that a
     stored window was built with different settings."""
-    previous: "Strategy | None" = field(default=None, compare=False, repr=False)
-    """What the same settings mean under the previous release's rules, if that differs."""
-
-    def under(self, revision: int) -> "Strategy":
-        """Return the strategy as this version of the rules defines it."""
-        return self.previous if self.previous and previous_rules.apply_to(revision) else self
 
     @property
     def has_list(self) -> bool:
         """Whether the window includes a generated message with details saved from removed messages:
-        identifiers, single sentences, or the text of user messages."""
-        return self.identifiers or self.notes or self.is_auto
+        identifiers, or quotes of user messages."""
+        return self.identifiers or self.is_auto
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,9 +136,6 @@ class Plan:
     """The tokens that a compaction has taken off `budget` for the gap notes. 0 at all other
     times."""
 
-    def __post_init__(self) -> None:
-        object.__setattr__(self, "strategy", self.strategy.under(self.revision))
-
     @property
     def marks_gaps(self) -> bool:
         """Whether the window gets a note wherever messages have left, as it does under `auto`."""
@@ -179,14 +167,8 @@ class Plan:
             analysis.gaps = sorted([entry.seq for entry in with_key(notes, GAP)])
             analysis.has_calls = has_calls(items, notes)
             analysis.has_outputs = bool(with_key(notes, OUTPUT))
-        conversation = KeptConversation
-        if is_previous := previous_rules.apply_to(self.revision):
-            conversation = previous_rules.GuessingConversation
-            analysis.signs = previous_rules.signs(
-                is_auto=strategy.is_auto, with_calls=analysis.has_calls
-            )
         if strategy.is_auto:
-            auto = conversation(items, analysis, *limits)
+            auto = KeptConversation(items, analysis, *limits)
             auto.keep_results(strategy.kept_tools)
             auto.keep_for_auto()
         else:
@@ -194,8 +176,7 @@ class Plan:
             kept.keep_results(strategy.kept_tools)
             if strategy.keep_first:
                 kept.keep_first_answers(find_turns(items, analysis))
-            if not is_previous:
-                analysis.whole = conversation(items, analysis, *limits).last_exchange()
+            analysis.whole = KeptConversation(items, analysis, *limits).last_exchange()
         return analysis
 
     def shrunk(self, count: int) -> int:

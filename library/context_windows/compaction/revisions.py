@@ -5,8 +5,8 @@ log entry names a revision, and a release can apply its predecessor's as well as
 library always uses the newest. CONTRIBUTING.md says how to change a rule.
 """
 
-REVISION = 4
+REVISION = 5
 """The rules of this release. It equals the node's newest feature level."""
 
-OLDEST_REVISION = 3
+OLDEST_REVISION = 4
 """The rules of the previous release, which `previous_rules` keeps."""

@@ -12,7 +12,6 @@ from heapq import heapify, heappop, heappush
 from typing import NamedTuple
 
 from context_windows.compaction.user_requests import typed_texts
-from context_windows.messages.app_marks import Signs
 from context_windows.messages.cuts import WHOLE_TOKENS_MAX
 from context_windows.messages.media import GENERATED_IMAGE
 from context_windows.messages.parts import (
@@ -143,8 +142,8 @@ def find_steps(
         return None  # Its calls may be parallel, so the model may not have read their results.
     ids = Counter(info.call_id for at in positions for _, info in items[at].active_parts())
     kept = {part for part, info in enumerate(item.parts) if info.call_id in whole_calls}
-    signs = Signs(reads_authors=False)
-    kept.update(typed.part for typed in typed_texts([item], signs) if typed.is_certain)
+    typed = typed_texts([item], reads_authors=False)
+    kept.update(each.part for each in typed if each.is_certain)
     earlier = [step for step in _steps_before_last(item, ids) if step and kept.isdisjoint(step)]
     return Steps(positions[-1], earlier) if earlier else None
 

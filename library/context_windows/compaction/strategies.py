@@ -130,7 +130,7 @@ class AutoConfig(BuiltInConfig, frozen=True):
 
 _CONFIGS: dict[str, type[BuiltInConfig | Compactor]] = {
     "auto": AutoConfig,
-    "agent": AutoConfig,  # The name of `auto` in release 0.1.
+    "agent": AutoConfig,  # An earlier name of `auto`, which stored policies may have.
     "last_n": LastNConfig,
     "skip_parts": SkipPartsConfig,
     "semantic": SemanticConfig,
@@ -175,12 +175,7 @@ def parse_strategy(name: str, config: Mapping[str, Any], field: str = "config") 
         removing["identifiers"] = False  # The default when the checksums were first stored.
     name = DEFAULT_NAME if isinstance(parsed, AutoConfig) else name
     checksum = crc32(msgspec.json.encode([name, removing], order="sorted"))
-    strategy = replace(strategy, checksum=checksum)
-    if name == DEFAULT_NAME or not strategy.is_auto:
-        return strategy
-    # In release 0.3, only `auto` had its rules, and `semantic` had notes of its own.
-    old = replace(strategy, is_auto=False, recalls=False, notes=strategy.recalls)
-    return replace(strategy, previous=replace(old, identifiers=removing["identifiers"]))
+    return replace(strategy, checksum=checksum)
 
 
 def _with_options(strategy: Strategy, config: StrategyConfig, field: str) -> Strategy:

@@ -23,7 +23,7 @@ import msgspec
 
 from context_windows.formats.turns import unknown_fields
 from context_windows.messages import app_marks
-from context_windows.messages.app_marks import ASKING_TOOL, RESULT_HEADER, Signs, typed_in
+from context_windows.messages.app_marks import ASKING_TOOL, RESULT_HEADER, typed_in
 from context_windows.messages.file_stubs import SIGN
 from context_windows.messages.parts import (
     CALL,
@@ -94,7 +94,7 @@ def find_turns(items: Sequence[Item], analysis: Analysis) -> list[Turn]:
             gaps_passed = gaps
             turns.append(Turn(None))
         unit_items = [items[position] for position in unit.positions]
-        typed = typed_texts(unit_items, analysis.signs)
+        typed = typed_texts(unit_items)
         if text := "\n".join([each.text for each in typed]):
             turns.append(Turn(unit, text))
         elif first.role == "user" and turns[-1].steps:
@@ -151,15 +151,16 @@ def _whole_text(item: MessageItem) -> str:
     return _text_in(msgspec.json.decode(item.original)["parts"])
 
 
-def typed_texts(items: Sequence[Item], signs: Signs) -> Iterator[Typed]:
+def typed_texts(items: Sequence[Item], *, reads_authors: bool = True) -> Iterator[Typed]:
     """Yield the texts in these items that a user wrote, rather than an app or a tool. A reply to a
-    tool that asks the user is found only if the tool call is among the items."""
+    tool that asks the user is found only if the tool call is among the items. Without
+    `reads_authors`, `written_by` in a message's metadata does not count."""
     asking = set[str]()
     for item in items:
         if type(item) is not MessageItem:
             continue
-        author = metadata_text(item, "written_by") if signs.reads_authors else ""
-        if signs.reads_files and author != "tool" and (at := _file_alone(item)) is not None:
+        author = metadata_text(item, "written_by") if reads_authors else ""
+        if author != "tool" and (at := _file_alone(item)) is not None:
             yield Typed(item, at, NO_WORDS, is_certain=True, is_result=False)
         if author == "user":
             yield from _all_texts(item)
@@ -168,7 +169,7 @@ def typed_texts(items: Sequence[Item], signs: Signs) -> Iterator[Typed]:
         calls = (info for info in item.parts if info.kind in (CALL, CALL_AND_RESULT))
         asking.update(info.call_id for info in calls if ASKING_TOOL.search(info.name))
         if _may_have_typed_text(item, asking):
-            yield from _typed_parts(item, asking, signs)
+            yield from _typed_parts(item, asking)
 
 
 def metadata_text(item: Item, name: str) -> str:
@@ -245,15 +246,14 @@ def _all_texts(item: MessageItem) -> Iterator[Typed]:
             yield Typed(item, position, text, is_certain=item.role == "user", is_result=False)
 
 
-def _typed_parts(item: MessageItem, asking: Container[str], signs: Signs) -> Iterator[Typed]:
+def _typed_parts(item: MessageItem, asking: Container[str]) -> Iterator[Typed]:
     previous = ""
     for position, part in enumerate(msgspec.json.decode(item.original)["parts"]):
         info, text, is_certain, is_result = item.parts[position], "", True, True
         if info.kind == TEXT and item.role == "user":
             text = _with_header(previous, part["text"])
             is_result = bool(RESULT_HEADER.match(text))
-            if not (signs.exempt and signs.exempt.match(text)):
-                text, is_certain = typed_in(text, signs.generated)
+            text, is_certain = typed_in(text)
             previous = part["text"]
         elif info.kind in (RESULT, CALL_AND_RESULT):
             output = _text_in(stored_output(part))

@@ -85,31 +85,15 @@ _TYPED_TAGS = [tag for app in APPS.values() for tag in app.typed_tags]
 _NOTICE_TAGS = [tag for app in APPS.values() for tag in app.notice_tags]
 
 
-class Signs(NamedTuple):
-    """The signs by which a person's messages are told from a program's. Only the previous release's
-    rules have other values than the defaults."""
-
-    generated: re.Pattern[str] = GENERATED
-    exempt: re.Pattern[str] | None = None
-    """Matches the beginnings that are a person's although `generated` matches them."""
-    reads_authors: bool = True
-    """Whether `written_by` in a message's metadata counts."""
-    reads_files: bool = True
-    """Whether a file without words is a request."""
-
-
-SIGNS = Signs()
-
-
-def typed_in(text: str, generated: re.Pattern[str] = GENERATED) -> tuple[str, bool]:
+def typed_in(text: str) -> tuple[str, bool]:
     """Return the portion of a user message that the user typed, without any text that an app added,
     and whether the user certainly typed it."""
-    if not generated.match(text):
+    if not GENERATED.match(text):
         return text, True
     if text.lstrip(" \n").startswith(tuple(f"<{tag}>" for tag in _NOTICE_TAGS)):
         for tag in _NOTICE_TAGS:
             text = "".join([each.rpartition(f"</{tag}>")[2] for each in text.split(f"<{tag}>")])
-        return "" if generated.match(text) else text, True
+        return "" if GENERATED.match(text) else text, True
     if text.startswith("<command-"):
         return in_tags(text), True
     if header := RESULT_HEADER.match(text):

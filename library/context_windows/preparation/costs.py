@@ -41,7 +41,6 @@ from context_windows.models.catalog import Model
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage, prepare_message
 from context_windows.preparation.tool_hints import LIST_HINT, has_history_tools
-from context_windows.window import previous_rules
 from context_windows.window.identifiers import count_identifiers, find_identifiers
 from context_windows.window.items import (
     MESSAGE_OVERHEAD_TOKENS,
@@ -189,16 +188,13 @@ def _with_list_costs(
     prepared: PreparedMessage, message: NewMessage, tokenizer: str, strategy: Strategy
 ) -> PreparedMessage:
     count, role = cache(partial(tokens.count_text, tokenizer)), message.role  # Labels repeat.
-    sentences = previous_rules.count_sentences if strategy.notes else count_sentences
     parts = [
         msgspec.structs.replace(
             info,
             identifier_tokens=count_identifiers(find_identifiers(part, role), count)
             if strategy.identifiers
             else b"",
-            sentence_tokens=sentences(part, role, count)
-            if strategy.notes or strategy.is_auto
-            else b"",
+            sentence_tokens=count_sentences(part, role, count) if strategy.is_auto else b"",
             output_tokens=info.output_tokens
             or (count_excerpt(part, info, role, count) if strategy.is_auto else 0),
         )

@@ -37,12 +37,6 @@ is an upper bound that includes the message's role and chat template markup."""
 NOTES_HEADING_TOKENS = 27
 """The tokens reserved for the heading above the sentences or user messages that were saved from
 eviction. This upper bound includes the first speaker's name or the closing line."""
-LINE_TOKENS = {"user": 1, "assistant": 7, QUOTE: 2}
-"""The tokens reserved for the label, such as `user: `, before the text saved from one evicted
-message. The keys are the speaker's role, or `QUOTE` for a user message saved in full.
-
-The value for `assistant` is higher because it also pays for the next `user: ` label.
-"""
 
 GAP, STEPS, DATA = "gap", "steps", "data"
 """The keys of a gap note's *markers*, which have no text of their own. They say that the message

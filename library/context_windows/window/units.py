@@ -18,7 +18,6 @@ from itertools import islice
 
 import msgspec
 
-from context_windows.messages.app_marks import SIGNS, Signs
 from context_windows.messages.parts import (
     CALL,
     CALL_AND_RESULT,
@@ -348,7 +347,6 @@ class Analysis(msgspec.Struct, eq=False):
     """The tokens that are needed to mark the gaps between the kept messages."""
     gaps: Sequence[int] = ()
     """The ascending sequence numbers of evicted requests, at least one for each gap."""
-    signs: Signs = SIGNS
     has_outputs: bool = False
     """Whether an app is known to have sent the output of a command as a user message."""
     has_calls: bool = False

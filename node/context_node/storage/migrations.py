@@ -49,22 +49,25 @@ class Migration:
 
 
 MIGRATIONS: Final[Sequence[Migration]] = (
-    Migration(),  # `Sharing.withheld_seq`
-    Migration(),  # The fields that records have gained since 0.2, such as `began_at_ms`.
-    Migration(),  # `ContextMeta.turn`
+    Migration(),  # The fields that records have gained since 0.4.
 )
 """The oldest first. These are all migrations of the on-disk data format, each of which raises its
 version by one. Never change a migration that has been released."""
 
-FIRST_FORMAT: Final = 2
-"""The oldest data format that can be migrated, which is that of release 0.1. Format 1 was used only
-during development, and had no fixed layout."""
+FIRST_FORMAT: Final = 5
+"""The oldest data format that can be migrated, which is that of release 0.4."""
 
 DATA_FORMAT: Final = FIRST_FORMAT + len(MIGRATIONS)
 """The version of the on-disk data format that this release writes."""
 
-PREVIOUS_RELEASE: Final = "0.3"
+PREVIOUS_RELEASE: Final = "0.4"
 """The release whose feature level is `OLDEST_REVISION`."""
+
+THROUGH_PREVIOUS: Final = (
+    f"Nothing was changed. Go through release {PREVIOUS_RELEASE} first: run it on this data,"
+    " finalize the upgrade if this is a cluster, and stop it with SIGTERM"
+)
+"""The remedy for a data directory that is too old."""
 
 ROOTS_MAX: Final = 128
 """The maximum number of tables and indexes that one upgrade may add to a database.
@@ -129,7 +132,7 @@ def other_version(
     remedy = (
         "Start that release or a later one, or restore an earlier backup into a new directory"
         if found > own
-        else "Export the conversations with that version, and import them into a new directory"
+        else THROUGH_PREVIOUS
     )
     return OtherVersion(path, f"{both_versions(meta.get('release'), what, found, own)}. {remedy}")
 

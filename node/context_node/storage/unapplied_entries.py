@@ -1,9 +1,8 @@
-"""Refuses to upgrade a data directory whose Raft log has entries that only an earlier release can
-apply.
+"""Refuses to upgrade a data directory whose last upgrade was cut short by a crash.
 
-After a crash, the newest acknowledged writes may exist only in the log. A release with different
-rules for building windows could reject those writes, or get different results from them. The check
-runs before anything is migrated, so the earlier release can still open the directory.
+After a crash, the newest acknowledged writes may exist only in the log, under rules that this
+release no longer has. The check runs before anything is migrated, so the previous release can still
+open the directory.
 """
 
 from collections.abc import Callable
@@ -19,12 +18,9 @@ from context_node.storage.disk import DiskAccess
 from context_node.storage.errors import OtherVersion
 from context_node.storage.log.log_store import read_log
 from context_node.storage.log.records import RAFT_RECORDS, read_entries
+from context_node.storage.migrations import FIRST_FORMAT, THROUGH_PREVIOUS
 from context_node.storage.sqlite import abandon, connect
 from context_windows.compaction.revisions import OLDEST_REVISION
-
-RELEASE_BY_REVISION = {1: "0.1", 2: "0.3"}
-"""The newest release that applies the entries of each outdated revision. Error messages use this to
-say which release to run."""
 
 
 def check_unapplied_entries(
@@ -42,33 +38,28 @@ def check_unapplied_entries(
     """
     for shard, found in read_log(log, path, RAFT_RECORDS).shards.items():
         outdated = [
-            (index, revision)
+            index
             for index, _, kind, data, _ in read_entries(found)
-            if kind == EntryKind.NORMAL and (revision := _outdated_revision(data))
+            if kind == EntryKind.NORMAL and _is_outdated(data)
         ]
-        if outdated and _is_unapplied(outdated[-1][0], state_path(shard, found.generation), disk):
-            release = RELEASE_BY_REVISION[outdated[-1][1]]
-            raise OtherVersion(
-                path,
-                f"has writes that need release {release}, and this is {__version__}."
-                f" Nothing was changed. Start {release} on this directory first, stop it with"
-                " SIGTERM, and then start this release again",
-            )
+        if _is_behind(state_path(shard, found.generation), disk, max(outdated, default=0)):
+            problem = f"has writes that need an earlier release, and this is {__version__}"
+            raise OtherVersion(path, f"{problem}. {THROUGH_PREVIOUS}")
 
 
-def _outdated_revision(data: bytes) -> int | None:
+def _is_outdated(data: bytes) -> bool:
+    if not data:
+        return False  # A leader's first entry is empty.
     try:
         command = decode_command(data)
     except msgspec.DecodeError:
-        return None  # A leader's first entry is empty. The replica reports any other cause.
-    if isinstance(command, ContextWrite) and command.rules.compaction_revision < OLDEST_REVISION:
-        return command.rules.compaction_revision
-    return None
+        return True  # Its type has been retired.
+    return isinstance(command, ContextWrite) and command.rules.compaction_revision < OLDEST_REVISION
 
 
-def _is_unapplied(index: int, state_path: str, disk: DiskAccess) -> bool:
-    """Return whether the shard's database at `state_path` is still behind the Raft log entry
-    `index`.
+def _is_behind(state_path: str, disk: DiskAccess, index: int) -> bool:
+    """Return whether the shard's database at `state_path` lacks the Raft log entry `index`, or has
+    a format that this release cannot migrate.
 
     Return False if the database is missing or damaged. The node handles those cases later in its
     startup.
@@ -80,8 +71,9 @@ def _is_unapplied(index: int, state_path: str, disk: DiskAccess) -> bool:
         # `StateStore` would migrate the file, which must stay unchanged for the earlier release.
         state = connect(state_path, disk)
         state.pragma("locking_mode", "EXCLUSIVE")  # Otherwise SQLite creates another file.
-        return read_applied(state).index < index
-    except (apsw.Error, KeyError):
+        found = state.execute("SELECT value FROM meta WHERE key='format'").get
+        return found < FIRST_FORMAT or read_applied(state).index < index
+    except (apsw.Error, KeyError, TypeError):
         return False
     finally:
         if state is not None:

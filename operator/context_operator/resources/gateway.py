@@ -113,8 +113,8 @@ def _options(cluster: Cluster, gateway: GatewaySpec, drain_s: int, *, is_tls: bo
 
 def _environment(cluster: Cluster) -> list[Object]:
     """Build the environment variables of the gateway's container."""
-    # Options added after version 0.1 go here rather than on the command line. A cluster may still
-    # run 0.1, which rejects unknown arguments but ignores unknown variables.
+    # New options go here rather than on the command line. A cluster may still run the previous
+    # release, which rejects unknown arguments but ignores unknown variables.
     options = {
         "SECRET_FILE": f"{SECRET_DIR}/{names.SECRET_FILE}",
         "CORS_ORIGINS": cluster.spec.config.get("cors_origins"),

@@ -8,7 +8,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from contextstore import AsyncContext, AsyncStore, InvalidRequest
+from contextstore import AsyncContext, AsyncStore
 from support.clients.answer_workers import WAYS, running_worker, said
 from support.fault_runs.client_run import ClientRun
 from support.fault_runs.cluster_run import CLIENTS, SETTLE_S, Report
@@ -25,7 +25,8 @@ PROBES = 16
 class UpgradeRun(ClientRun):
     """`upgrade` raises if a call of a client fails, replicas differ, or a window is wrong."""
 
-    def __init__(self, folder: Path, old_python: str) -> None:
+    def __init__(self, folder: Path, old_python: str, first_python: str) -> None:
+        """The cluster begins with the release of `first_python`, which precedes the old one."""
         super().__init__(folder, nodes=3, seed=1)
         self.typescript = TypescriptRun(folder, nodes=0, seed=1)
         self.typescript.machines, self.typescript._stop = self.machines, self._stop
@@ -33,15 +34,15 @@ class UpgradeRun(ClientRun):
         """The number of probes under the `old` and the `new` rules."""
         self.answers = Counter[str]()
         """The number of streamed answers, by the release and the way of their client."""
-        self._folder, self._old = folder, old_python
+        self._folder, self._old, self._first = folder, old_python, first_python
         self._past_windows: dict[tuple[str, int], Any] = {}
-        self._finalized = asyncio.Event()
+        self._has_turns = asyncio.Event()
 
     async def upgrade(self) -> Report:
         urls = [machine.url for machine in self.machines]
         async with self._running() as clients, AsyncStore(urls) as store:
             for machine in self.machines:
-                machine.python = self._old
+                machine.python = self._first
                 await machine.start()
             await self._settled()
             loads = [*map(self._client, range(CLIENTS)), self.typescript._client(0)]
@@ -49,6 +50,7 @@ class UpgradeRun(ClientRun):
             loads += [self._stream_answers(store, *each) for each in self._writers_of_answers()]
             clients += map(asyncio.create_task, loads)
 
+            await self._roll_to_old()
             await self._roll(store)
             await self._finalize(store)
 
@@ -57,6 +59,22 @@ class UpgradeRun(ClientRun):
             await self._validate()
         self.report.violations += self.typescript.report.violations
         return self.report
+
+    async def _roll_to_old(self) -> None:
+        for machine in self.machines:
+            await machine.stop()
+            machine.python = self._old
+            await machine.start(self._someone_else(machine).peer)
+            await self._settled()
+        await self._raise_level(self._old)
+        self._has_turns.set()
+
+    async def _raise_level(self, python: str) -> None:
+        await self._command(python, "cluster", "finalize")
+        async with asyncio.timeout(SETTLE_S):
+            for machine in self.machines:  # Each hears of the new level a moment later.
+                while "wait" in await self._command(python, "cluster", "status", on=machine):
+                    pass
 
     async def _roll(self, store: AsyncStore) -> None:
         first, second, third = self.machines
@@ -82,14 +100,7 @@ class UpgradeRun(ClientRun):
         await self._command(self._old, "backup", "verify", backups)
         status = await self._command(sys.executable, "cluster", "status")
         assert "windows and features wait" in status
-        await self._command(sys.executable, "cluster", "finalize")
-        async with asyncio.timeout(SETTLE_S):
-            for machine in self.machines:  # Each hears of the new level a moment later.
-                while "wait" in await self._command(
-                    sys.executable, "cluster", "status", on=machine
-                ):
-                    pass
-        self._finalized.set()
+        await self._raise_level(sys.executable)
         await self._check(store, "new")
         await self._kill_leader()
         await self._check(store, "new")
@@ -112,12 +123,9 @@ class UpgradeRun(ClientRun):
         self.report.compared += compared
 
     async def _answer(self, chat: AsyncContext, question: str) -> None:
-        """The new client appends and reads throughout, but its turns need a finalized cluster."""
-        is_early = not self._finalized.is_set()
-        try:
+        """The first release has no turns."""
+        if self._has_turns.is_set():
             await super()._answer(chat, question)
-        except InvalidRequest as error:
-            assert is_early and "finalize" in str(error)
 
     async def _hold_long_chats(self, store: AsyncStore, kind: str) -> None:
         """Keep compacting windows, with tools, pauses, erasures and changes of the budget."""
@@ -147,9 +155,7 @@ class UpgradeRun(ClientRun):
         agree."""
         urls = ",".join(machine.url for machine in self.machines)
         async with running_worker(way, urls, **build) as worker:
-            if release != PREVIOUS:  # Apps are upgraded last. One that comes early is told so.
-                assert "finalize" in str((await worker.ask(f"early-{way}").done()).error)
-                await self._finalized.wait()
+            await self._has_turns.wait()
             while not self._stop.is_set():
                 chat = store.context(f"answer-{next(self._names)}")
                 asked = await worker.ask(chat.id, words=20, pause_s=0.3).shown()

@@ -3,29 +3,37 @@
 import fcntl
 import os
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from support.machine.missing import skip_outside_ci
 from support.nodes.processes import clean_environment
 
 ROOT = Path(__file__).resolve().parents[3]
-COMMITS = {"0.2": "802e0222", "0.3": "c4bf7215"}
-PREVIOUS = "0.3"
+COMMITS = {"0.2": "802e0222", "0.3": "c4bf7215", "0.4": "bd5bd744"}
+PREVIOUS = "0.4"
 
 
-def built_release(release: str, target: str = ".venv/.node") -> Path:
-    """Return a folder with the unchanged source of a release, in which `make TARGET` has run."""
+def source_of(release: str) -> Path:
+    """Return a folder with the unchanged source of a release."""
     commit = COMMITS[release]
     folder = ROOT / "build/releases" / commit
     folder.mkdir(parents=True, exist_ok=True)
-    with folder.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # The tests may run in several processes.
+    with _locked(folder):
         if not (folder / ".unpacked").exists():
             source = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True)
             if source.returncode:
                 skip_outside_ci(f"this clone lacks commit {commit}: run `git fetch --unshallow`")
             subprocess.run(["tar", "-x", "--touch", "-C", folder], input=source.stdout, check=True)
             (folder / ".unpacked").touch()
+    return folder
+
+
+def built_release(release: str, target: str = ".venv/.node") -> Path:
+    """Return a folder with the unchanged source of a release, in which `make TARGET` has run."""
+    folder = source_of(release)
+    with _locked(folder):
         # Its own folder, so that cargo never takes an old extension for that of this clone.
         crates = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "build/cargo")) / "releases"
         environment = clean_environment(CARGO_TARGET_DIR=str(crates), MAKEFLAGS="")
@@ -46,3 +54,11 @@ def typescript_of(release: str) -> Path:
             (client / "node_modules").symlink_to(ROOT / "clients/typescript/node_modules")
         subprocess.run(["npm", "run", "--silent", "build"], cwd=client, check=True)
     return client
+
+
+@contextmanager
+def _locked(folder: Path) -> Iterator[None]:
+    """Keep other processes out of a folder. The tests may run in several."""
+    with folder.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield

@@ -37,6 +37,9 @@ WITHOUT_DECODER = (ClusterState, Manifest, MemberIdentity, NodeRecord, Policies,
 
 ADVICE = "Add a Migration to node/context_node/storage/migrations.py."
 
+RETIRED = "GrowMessage ", "CountCuts "
+"""The commands that no supported release proposes. They were never stored outside a Raft log."""
+
 
 def present_formats() -> Formats:
     """The formats of this checkout, as JSON."""
@@ -80,6 +83,8 @@ def _changed_tables(released: Formats, now: Formats) -> Iterator[str]:
 def _changed_records(released: Formats, now: Formats) -> Iterator[str]:
     is_same_format = now["data_format"] == released["data_format"]
     for name, old in released["records"].items():
+        if name.startswith(RETIRED):
+            continue
         new = now["records"].get(name, [])
         kept, added = new[: len(old)], new[len(old) :]
         names = [[field.partition(":")[0] for field in fields] for fields in (old, kept)]

@@ -1,7 +1,6 @@
 """The data of each release in `tests/releases`, and all that clients read of it."""
 
 import json
-import re
 import subprocess
 import tarfile
 from dataclasses import dataclass
@@ -18,12 +17,6 @@ RELEASES = Path(__file__).parents[2] / "releases"
 OF_ONE_CLUSTER = frozenset({"incarnation", "archived_seq"})
 """Fields that a restore changes."""
 
-REMOVED = frozenset({"earlier_sources"})
-"""Fields that responses have lost. This one is now a part of `sources`."""
-
-_OLD_DEFAULTS = re.compile(r'(?<="strategy": ")last_n')
-"""A context of 0.1 that has no policy of its own gets the present default."""
-
 QUOTING = "quoting"
 """The context whose window quotes other chats. Backups and the archive leave such quotes out."""
 
@@ -32,7 +25,7 @@ RECORDED_CHAT = [
     for question in ("One", "Two", "Three")
     for role, prefix in (("user", ""), ("assistant", "Re: "))
 ]
-"""A chat of the user `cleo`. Since 0.2, the data has its first two turns, recorded by a gateway."""
+"""A chat of the user `cleo`. The data has its first two turns, recorded by a gateway."""
 
 
 @dataclass(frozen=True)
@@ -66,6 +59,11 @@ def releases() -> list[Release]:
     return [Release(path.parent) for path in sorted(RELEASES.glob("*/formats.json"))]
 
 
+def files_in(folder: Path) -> dict[Path, bytes]:
+    found = {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+    return {path: content for path, content in found.items() if content}
+
+
 def gateway_secret(folder: Path) -> tuple[str, str]:
     """Write the secret with which a gateway recognises `RECORDED_CHAT`, and return its option."""
     (folder / "secret").write_text("0123456789abcdef" * 4)
@@ -84,7 +82,6 @@ def assert_reads(url: str, expected: dict[str, Any]) -> None:
     """Check the response for each path. A later release may add fields."""
     for path, response in expected.items():
         now, then = (_lines(_within(each, response)) for each in (read(url, path), response))
-        now, then = ([_OLD_DEFAULTS.sub("auto", line) for line in each] for each in (now, then))
         assert now == then, "\n".join(unified_diff(then, now, path, "now", lineterm=""))
 
 
@@ -95,7 +92,7 @@ def _lines(value: Any) -> list[str]:
 def _within(value: Any, shape: Any) -> Any:
     """`value` without the fields that `shape` lacks."""
     if isinstance(value, dict) and isinstance(shape, dict):
-        names = shape.keys() - OF_ONE_CLUSTER - REMOVED
+        names = shape.keys() - OF_ONE_CLUSTER
         return {name: _within(value.get(name, "missing"), shape[name]) for name in names}
     if isinstance(value, list) and isinstance(shape, list) and len(value) == len(shape):
         return [_within(*pair) for pair in zip(value, shape, strict=True)]

@@ -34,8 +34,11 @@ class FrozenLog(msgspec.Struct, frozen=True):
 
 
 def read_logs(release: Path) -> list[FrozenLog]:
-    data = lzma.decompress((release / FILE_NAME).read_bytes())
-    return msgspec.msgpack.decode(data, type=list[FrozenLog])
+    """Read a release's logs. A further file may have the commands that the first one lacks."""
+    logs: list[FrozenLog] = []
+    for path in sorted(release.glob(f"*{FILE_NAME}")):
+        logs += msgspec.msgpack.decode(lzma.decompress(path.read_bytes()), type=list[FrozenLog])
+    return logs
 
 
 def differences(logs: Iterable[FrozenLog]) -> Iterator[str]:

@@ -16,7 +16,7 @@ if __name__ == "__main__":
 
 from support.contexts.planted import Mutant, plant
 
-LEVEL = 5
+LEVEL = 6
 """The feature level of the next version."""
 
 MEMBER = "written_as"

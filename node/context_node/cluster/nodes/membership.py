@@ -244,7 +244,6 @@ class Membership:
         """Return the cluster's feature level by a linearizable read. Raises `Unavailable` if the
         system group has no leader."""
         if self.members.holds_system():
-            # This also works under a leader of 0.3, which does not know the call.
             level = await self._read_level()
         else:
             level = await self.endpoint.call_leader(SYSTEM_SHARD, rpc.feature_level)

@@ -23,12 +23,10 @@ from context_node.state.shard.commands import (
     BeginWithdrawal,
     Command,
     Compare,
-    CountCuts,
     EndWithdrawals,
     EraseMessage,
     FailRun,
     FinishLoad,
-    GrowMessage,
     KeyUse,
     NoteArchived,
     PatchMessageMetadata,
@@ -80,7 +78,6 @@ MakesRoom = (
     | ForgetKeys
     | ResetClock
     | ResetTimes
-    | CountCuts
     | EndUpload
     | MoveFile
     | ShareContext
@@ -118,7 +115,6 @@ WithoutKey = (
     | BeginRun
     | FailRun
     | ResetTimes
-    | CountCuts
     | ShareContext
     | WithdrawQuotes
     | WithholdMessages
@@ -130,7 +126,6 @@ WithText = (
     PatchMessageMetadata
     | SwitchBranch
     | AppendMessages
-    | GrowMessage
     | RewriteWindow
     | RebuildWindow
     | PinMessage
@@ -208,8 +203,6 @@ def found_for(
     if isinstance(command, AppendMessages):
         key = command.key
         ids = [message.id for message in with_draft(command) if message.id is not None]
-    elif isinstance(command, GrowMessage):
-        ids = [command.message.id or ""]
     elif isinstance(command, EraseMessage):
         context_of(command.context_id)
         return Found(rows=AppliedRows(store, state.changes))
@@ -279,7 +272,7 @@ def added_bytes(
         return 0
     if isinstance(command, StoreChunk):
         return command.size_bytes
-    if not isinstance(command, WithoutContext | WithoutKey | GrowMessage) and (
+    if not isinstance(command, WithoutContext | WithoutKey) and (
         context := context_of(command.context_id)
     ):
         found = found_for(command, state, context_of, store)

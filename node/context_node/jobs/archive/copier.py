@@ -108,9 +108,6 @@ class LedShard:
     ledger_days: set[int] | None = None
     """The days for which the shard's daily token usage has yet to be copied to Postgres. It starts
     as None, which means that all days must be copied."""
-    may_lack_lineage: bool = True
-    """Whether Postgres may still hold rows that release 0.2 archived for this shard. Such rows need
-    a backfill of the columns that describe edits and forks."""
 
     @property
     def reported_backlog(self) -> Backlog:
@@ -189,10 +186,6 @@ class Copier:
             copied = await self._copy(replica, led)
             has_erased = await self._erase(replica, led)
             billed = await self._copy_ledger(replica, led)
-            if led.may_lack_lineage:
-                led.may_lack_lineage = await self._archive.backfill_lineage(
-                    replica.shard, self._limits.messages, self._limits.bytes
-                )
         except Fenced as error:
             # The new leader copies the shard. If it is this node, its term will soon be newer.
             if self._note_fenced(replica, led) < FENCED_MAX:
@@ -213,7 +206,7 @@ class Copier:
             return TurnResult()
         return TurnResult(
             recorded.has_written or copied.has_written or billed.has_written or has_erased,
-            recorded.has_more or copied.has_more or billed.has_more or led.may_lack_lineage,
+            recorded.has_more or copied.has_more or billed.has_more,
         )
 
     def _note_fenced(self, replica: Replica, led: LedShard) -> int:

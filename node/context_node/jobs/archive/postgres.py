@@ -33,7 +33,6 @@ from context_node.jobs.archive.errors import (
 from context_node.jobs.archive.rows import (
     ArchivedContext,
     ArchivedMessage,
-    archived_lineage,
     context_columns,
     erased_row,
     held_columns,
@@ -339,22 +338,6 @@ class Postgres:
         ]
         async with self._fenced(shard, term) as (connection, _):
             await connection.executemany(self._sql(sql.PUT_LEDGER), storable)
-
-    async def backfill_lineage(self, shard: int, rows_max: int, bytes_max: int) -> bool:
-        """Upgrade a batch of the context rows that release 0.2 archived, by filling in the newer
-        columns about branches and forks. Returns False if no such rows were left. Raises
-        `ArchiveError`."""
-        # This needs no fence, because it derives columns from the same revision of their own row.
-        async with self._statement() as connection:
-            statement = self._sql(sql.WITHOUT_LINEAGE)
-            found = await connection.fetch(statement, shard, rows_max, bytes_max)
-            rows = [
-                (name, incarnation, revision, *archived_lineage(name, incarnation, data))
-                for name, incarnation, revision, data in found
-            ]
-            if rows:
-                await connection.executemany(self._sql(sql.PUT_LINEAGE), rows)
-        return bool(rows)
 
     async def last_erasure(self, shard: int) -> int:
         """Return how far a shard's audit log of erasures has been copied to Postgres: the number of

@@ -21,7 +21,6 @@ from context_node.state.shard.context import (
     CopiedMessage,
     IdRow,
     exported_record,
-    read_meta,
 )
 from context_node.state.shard.erasures import ERASED_DIGEST, Erasure, redacted
 from context_node.state.shard.preamble_changes import encode_preamble
@@ -244,17 +243,6 @@ def context_row(
         preview=meta.history.preview.text,
         lineage=_lineage(meta),
     )
-
-
-def archived_lineage(context_id: str, incarnation: int, node_data: bytes) -> Lineage:
-    """Read an archived chat's lineage from its serialized state, `node_data`. The result is empty
-    if that data is damaged.
-
-    The lineage says which messages make up the current conversation after any edits, and which were
-    copied from another chat.
-    """
-    record = verified(node_data, context_id, incarnation)
-    return Lineage() if record is None else _lineage(read_meta(record))
 
 
 def _lineage(meta: ContextMeta) -> Lineage:

@@ -304,28 +304,6 @@ After a client-side timeout, this statement might still run later and bring back
 invalidate it, the caller must run `RAISE_FENCE` before its next write.
 """
 
-WITHOUT_LINEAGE: Final = """
-    SELECT context_id, incarnation, revision, node_data
-    FROM (
-        SELECT *, sum(octet_length(node_data)) OVER (ORDER BY context_id, incarnation) AS bytes
-        FROM (
-            SELECT * FROM {schema}.contexts
-            WHERE shard = $1 AND lineage_revision IS DISTINCT FROM revision
-            ORDER BY context_id LIMIT $2
-        ) AS outdated
-    ) AS found
-    WHERE bytes - octet_length(node_data) < $3
-"""
-"""SQL that finds context rows archived by release 0.2, whose newer columns still need filling in.
-
-$1 is the shard, $2 limits the number of rows, and $3 limits their total bytes.
-"""
-PUT_LINEAGE: Final = """
-    UPDATE {schema}.contexts
-    SET lineage_revision = $3, active_bounds = $4::text::bigint[], copied_seq = $5
-    WHERE context_id = $1 AND incarnation = $2 AND revision = $3
-"""
-
 PUT_LEDGER: Final = """
     INSERT INTO {schema}.ledger AS held
     VALUES ($1, date 'epoch' + $2::integer, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)

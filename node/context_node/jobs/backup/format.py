@@ -20,7 +20,12 @@ from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.shard.commands import NEWEST
 from context_node.state.shard.file_state import HeldFile
 from context_node.storage.databases.rows import ContextRow, PolicyRow, RewriteRow
-from context_node.storage.migrations import DATA_FORMAT, FIRST_FORMAT, both_versions
+from context_node.storage.migrations import (
+    DATA_FORMAT,
+    FIRST_FORMAT,
+    PREVIOUS_RELEASE,
+    both_versions,
+)
 from context_windows.window.ranges import Range
 
 PackedMessage = tuple[int, bytes]
@@ -106,7 +111,7 @@ class Versions(msgspec.Struct, frozen=True):
     """
 
     release: str = ""
-    data_format: int = FIRST_FORMAT - 1
+    data_format: int = 1
     """The version of the storage format that the backup uses (see `storage/migrations.py`). The
     default is deliberately unsupported, so a manifest without this field is refused."""
     feature_level: int = 1
@@ -114,7 +119,7 @@ class Versions(msgspec.Struct, frozen=True):
 
 OWN_VERSIONS: Final = Versions(__version__, DATA_FORMAT, NEWEST)
 
-_EARLIER_FORMATS: Final = {3: 4}
+_EARLIER_FORMATS: Final = {4: 5}
 """The storage formats of earlier releases, as `{cluster's feature level: format version}`.
 
 A cluster keeps writing the old format until its upgrade is finalized. Backups made meanwhile are
@@ -244,7 +249,7 @@ def decode_manifest(data: bytes, path: str) -> Manifest:
 def check_versions(versions: Versions, what: str) -> None:
     """Raise `BackupRefused` if the data to restore is in a format that this release cannot read.
 
-    The formats of all earlier releases are supported. `what` names the data in the error message.
+    `what` names the data in the error message.
     """
     if not FIRST_FORMAT <= versions.data_format <= DATA_FORMAT:
         numbers = "data format", versions.data_format, DATA_FORMAT
@@ -252,9 +257,13 @@ def check_versions(versions: Versions, what: str) -> None:
         numbers = "feature level", versions.feature_level, NEWEST
     else:
         return
-    raise BackupRefused(
-        f"{what} {both_versions(versions.release, *numbers)}. Run the command with that version."
-    )
+    remedy = "Run the command with that version."
+    if versions.data_format < FIRST_FORMAT:
+        remedy = (
+            f"Go through release {PREVIOUS_RELEASE}: restore it into a finalized cluster of that"
+            " release, and make a new backup there."
+        )
+    raise BackupRefused(f"{what} {both_versions(versions.release, *numbers)}. {remedy}")
 
 
 class BackupCursor(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -437,8 +437,7 @@ class Appends(Operations):
     ) -> tuple[PreparedMessage, ...]:
         """Count the tokens of the request's messages for the context's model, and encode the
         messages for storage."""
-        revision = replica.rules_in_force(self.rules).compaction_revision
-        strategy = strategy_for(config.policy, replica.machine.policies).under(revision)
+        strategy = strategy_for(config.policy, replica.machine.policies)
         context = replica.machine.contexts.get(context_id)
         tools = tools_in_force(replica, config, context.preamble.tools if context else b"")
         has_key = request.key is not None

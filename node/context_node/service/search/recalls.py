@@ -43,7 +43,6 @@ from context_node.state.messages.texts import said_text
 from context_node.state.search import ranking
 from context_node.state.shard.branches import Branch, count_in, seqs_in
 from context_node.state.shard.commands import (
-    NEWEST_RULES,
     AppendMessages,
     Candidates,
     PolicySpec,
@@ -323,11 +322,8 @@ class Recaller:
 
 def recall_in_force(replica: Replica, spec: PolicySpec) -> Recall | None:
     """Return a policy's settings for recall. Without any, `semantic` has the defaults."""
-    policies, revision = (
-        replica.machine.policies,
-        replica.rules_in_force(NEWEST_RULES).compaction_revision,
-    )
-    is_implied = strategy_for(spec, policies).under(revision).recalls
+    policies = replica.machine.policies
+    is_implied = strategy_for(spec, policies).recalls
     return recall_for(spec, policies) or (Recall("auto") if is_implied else None)
 
 

@@ -139,7 +139,7 @@ class Subscription:
         if meta is not None:
             self._is_switched |= meta.tree.switched_version != self._tree.switched_version
             self._tree, self._head, self._has_open = meta.tree, meta.head_seq, bool(meta.opened)
-        if event.grown and not (event.is_delta or self._frames.is_large):
+        if event.grown and not self._frames.is_large:
             self._frames.forget()  # The message may be quite another one.
         if event.grown and event.first_seq <= max(self._position, self._reading_upto):
             self._revised[event.first_seq] = None

@@ -10,7 +10,6 @@ from context_node.state.shard.commands import (
     CopyPolicy,
     EraseMessage,
     FinishLoad,
-    GrowMessage,
     PinMessage,
     PutConfig,
     PutPolicyCommand,
@@ -38,7 +37,6 @@ WindowCommand = (
     AppendMessages
     | EraseMessage
     | FinishLoad
-    | GrowMessage
     | PinMessage
     | PutConfig
     | RebuildWindow
@@ -82,8 +80,6 @@ def has_long_window(state: ShardState, context: Context | None, command: WindowC
     if not has_long_history(context.meta):
         return False
     window = context.window
-    if type(command) is GrowMessage:
-        return _is_long(window) and _stands_inside(context.meta, command.message)
     if type(command) is not AppendMessages:
         return _is_long(window, returning(command))
     if command.parent is not None and command.parent.seq != context.meta.head_seq:

@@ -20,7 +20,6 @@ from context_node.state.api.results import CommandResult, Done, Put
 from context_node.state.apply.appends import append
 from context_node.state.apply.archive_positions import note_archived, use_archive
 from context_node.state.apply.checks import check_active, check_basis, conflict
-from context_node.state.apply.deltas import count_cuts, grow
 from context_node.state.apply.erasures import erase
 from context_node.state.apply.files import apply_file_command
 from context_node.state.apply.loads import (
@@ -68,13 +67,11 @@ from context_node.state.shard.commands import (
     Compare,
     ContextCommand,
     CopyPolicy,
-    CountCuts,
     DeletePolicyCommand,
     EndWithdrawals,
     EraseMessage,
     FailRun,
     FinishLoad,
-    GrowMessage,
     KeyedWrite,
     NewHead,
     NoteArchived,
@@ -186,10 +183,6 @@ class Machine(ShardState):
         if isinstance(command, KeyedWrite):
             return self._apply_keyed(command, found)
         match command:
-            case GrowMessage():
-                return grow(self, index, command, found)
-            case CountCuts():
-                count_cuts(self, command)
             case PutConfig():
                 return self._put(index, command, found)
             case PatchMessageMetadata():

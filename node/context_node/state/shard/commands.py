@@ -28,12 +28,10 @@ from context_node.state.shard.loads import Completion, LoadCommand
 from context_node.state.shard.preamble_changes import PreambleChange
 from context_node.state.shard.retention import ForgetKeys, WatchRetention
 from context_node.state.shard.sharing import RecallScope
-from context_node.state.shard.splices import Splice
 from context_node.state.shard.turns import TurnChange
 from context_node.state.window.limits import Limits
 from context_node.state.window.recalled_blocks import Quote
 from context_windows.compaction.revisions import OLDEST_REVISION, REVISION
-from context_windows.messages.parts import PartInfo
 from context_windows.messages.rewrites import Rewrite
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.extents import Extent
@@ -52,8 +50,8 @@ class Rules(msgspec.Struct, frozen=True, gc=False, array_like=True):
     keys_ttl_ms: int = 86_400_000
     """Time after which an idempotency key is forgotten."""
     metadata_bytes_max: int = 16_384
-    # The default is for log entries of 0.1, which lack this field. New commands start from
-    # `NEWEST_RULES`.
+    # No release applies the default, so an entry that lacks the field is refused. New commands
+    # start from `NEWEST_RULES`.
     compaction_revision: int = 1
     """The version of the compaction algorithm to use. It is recorded in the Raft log, so that
     replicas on different releases build the same window."""
@@ -329,46 +327,7 @@ class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     payer: Payer | None = None
     """The tenant and API key to which the messages' token usage is attributed."""
     turn: TurnChange | None = None
-    """What the append does to the context's turn. With it, `messages` may be empty. It is set only
-    from feature level 4 on."""
-
-
-class GrowMessage(ContextWrite, frozen=True, tag="grow/1"):
-    """A Raft command that updates a streaming message with a diff instead of its whole content.
-
-    The diff is against the message as saved at context version `base_version`. The command is
-    refused if the message has been saved again since.
-    """
-
-    incarnation: int
-    base_version: int
-    message: PreparedMessage
-    """The id, role and new token counts of the message that is being streamed. Its content is sent
-    separately, as a diff in `fields`."""
-    fields: tuple[Splice, ...]
-    """The new content of a streaming message, as a byte-level diff against its stored JSON."""
-    delta_digest: bytes
-    """A hash of the client's request to add text to a streaming message, used to recognise a
-    retry."""
-    has_cut_bounds: bool = False
-    """A long message records how many tokens it would have if truncated to fit a window. This flag
-    is true if those counts are only upper bounds, to be made exact later by a `CountCuts`
-    command."""
-    found: tuple[FoundCall, ...] = ()
-    basis: Basis | None = None
-
-
-class CountCuts(ContextWrite, frozen=True, tag="cuts/1"):
-    """A command that stores how many tokens a streamed message would have if it were truncated to
-    fit a window. These exact counts replace earlier estimates.
-
-    `base_version` identifies the version of the message that was counted. The command is refused if
-    the message has changed since.
-    """
-
-    incarnation: int
-    base_version: int
-    parts: tuple[PartInfo, ...]
+    """What the append does to the context's turn. With it, `messages` may be empty."""
 
 
 class PutConfig(ContextWrite, frozen=True, tag="put/1"):
@@ -755,8 +714,6 @@ class ResetClock(msgspec.Struct, frozen=True, array_like=True, tag="reset-clock/
 ContextCommand = (
     AppendMessages
     | SwitchBranch
-    | GrowMessage
-    | CountCuts
     | PutConfig
     | PatchMetadataCommand
     | PatchMessageMetadata
@@ -777,7 +734,6 @@ ContextCommand = (
 )
 PreparedCommand = (
     AppendMessages
-    | GrowMessage
     | SwitchBranch
     | PutConfig
     | EraseMessage
@@ -853,13 +809,13 @@ def decode_command(data: bytes) -> Command:
     return _decoder.decode(data)
 
 
-NEWEST: Final = 4
+NEWEST: Final = 5
 """The newest version of the Raft command set that this release supports. A newly created cluster
 uses it from the start."""
 
-SINCE: Final[Mapping[type, int]] = {WithholdMessages: 2}
-"""Maps a command type to the version of the Raft command set that introduced it. Types that are not
-listed have existed since version 1."""
+SINCE: Final[Mapping[type, int]] = {}
+"""Maps a command type to the version of the Raft command set that introduced it. The previous
+release knows the types that are not listed."""
 
 
 class OlderRevision(Exception):

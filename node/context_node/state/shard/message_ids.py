@@ -99,15 +99,6 @@ def with_former(digest: bytes, former: IdRow) -> bytes:
     return (digest + last + former.digest[DIGEST_BYTES:])[:DIGESTS_BYTES_MAX]
 
 
-def with_delta(row: IdRow, delta_digest: bytes) -> IdRow:
-    """Remember a request that added text to a streaming message, so that a retry does not add it
-    twice. Returns a copy of the message's `row` that includes the request's hash,
-    `delta_digest`."""
-    own, formers = row.digest[:DIGEST_BYTES], row.digest[DIGEST_BYTES:]
-    digests = own + _FORMER.pack(delta_digest, row.version, row.estimate) + formers
-    return IdRow(row.seq, row.version, row.estimate, digests[:DIGESTS_BYTES_MAX])
-
-
 def find_revision(row: IdRow, digest: bytes) -> IdRow | None:
     """Detect a retried append, and return the original write's result. Return None if the content
     is new.

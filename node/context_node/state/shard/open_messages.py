@@ -45,8 +45,7 @@ class OpenMessage(msgspec.Struct, array_like=True):
     """Whether a snapshot of the window was taken since this streaming message was last saved. If
     so, the message's next update must take another, to keep the window's history accurate."""
     has_cut_bounds: bool = False
-    """Whether the token counts for truncated versions of this streaming message are only upper
-    bounds. Only release 0.2 set this."""
+    """Unused. Stored records have it at this position."""
 
     def has_timed_out(self, last_seq: int, now_ms: int) -> bool:
         return self.seq < last_seq and now_ms >= self.saved_at_ms + OPEN_MS

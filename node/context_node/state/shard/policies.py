@@ -47,8 +47,6 @@ OWNER_FIELDS = re.compile(
 )
 """The fields of metadata by which an erasure finds a context, as clients and imports name them.
 They leave only if a request sets them to null."""
-OWNER_LEVEL = 4
-"""The revision of the rules from which that holds."""
 
 
 @dataclass(slots=True, eq=False)
@@ -474,12 +472,8 @@ def changed_metadata(old: bytes, command: PutConfig) -> bytes:
         return metadata
     present = msgspec.json.decode(metadata)
     defaults = msgspec.json.decode(command.default_metadata or b"{}")
-    if command.rules.compaction_revision >= OWNER_LEVEL:
-        defaults |= {
-            name: at
-            for name, at in msgspec.json.decode(old).items()
-            if OWNER_FIELDS.fullmatch(name)
-        }
+    before = msgspec.json.decode(old)
+    defaults |= {name: value for name, value in before.items() if OWNER_FIELDS.fullmatch(name)}
     missing = {name: value for name, value in defaults.items() if name not in present}
     return checked_metadata(encode_json(present | missing), command.rules) if missing else metadata
 

@@ -91,9 +91,6 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     grown: bool = False
     """Whether message `first_seq` was updated rather than newly added, as when a streaming answer
     is saved again."""
-    is_delta: bool = False
-    """Whether this event comes from a request that sent only the new text of a streaming message,
-    rather than the whole message."""
     metadata: bytes = b""
     """If the event reports an edit to a message's metadata, the complete new metadata as JSON."""
     is_withdrawal: bool = False

@@ -194,9 +194,8 @@ def _first_commit(
     if (level := meta.get("level") or 1) > options.revision:
         raise other_version(path, meta, "feature level", level, options.revision)
     if level < options.revision and FIRST_FORMAT <= meta["format"] <= DATA_FORMAT:
-        # From 0.3 (format 4) on, level 1 may mean "not known". `Members.check_level` then decides.
-        is_doubtful = level == 1 and meta["format"] >= 4
-        if meta.get("nodes") and level < OLDEST_REVISION and not is_doubtful:
+        # Level 1 means "not known yet". `Members.check_level` then decides.
+        if meta.get("nodes") and 1 < level < OLDEST_REVISION:
             raise OtherVersion(path, unfinalized_cluster(level))
         options.before_upgrade(database)
     migrate(database, path, meta, LOG_SCRIPTS)
