@@ -2,6 +2,7 @@
 stops and continues a server with its children, and measures their CPU time."""
 
 import contextlib
+import ctypes
 import os
 import random
 import signal
@@ -76,10 +77,23 @@ def tree(pid: int) -> Iterator[tuple[int, list[str]]]:
 
 def cpu_of_tree_s(pid: int) -> float:
     """CPU seconds of a server and its children, including dead ones."""
-    total = sum(
-        sum(map(int, rest[11:15] if number == pid else rest[11:13])) for number, rest in tree(pid)
-    )
-    return total / os.sysconf("SC_CLK_TCK")
+    total_s = 0.0
+    for number, fields in tree(pid):
+        with contextlib.suppress(OSError):  # The child has ended since it was listed.
+            total_s += _process_cpu_s(number)
+        if number == pid:
+            dead_children_ticks = int(fields[13]) + int(fields[14])
+            total_s += dead_children_ticks / os.sysconf("SC_CLK_TCK")
+    return total_s
+
+
+def _process_cpu_s(pid: int) -> float:
+    """Read the CPU clock of a process. /proc/…/stat counts only hundredths of a second, which is
+    too coarse for the many small processes of Postgres. Raises OSError."""
+    clock = ctypes.c_int()
+    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, os.strerror(error))
+    return time.clock_gettime(clock.value)
 
 
 def signal_tree(pid: int, number: signal.Signals) -> None:
