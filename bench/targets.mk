@@ -8,8 +8,8 @@ part = $(or $(filter $(2),$(firstword $(ARGS))),$(1)).py $(if $(DATA),--data "$(
 bench-step: setup-optimized ## Compare an agent's step with a table in Postgres (20 min; 1 min with ARGS="--sizes 100k --formats openai --ways python"), or measure disk and memory (ARGS=footprint)
 	$(WITH) postgres,node $(BIN)/python bench/report/$(call part,report,footprint)
 
-bench-answers: setup-optimized ## Compare the CPU time of streamed answers with the previous release, and with Postgres and Redis (half an hour; less with ARGS="--nodes 1 --ways python"), or raise their number until a node is full (ARGS=--capacity; 5 min)
-	$(WITH) postgres,node,redis $(BIN)/python bench/answers/answers.py $(if $(DATA),--data "$(DATA)") $(ARGS)
+bench-answers: setup-optimized ## Compare a chat's turn with Postgres and Redis, on one node and on three (9 min; ARGS=--help for a shorter run), or with another commit (ARGS="--ref COMMIT"), or add answers until a node is full (ARGS=--capacity; 5 min)
+	$(WITH) postgres,redis $(BIN)/python bench/answers/answers.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
 bench-sql: setup-optimized ## Time the manual's queries on an archive of a million messages (3 min; ARGS="--messages 100000")
 	PYTHONPATH=tests $(WITH) postgres $(BIN)/python bench/report/analytics.py $(ARGS)

@@ -1,210 +1,162 @@
-"""The app of `make bench NAME=answers`. It reads a plan from standard input, holds one turn in each
-chat, and prints what it has measured. It also runs with the previous release's client."""
+"""The app of `make bench NAME=answers`, with its scripted model and its users' tabs.
+
+It reads a `Plan` from standard input, and prints an empty line when the run starts. After the last
+turn it prints the `Waits` of all turns. It fails if a model or a tab has got the wrong text.
+"""
 
 import asyncio
+import gc
 import json
+import re
 import sys
 import time
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, aclosing
 from itertools import accumulate
-from typing import Any
+from typing import Any, Protocol
 
-import aiohttp
+import msgspec
 
-from contextstore import AsyncContext, AsyncStore
+from workload import PIECE_S, Json, Mode, Plan, Turn, Waits
 
-DRAFT_S = 2
-SAVE_DRAFT = "UPDATE chats SET draft = $2 WHERE id = $1"
-
-plan = json.load(sys.stdin)
-measured: dict[str, list[float]] = {"window_s": [], "lag_s": [], "updates": []}
+LATE_S = 60
+"""A turn fails if it takes this much longer than its model."""
+LAST_EVENT = b'"ending":"completed"'
 
 
-class Model:
-    """Says the pieces of one answer at a steady pace, and knows when it said each."""
+class WrongText(Exception):
+    """A model has got a wrong window, or a tab a wrong answer."""
 
-    def __init__(self, pieces: list[str]) -> None:
-        self.pieces, self.text = pieces, "".join(pieces)
-        self._unseen: dict[int, float] = {}
-        self._updates, self._asked_at = 0, time.monotonic()
 
-    def note_window(self) -> None:
-        measured["window_s"].append(time.monotonic() - self._asked_at)
+class Backend(Protocol):
+    """The routes of a chat. Each checks that the user owns the chat."""
 
-    async def stream(self) -> AsyncIterator[str]:
-        for piece, length in zip(self.pieces, accumulate(map(len, self.pieces)), strict=True):
-            await asyncio.sleep(plan["piece_s"])
-            self._unseen[length] = time.monotonic()
+    async def send(
+        self, chat_id: str, user: str, question: Json, model: Callable[[list[Json]], Any]
+    ) -> Awaitable[object]:
+        """Store the question, and answer it in the background. Awaiting the result waits until the
+        answer is stored. `model` gets the window's messages, and returns a stream or a coroutine.
+        """
+
+    async def events(
+        self, chat_id: str, user: str, last_event_id: str
+    ) -> AsyncGenerator[bytes, None]:
+        """Return the server-sent events for a tab that has the messages up to `last_event_id`."""
+
+
+class Exchange:
+    """Plays the model and the tab of one turn. It only takes notes during the run, so that the
+    checks do not count as the app's CPU time."""
+
+    def __init__(self, turn: Turn) -> None:
+        self._turn = turn
+        self._asked_at = self._called_at = self._stored_at = 0.0
+        self._window: list[tuple[str, str]] = []
+        self._said_at: list[float] = []
+        self._received: list[tuple[float, bytes]] = []
+
+    async def play(self, backend: Backend) -> None:
+        turn = self._turn
+        question = {"id": "new", "role": "user", "content": turn.question}
+        async with asyncio.timeout(len(turn.pieces) * PIECE_S + LATE_S):
+            self._asked_at = time.monotonic()
+            stored = await backend.send(turn.chat_id, turn.user, question, self._call_model)
+            async with asyncio.TaskGroup() as tasks:
+                if turn.mode in (Mode.FOLLOWED, Mode.JOINED):
+                    tasks.create_task(self._follow(backend))
+                await stored
+                self._stored_at = time.monotonic()
+
+    def waits(self) -> Waits:
+        """Check the notes, and return the turn's times. Raises `WrongText`."""
+        turn = self._turn
+        (previous_role, _), newest = self._window
+        if (previous_role, newest) != ("assistant", ("user", turn.question)):
+            raise WrongText(f"The window of {turn.chat_id} does not end with its question.")
+        return Waits(
+            window_s=self._called_at - self._asked_at,
+            save_s=self._stored_at - self._said_at[-1],
+            lags_s=self._lags_s() if turn.mode in (Mode.FOLLOWED, Mode.JOINED) else [],
+        )
+
+    def _call_model(self, messages: list[Json]) -> AsyncIterator[str] | Awaitable[str]:
+        self._called_at = time.monotonic()
+        self._window = [(each["role"], each["content"]) for each in messages[-2:]]
+        return self._say_whole() if self._turn.mode == Mode.WHOLE else self._say_pieces()
+
+    async def _say_whole(self) -> str:
+        await asyncio.sleep(len(self._turn.pieces) * PIECE_S)
+        self._said_at.append(time.monotonic())
+        return self._turn.answer
+
+    async def _say_pieces(self) -> AsyncIterator[str]:
+        for piece in self._turn.pieces:
+            await asyncio.sleep(PIECE_S)
+            self._said_at.append(time.monotonic())
             yield piece
 
-    async def whole(self) -> str:
-        await asyncio.sleep(plan["piece_s"] * len(self.pieces))
-        return self.text
-
-    def is_shown_whole(self, text: str) -> bool:
-        """Note what a follower shows now."""
-        new = [length for length in self._unseen if length <= len(text)]
-        measured["lag_s"] += [time.monotonic() - self._unseen.pop(length) for length in new]
-        self._updates += bool(new)
-        if text == self.text:
-            measured["updates"].append(self._updates)
-        return text == self.text
-
-
-class WithStore:
-    """The recipes of the manual."""
-
-    async def open(self, stack: AsyncExitStack) -> None:
-        unlimited = aiohttp.TCPConnector(limit=0) if plan["way"] == "aiohttp" else None
-        http = aiohttp.ClientSession(connector=unlimited) if unlimited else None
-        self._store = await stack.enter_async_context(AsyncStore(plan["urls"], http=http))
-
-    async def answer(self, id: str, question: dict[str, str], model: Model) -> None:
-        def ask(window: object) -> object:
-            model.note_window()
-            return model.whole() if plan["mode"] == "saved whole" else model.stream()
-
-        chat = self._store.context(id, model=plan["model"], budget=plan["budget"])
-        answer = await (await chat.respond({**question, "id": "new"}, ask)).result()
-        assert (answer.ending, answer.text) == ("completed", model.text), answer
-
-    async def follow(self, id: str, last_seq: int, model: Model) -> None:
-        from contextstore.events import TextEvent
-
-        async with aclosing(self._store.context(id).events(last_seq)) as events:
-            text = ""
-            async for event in events:
-                if isinstance(event, TextEvent):
-                    text = text[: event.offset] + event.text
-                    if model.is_shown_whole(text):
-                        return
-
-    async def page(self, id: str) -> None:
-        await self._store.context(id).page(limit=20)
-
-
-class WithPreviousStore(WithStore):
-    """The recipes of the manual of 0.3."""
-
-    async def answer(self, id: str, question: dict[str, str], model: Model) -> None:
-        chat = self._store.context(id, model=plan["model"], budget=plan["budget"])
-        async with await chat.turn({**question, "id": "new"}) as turn:
-            window = await chat.window("openai")
-            model.note_window()
-            if plan["mode"] == "saved whole":
-                answer = {"role": "assistant", "content": await model.whole()}
-                return await turn.append(answer, window=window)
-            async for piece in model.stream():
-                await turn.write(piece, window=window)
-
-    async def follow(self, id: str, last_seq: int, model: Model) -> None:
-        async with aclosing(self._store.context(id).follow(last_seq)) as messages:
-            async for message in messages:
-                is_answer = message["role"] == "assistant"
-                if is_answer and model.is_shown_whole(message["parts"][0]["text"]):
+    async def _follow(self, backend: Backend) -> None:
+        turn = self._turn
+        if turn.mode == Mode.JOINED:
+            await asyncio.sleep(len(turn.pieces) * PIECE_S / 2)
+        events = await backend.events(turn.chat_id, turn.user, str(turn.last_seq))
+        async with aclosing(events):
+            async for chunk in events:
+                self._received.append((time.monotonic(), chunk))
+                if LAST_EVENT in chunk:
                     return
 
-
-class BarePeer:
-    """A table in Postgres, and Redis pub/sub. It saves no draft, and takes no lease."""
-
-    async def open(self, stack: AsyncExitStack) -> None:
-        import asyncpg  # type: ignore[import-untyped]
-        import redis.asyncio
-
-        self._pool = await stack.enter_async_context(asyncpg.create_pool(plan["urls"][0]))
-        client = redis.asyncio.from_url(plan["urls"][1], max_connections=10_000)
-        self._redis = await stack.enter_async_context(client)
-
-    async def answer(self, id: str, question: dict[str, str], model: Model) -> None:
-        await self._append(id, question)
-        await self._read(plan["window_sql"], id, plan["budget"])
-        model.note_window()
-        if plan["mode"] == "saved whole":
-            await model.whole()
-        else:
-            async for piece in model.stream():
-                await self._redis.publish(id, piece)
-        await self._append(id, {"role": "assistant", "content": model.text})
-
-    async def follow(self, id: str, last_seq: int, model: Model) -> None:
-        async with self._redis.pubsub(ignore_subscribe_messages=True) as channel:
-            await channel.subscribe(id)
-            text = ""
-            async for message in channel.listen():
-                if model.is_shown_whole(text := text + message["data"].decode()):
-                    return
-
-    async def page(self, id: str) -> None:
-        newest = "SELECT message FROM messages WHERE chat_id = $1 ORDER BY seq DESC LIMIT $2"
-        await self._read(newest, id, 20)
-
-    async def _append(self, id: str, message: dict[str, str]) -> None:
-        from context_windows import tokens
-
-        count = tokens.count_text(tokens.DEFAULT_TOKENIZER, message["content"])
-        await self._pool.execute(plan["append_sql"], id, [json.dumps(message)], [count])
-
-    async def _read(self, query: str, *values: object) -> list[Any]:
-        return [json.loads(row[0]) for row in await self._pool.fetch(query, *values)]
+    def _lags_s(self) -> list[float]:
+        """Apply the tab's events as the manual's page does, and find when each piece appeared."""
+        turn = self._turn
+        answer = turn.answer
+        ends = list(accumulate(map(len, turn.pieces)))
+        shown = ""
+        shown_at: list[float] = []
+        for received_at, chunk in self._received:
+            for name, data in re.findall(r"event: (\w+)\ndata: (.*)", chunk.decode()):
+                shown = _apply(name, json.loads(data), shown)
+                if not answer.startswith(shown):
+                    raise WrongText(f"The tab of {turn.chat_id} has shown a wrong text.")
+            pieces_shown = sum(end <= len(shown) for end in ends)
+            shown_at += [received_at] * (pieces_shown - len(shown_at))
+        if shown != answer:
+            raise WrongText(f"The tab of {turn.chat_id} lacks a part of the answer.")
+        return [at - said_at for at, said_at in zip(shown_at, self._said_at, strict=True)]
 
 
-class FairPeer(BarePeer):
-    """Also has a full-text index, a lock, saved drafts, and a stream that a reader can resume."""
-
-    async def answer(self, id: str, question: dict[str, str], model: Model) -> None:
-        assert await self._redis.set(f"lock:{id}", "worker", nx=True, ex=12)
-        await self._append(id, question)
-        await self._read(plan["window_sql"], id, plan["budget"])
-        model.note_window()
-        text, saved_at = "", time.monotonic()
-        if plan["mode"] == "saved whole":
-            await model.whole()
-        else:
-            async for piece in model.stream():
-                text += piece
-                await self._redis.xadd(id, {"text": piece})
-                if time.monotonic() - saved_at >= DRAFT_S:
-                    await self._pool.execute(SAVE_DRAFT, id, text)
-                    saved_at = time.monotonic()
-            await self._redis.expire(id, 60)
-        await self._append(id, {"role": "assistant", "content": model.text})
-        await self._redis.delete(f"lock:{id}")
-
-    async def follow(self, id: str, last_seq: int, model: Model) -> None:
-        text, position = "", b"0"
-        while not model.is_shown_whole(text):
-            for _, entries in await self._redis.xread({id: position}, block=2000):
-                text += "".join(fields[b"text"].decode() for _, fields in entries)
-                position = entries[-1][0]
+def _apply(name: str, data: Json, shown: str) -> str:
+    """Return the answer's text after an event."""
+    if name == "text":
+        return f"{shown[: data['offset']]}{data['text']}"
+    if name == "message" and data["message"]["role"] == "assistant":
+        return str(data["message"]["text"])
+    return shown
 
 
-async def hold_turns(app: WithStore | BarePeer, chats: list[dict[str, Any]]) -> None:
-    began = time.monotonic()
-    async with asyncio.TaskGroup() as tasks:
-        for number, chat in enumerate(chats):
-            await asyncio.sleep(began + number / plan["turns_per_s"] - time.monotonic())
-            model, question = Model(chat["pieces"]), {"role": "user", "content": chat["question"]}
-            if plan["mode"] == "followed":
-                tasks.create_task(app.follow(chat["id"], chat["last_seq"], model))
-            if number % 4 == 0:
-                tasks.create_task(app.page(chat["id"]))
-            tasks.create_task(app.answer(chat["id"], question, model))
+def _connect(plan: Plan) -> AbstractAsyncContextManager[Backend]:
+    # Each side has only its own packages.
+    if plan.is_peer:
+        import peer
+
+        return peer.connect(plan.urls)
+    import recipe
+
+    return recipe.connect(plan.urls)
 
 
-async def main() -> None:
-    async with AsyncExitStack() as stack:
-        ours = WithStore() if hasattr(AsyncContext, "respond") else WithPreviousStore()
-        app = {"bare": BarePeer(), "fair": FairPeer()}.get(plan["way"], ours)
-        await app.open(stack)
-        await hold_turns(app, plan["warm_up"])
-        for values in measured.values():
-            values.clear()
-        print("warm", flush=True)
-        began_s = time.process_time()
-        await hold_turns(app, plan["chats"])
-        print(json.dumps({**measured, "cpu_s": time.process_time() - began_s}), flush=True)
+async def main(plan: Plan) -> None:
+    exchanges = [Exchange(turn) for turn in plan.turns]
+    async with _connect(plan) as backend, asyncio.TaskGroup() as tasks:
+        gc.freeze()  # A real app has no plan for the collector to walk through.
+        print(flush=True)
+        started_at = time.monotonic()
+        for turn, exchange in zip(plan.turns, exchanges, strict=True):
+            await asyncio.sleep(started_at + turn.begins_s - time.monotonic())
+            tasks.create_task(exchange.play(backend))
+    waits = [exchange.waits() for exchange in exchanges]
+    print(msgspec.json.encode(waits).decode())
 
 
-asyncio.run(main())
+if __name__ == "__main__":
+    asyncio.run(main(msgspec.json.decode(sys.stdin.buffer.read(), type=Plan)))
