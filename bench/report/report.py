@@ -16,7 +16,7 @@ from dialogue import Dialogue
 from machine import machine, versions
 from page import write
 from results import StepComparison
-from stacks import TABLE
+from stacks import KEPT_ROWS, TABLE
 from steps import SIZES, WAYS, WrongResponse, compare_steps
 from support.formats.datasets import read_conversations, tau_bench
 
@@ -42,10 +42,14 @@ def print_steps(found: StepComparison) -> None:
             found.figure(way, name).median for name in ("app_ms", "servers_ms", "messages")
         )
         ratio = found.advantage(way, TABLE)
+        # Our client caches windows, so an app that caches its rows is the like-for-like peer.
+        cached = ""
+        if KEPT_ROWS in found.turns:
+            cached = f", {found.advantage(way, KEPT_ROWS).median:.3f} × with kept rows,"
         print(
             f"{found.size}, {found.format:<9} {way:<32} CPU {app_ms:5.2f} + {servers_ms:5.2f} ms"
             f" {ratio.median:6.2f} × the table [{ratio.least:.2f}, {ratio.most:.2f}]"
-            f" for {messages:,.0f} messages",
+            f"{cached} for {messages:,.0f} messages",
             flush=True,
         )
 

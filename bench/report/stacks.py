@@ -15,6 +15,7 @@ from support.archive.postgres import postgres_server
 from systems import our_nodes
 
 TABLE = "Postgres table"
+KEPT_ROWS = "a table whose app keeps its rows"
 
 POSTGRES_SETTINGS = ("shared_buffers=512MB", "max_wal_size=4GB")
 """Postgres' own advice for a machine with a few GB of memory. Every commit is synced."""

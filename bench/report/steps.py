@@ -31,7 +31,7 @@ from apps import (
 )
 from dialogue import Dialogue, Message, Said
 from results import StepComparison, StepTurn
-from stacks import TABLE, Stack, Start, asleep, context_store, postgres_only, three_nodes
+from stacks import KEPT_ROWS, TABLE, Stack, Start, asleep, context_store, postgres_only, three_nodes
 
 BATCH = 500
 """Number of messages in one request that fills a chat."""
@@ -104,7 +104,7 @@ WAYS = (
     Way("typescript", "one node, TypeScript", context_store, with_typescript),
     Way("three-nodes", "three nodes, Python", three_nodes, with_store),
     Way("table", TABLE, postgres_only),
-    Way("kept-rows", "a table whose app keeps its rows", postgres_only, keeps_rows=True),
+    Way("kept-rows", KEPT_ROWS, postgres_only, keeps_rows=True),
 )
 
 
