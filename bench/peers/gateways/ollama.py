@@ -2,8 +2,9 @@
 that grows past their limit.
 
 Ollama drops the oldest turn at each request, so its cache misses from there on. The gateway's
-window moves seldom. For comparison, an app slides its own window before llama-server, which can
-shift its cache with `--cache-reuse`. The model has one layer, with Qwen's vocabulary.
+window moves seldom. An app can do that too, by dropping the older half of a full window. Or it
+slides its window before llama-server, which can shift its cache with `--cache-reuse`. The model has
+one layer, with Qwen's vocabulary.
 """
 
 import random
@@ -28,8 +29,8 @@ from support.nodes.processes import clean_environment, running_process
 
 WEIGHTS, NAME = "Qwen3-8B", "qwen3"
 LIMIT, TURNS, QUESTION_WORDS = 4_096, 24, 300
-SLIDING_TURNS = 11
-"""The most turns that fit the limit."""
+FITTING_TURNS, HALF_TURNS = 11, 6
+"""The most turns that fit the limit, and half as many."""
 MODELFILE = '''FROM {weights}
 PARAMETER num_thread 1
 TEMPLATE """{{{{ range .Messages }}}}<|im_start|>{{{{ .Role }}}}
@@ -47,22 +48,28 @@ def main() -> int:
         alone = report("Ollama alone", chat(url), computed_by_ollama(log))
     with running_ollama() as (url, log), running_gateway(None, url) as gateway:
         fitted = report("Ollama behind the gateway", chat(gateway.url), computed_by_ollama(log))
+    with running_ollama() as (url, log):
+        answers = chat(url, kept_turns=HALF_TURNS)
+        report("Ollama, an app that keeps the newest half", answers, computed_by_ollama(log))
     for options in ((), ("--cache-reuse", "256")):
         with running_llama(LIMIT, *options, model=WEIGHTS) as llama:
-            answers = chat(str(llama.base_url.join("/v1")), SLIDING_TURNS)
+            answers = chat(str(llama.base_url.join("/v1")), kept_turns=FITTING_TURNS)
         name = " ".join(["llama-server", *options]) + ", a sliding window"
         report(name, answers, sum(each["timings"]["prompt_n"] for each in answers))
     return 0 if fitted < alone / 2 else 1
 
 
-def chat(url: str, turns_max: int = TURNS) -> list[Json]:
-    """The responses to an app that sends its system prompt and its last `turns_max` turns."""
+def chat(url: str, kept_turns: int | None = None) -> list[Json]:
+    """The responses to an app that sends its system prompt and its history. With `kept_turns`, the
+    app cuts a history that does not fit down to this many turns."""
     words, choose = re.findall("[a-z]+", prose(0, 20)), random.Random(1).choices
     history: list[Json] = []
     answers = []
     for _ in range(TURNS):
         history.append(user(" ".join(choose(words, k=QUESTION_WORDS))))
-        messages = [{"role": "system", "content": "Be brief."}, *history[1 - 2 * turns_max :]]
+        if kept_turns and len(history) > 2 * FITTING_TURNS:
+            history = history[1 - 2 * kept_turns :]
+        messages = [{"role": "system", "content": "Be brief."}, *history]
         body = {"model": NAME, "messages": messages, "temperature": 0, "max_tokens": 20}
         answers.append(post(f"{url}/chat/completions", body).json())
         history.append(answers[-1]["choices"][0]["message"])
