@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from context_node.service.answers import marks
+from context_node.service.answers.responses import judge
 from context_node.state.messages.histories import write_history
 from context_windows.formats import FormatError, write_window
 from formats.replays.chat import Chat, Policy, prepare_messages
@@ -437,7 +438,7 @@ def test_a_turn_has_no_answer_while_a_search_waits() -> None:
     paused = {"role": "assistant", "parts": [text("I search. "), SEARCH]}
     rest = {"role": "assistant", "parts": [FOUND, text("Yes.")]}
 
-    assert marks.ending_of(marks.as_new({**paused, "metadata": {}}), None) is None
+    assert judge([marks.as_new({**paused, "metadata": {}})], (), ()).ending is None
     assert marks.answer_text([paused, rest]) == "I search. Yes."
 
 

@@ -92,7 +92,7 @@ RESPONSE_FIELDS = frozenset(
     {
         *("parsed", "parsed_arguments", "parsed_output", "logprobs", "created_by", "token_id"),
         *("stop_reason", "stop_sequence", "stop_details", "usage", "container", "channel"),
-        *("context_management", "usage_metadata", "response_metadata"),
+        *("context_management", "usage_metadata", "response_metadata", "provider_metadata"),
     }
 )
 """Fields that providers and SDKs add to a response, and that do not belong in a request."""
@@ -113,7 +113,7 @@ TRANSLATED = frozenset(
         *("tool_call_id", "tool_use_id", "toolCallId", "toolName", "call_id", "custom", "is_error"),
         *("input", "rawInput", "args", "arguments", "output", "result", "errorText", "approval"),
         *("data", "base64", "url", "source", "file", "file_id", "file_data", "file_url", "image"),
-        *("image_url", "input_audio", "filename", "mediaType", "mime_type", "transcript"),
+        *("image_url", "audio", "input_audio", "filename", "mediaType", "mime_type", "transcript"),
         *("tool_calls", "function_call", "tool_call_chunks", "chunk_position", "artifact"),
         *("reasoning_content", "thought_signature", "function_response", "inline_data"),
         *("functionCall", "functionResponse", "inlineData", "fileData", "mimeType", "fileUri"),
@@ -217,7 +217,7 @@ def counted_fields(message: Message) -> Iterator[tuple[int, dict[str, Any]]]:
         if len(part) > 2 and part["type"] in ("text", "tool_call", "tool_use", "tool-call")
     ]
     if message["role"] != "tool":
-        found.append((len(parts) - 1, unknown_fields(message)))
+        found.append((len(parts) - 1, _without_repeated_reasoning(unknown_fields(message), parts)))
     for position, fields in found:
         if read := {
             name: each for name, each in fields.items() if each and not name.startswith(_UNREAD)
@@ -225,9 +225,18 @@ def counted_fields(message: Message) -> Iterator[tuple[int, dict[str, Any]]]:
             yield position, read
 
 
+def _without_repeated_reasoning(fields: dict[str, Any], parts: Sequence[Part]) -> dict[str, Any]:
+    """Gateways repeat reasoning in its provider's shape, such as LiteLLM's `thinking_blocks`. The
+    model reads it once, and the part has counted it."""
+    if not fields or all(part["type"] != "reasoning" for part in parts):
+        return fields
+    return {name: fields[name] for name in fields if not name.startswith(("thinking", "reasoning"))}
+
+
 _UNREAD = (
     *("cache_control", "prompt_cache", "citations", "annotations", "executed_tools", "phase"),
     *("caller", "bedrock", "__", *OPTIONS),
+    *("search_results", "extra_content", "provider_specific_fields"),
 )
 """Name prefixes of fields that are meant for the provider or the SDK, so that no model reads
 them."""

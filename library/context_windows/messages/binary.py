@@ -69,7 +69,7 @@ def separate(part: Mapping[str, Any]) -> Separated:
     """Split a message part into its text and its binary data."""
     found = Separated()
     for name, value in part.items():
-        in_output = name in OUTPUT_FIELDS
+        in_output = name in OUTPUT_FIELDS or name == "images"  # OpenRouter's models draw there.
         if name in INPUT_FIELDS:
             found.text[name] = value
         elif not _take(found, value, in_output, part.get("type"), name):

@@ -684,6 +684,11 @@ def without_output(part: Mapping[str, Any]) -> Part:
     return {name: "" if name in emptied else value for name, value in part.items()}
 
 
+def with_call_id(part: Mapping[str, Any], call_id: str) -> Part:
+    """Return a copy of a tool call or a result that has another id."""
+    return {**part, _id_field(part, _type_of(part)): call_id}
+
+
 def marker_part(call_id: str, text: str = MARKER_TEXT) -> Part:
     """Create the stand-in result for a tool call whose real result never arrived."""
     return {"type": "tool_result", "tool_call_id": call_id, "output": text}

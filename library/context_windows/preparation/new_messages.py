@@ -13,6 +13,7 @@ from msgspec import Meta
 from context_windows import formats
 from context_windows.errors import InvalidInputError
 from context_windows.formats.reading.lookalikes import check_not_blank, check_spelling
+from context_windows.formats.reading.response_rest import sort_rest
 from context_windows.formats.reading.usage import (
     COUNT_MAX,
     MODEL_CHARACTERS_MAX,
@@ -295,6 +296,7 @@ def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageB
             if format is not None or _has_types(body.parts):
                 return _with_checked_source(body) if body.source is not None else body
     given = _decode_object(data, field)
+    sort_rest(given)
     options = msgspec.structs.asdict(_take_options(given, field)) | {
         "usage": take_usage(given, field)
     }

@@ -465,6 +465,8 @@ def _converted_part(piece: Piece, speaker: str) -> Part | None:
         return {"type": "text", "text": piece.text}
     if speaker == SYSTEM:
         return None
+    if piece.kind == UNSEEN:
+        return piece.part
     if piece.kind == CALL:
         return _dynamic_tool_part(piece)
     if piece.kind == REASONING:

@@ -365,7 +365,10 @@ _WRITTEN = frozenset(
     {"role", "content", "tool_calls", "tool_call_id", "reasoning_details", *_REASONING_FIELDS}
 )
 # `refusal` and `audio` are sent as text instead, and `function_call` as a tool call.
-_RESPONSE_ONLY = ("annotations", "executed_tools", "refusal", "audio", "function_call")
+_RESPONSE_ONLY = (
+    *("annotations", "citations", "search_results", "executed_tools"),
+    *("refusal", "audio", "function_call"),
+)
 """Fields of an assistant's response that are not copied into a request, because providers reject or
 have deprecated them there."""
 

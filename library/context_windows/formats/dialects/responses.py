@@ -106,6 +106,8 @@ def _parse_tool_item(item: dict[str, Any], kind: str) -> ParsedMessage | None:
     # Tools that OpenAI runs itself have no call id.
     has_id = bool(item.get(id_field)) or (id_field in item and kind.startswith(_APP_CALLS))
     has_id = has_id and item.get("execution") != "server"
+    # xAI reports its own search of X as the call of a custom tool. Only the id tells them apart.
+    has_id = has_id and not string_or_empty(item.get("call_id")).startswith("xs_call")
     if kind == PROGRAM and has_id:
         return ASSISTANT, [{**_call(item, kind, id_field), "providerExecuted": True}]
     if kind == PROGRAM_OUTPUT and has_id:
@@ -601,7 +603,7 @@ def _native_call(call: Piece) -> dict[str, Any]:
 
 _NULLABLE = {"caption", "code", "keys", "outputs", "param", "result", "thumbnail_url", "call_id"}
 """Fields that a request requires even when their value is null."""
-_NOT_SENT = ("metadata", "created_by", "parsed_arguments", "object")
+_NOT_SENT = ("metadata", "response_metadata", "created_by", "parsed_arguments", "object")
 
 
 def _request_item(item: dict[str, Any]) -> dict[str, Any]:

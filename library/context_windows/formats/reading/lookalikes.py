@@ -17,7 +17,7 @@ _UNIONS = {"role", "call_id", "summary", "arguments"}, {"text", "thinking", "too
 """Fields that no item of OpenAI, and no block of Anthropic, has together. The unions of their Go
 SDKs have the fields of all kinds."""
 _VARIANT = re.compile(r"Of[A-Z]")
-_UNDERSTOOD = KNOWN_FIELDS | STORE_FIELDS | RESPONSE_FIELDS | {"role"}
+UNDERSTOOD_FIELDS = KNOWN_FIELDS | STORE_FIELDS | RESPONSE_FIELDS | {"role"}
 
 
 def check_spelling(message: dict[str, Any]) -> None:
@@ -56,7 +56,7 @@ def check_not_blank(message: dict[str, Any], parts: list[Part]) -> None:
         )
     kinds = list | dict if "content" in message else list | dict | str
     for name, value in message.items():
-        if value and isinstance(value, kinds) and name not in _UNDERSTOOD:
+        if value and isinstance(value, kinds) and name not in UNDERSTOOD_FIELDS:
             raise FormatError(
                 f"{name} is not a known field, and the message has nothing else. Put its text into"
                 " content, its calls into tool_calls, and your own data into metadata.",

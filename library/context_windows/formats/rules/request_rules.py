@@ -213,6 +213,8 @@ class Target(NamedTuple):
     signatures."""
     app_names: Mapping[str, str] = MappingProxyType({})
     """Maps each tool's name in the request to the name that the app gave the tool."""
+    is_page: bool = False
+    """Whether a history is listed for a page, which also shows an answer's sources and pictures."""
 
     @property
     def model(self) -> ModelProfile:

@@ -13,7 +13,8 @@ from itertools import takewhile
 from typing import Any
 
 from context_windows.formats.omissions import AS_USER, Omissions
-from context_windows.formats.reading.registry import sent_original
+from context_windows.formats.reading.registry import as_it_came, sent_original
+from context_windows.formats.reading.sources import source_parts
 from context_windows.formats.rules.request_rules import (
     Rules,
     Target,
@@ -54,6 +55,7 @@ from context_windows.messages.parts import (
     TEXT,
     Piece,
     is_hosted,
+    read_part,
     summary_provider,
     text_piece,
     to_pieces,
@@ -209,7 +211,7 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
     message must be converted to the request's format, report what it loses in `omitted`."""
     # If no conversion is needed, each piece refers to the client's message as its `original`.
     if target.rules.is_history:
-        return to_pieces(message)
+        return to_pieces(message) + (shown_pieces(message) if target.is_page else [])
     role, original = message["role"], sent_original(target.format, target.model, message)
     by_other_model = (
         role == ASSISTANT and "model" in message["metadata"] and target.is_other_writer(message)
@@ -240,6 +242,22 @@ def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
     if role not in _ROLES:
         omitted.add_message(message, "role_changed", "sent as a user's message")
     return pieces
+
+
+def shown_pieces(message: Message) -> list[Piece]:
+    """Return the pictures and sources that a model's message has outside its parts, or inside its
+    texts. A page shows them as parts of their own."""
+    if message["role"] != ASSISTANT or source_format(message) == "ai-sdk":
+        return []
+    original = as_it_came(message) if "source" in message else {"parts": message["parts"]}
+    images = original.get("images")  # OpenRouter
+    pictures = [each for each in images if _is_picture(each)] if isinstance(images, list) else []
+    last = len(message["parts"]) - 1
+    return [read_part(part, message, last)[0] for part in pictures + source_parts(original)]
+
+
+def _is_picture(value: Any) -> bool:
+    return isinstance(value, dict) and value.get("type") == "image_url"
 
 
 def _convert_fields(message: Message, pieces: list[Piece], format: str, omitted: Omissions) -> None:
