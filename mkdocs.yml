@@ -48,6 +48,7 @@ nav:
   - Reference:
       - For apps:
           - Recipes: using/chat.md
+          - Deploys and crashes: using/deploys.md
           - Python client: reference/python.md
           - TypeScript client: reference/typescript.md
           - From Postgres and Redis: using/moving.md
@@ -68,6 +69,7 @@ nav:
           - Search: api/search.md
           - Turns: api/turns.md
           - Streams: api/streams.md
+          - Pages: api/pages.md
           - Exports and erasures: api/privacy.md
           - Keys, usage and health: api/node.md
           - Clients for Go and Java: api/generated-clients.md

@@ -59,9 +59,6 @@ class UnreliableArchive:
     ) -> None:
         raise AssertionError("no policies to write")
 
-    async def backfill_lineage(self, *_: int) -> bool:
-        return False
-
     async def last_erasure(self, _shard: int) -> int:
         return 0
 

@@ -2,6 +2,9 @@
 
 from typing import Any
 
+from msgspec.structs import replace
+
+from context_node.state.api.requests import FOLLOW_POLICY
 from context_node.state.api.results import Done, Put
 from context_node.state.apply.machine import Machine
 from context_node.state.shard.commands import (
@@ -110,6 +113,20 @@ class TestPoliciesInAShard:
         shard.apply(CopyPolicy(1, record("q", trigger_ratio=0.7, target_ratio=0.8)))
         shard.apply(PutConfig("d", 1, RULES, Defaults(), policy=PolicySpec(ref="q")))
         assert meta(shard, "d").config.target_ratio is None
+
+    def test_a_stored_context_without_sources_keeps_its_budget_until_it_is_told_to_follow(
+        self, shard: StoredShard
+    ) -> None:
+        shard.apply(CopyPolicy(1, record("p", token_budget=500)))
+        shard.apply(PutConfig("c", 1, RULES, Defaults(), policy=PolicySpec(ref="p")))
+        meta(shard).config = replace(meta(shard).config, sources=None)
+
+        shard.apply(CopyPolicy(1, record("p", 2, token_budget=2_000)))
+        shard.append(user(5))
+        assert meta(shard).config.token_budget == 500
+
+        shard.apply(PutConfig("c", 1, RULES, Defaults(), token_budget=FOLLOW_POLICY))
+        assert meta(shard).config.token_budget == 2_000
 
     def test_an_omitted_trigger_follows_the_strategy(self, shard: StoredShard) -> None:
         shard.apply(CopyPolicy(1, record("p", target_ratio=0.8)))

@@ -42,6 +42,7 @@ QUESTION = {"id": "m-1", "role": "user", "content": CONTENT}
 MORE_REQUESTS: dict[str, list[tuple[str, Any]]] = {
     "putContext": [("", {})],
     "patchMetadata": [("", {"metadata": {}})],
+    "streamUiEvents": [("?duration_s=0.01", None)],
     "appendMessages": [
         ("", {"message": {**QUESTION, "content": "Another text with its id."}}),
         ("", {"message": {"role": "user", "content": "Hi"}, "if_version": 1}),
@@ -125,6 +126,7 @@ def requests(route: Route) -> Iterator[tuple[str, Any]]:
         sha256="0" * 64,
         name="{name}",
     )
+    bodies = [] if route.name == "streamUiEvents" else bodies  # It would last for a minute.
     for query, body in [*MORE_REQUESTS.get(route.name, []), *bodies] or [("", None)]:
         for name in POLICIES if "{name}" in path else [""]:
             yield path.format(name=name) + query, body
@@ -136,7 +138,7 @@ async def received(api: Api, method: str, path: str, body: Any, headers: dict[st
     async with api.session.request(
         method, url, json=body, headers={**headers, **EVENTS}, skip_auto_headers=["Accept-Encoding"]
     ) as response:
-        if response.content_type == EVENTS["Accept"]:
+        if path.partition("?")[0].endswith("/stream") and response.status == 200:
             return (await response.content.readuntil(b"event: context")).decode()
         return f"{response.headers}{(await response.read()).decode()}"
 

@@ -189,9 +189,6 @@ class SimulatedArchive(Postgres):
     async def write_ledger(self, *_: object) -> None:
         await self._trip()
 
-    async def backfill_lineage(self, *_: object) -> bool:
-        return False
-
     async def _trip(self) -> None:
         server = self._server
         await asyncio.sleep(server.random.random() * 2 * server.trip_s)

@@ -236,6 +236,8 @@ class Life:
             make_worker=make_worker,
             make_transport=make_transport,
         )
+        # Otherwise real time decides when a forwarded request has had its share of the CPU.
+        self.node.admission.clock = world.loop.time
         copying = self._archiver(self.node, process, seeded) if world.archive is not None else None
         try:
             await self.node.start()

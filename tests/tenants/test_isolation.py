@@ -30,7 +30,7 @@ OPEN = {"id": "open", "role": "assistant", "content": "It is", "open": True}
 REWRITE = {"covers": [1, 2], "replacement": [QUESTION]}
 CHAT = "/v1/contexts/<chat>"
 USERS = "metadata.kind=chat", "metadata.kind=chat&prefix=<chat>", "context=<chat>"
-FILTERED = "/v1/contexts?", "/v1/search?"
+FILTERED = "/v1/contexts?", "/v1/search?", "/v1/takeovers"
 """The prefix of another tenant selects nothing here, and is not refused."""
 
 REQUESTS: dict[str, list[tuple[str, Any]]] = {
@@ -56,6 +56,8 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
     "beginTurn": [(CHAT + "/turns", {"message": {**QUESTION, "id": "q"}, "window": {}})],
     "writeTurn": [(CHAT + "/turns/token/messages", {"ending": "stopped"})],
     "reportProgress": [("/v1/live", {"turns": [{"context_id": "<chat>", "token": "t"}]})],
+    "claimTakeovers": [("/v1/takeovers", {"app": "app", "prefix": at}) for at in ("", "<chat>")],
+    "declineTakeover": [(CHAT + "/takeovers/1", None)],
     "stopAnswers": [(CHAT + "/stop", {})],
     "getMessages": [(CHAT + "/messages", None)],
     "getMessageById": [(CHAT + "/messages/by-id/open", None)],
@@ -83,6 +85,10 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
     "compactContext": [(CHAT + "/compact", REWRITE)],
     "reportUsage": [(CHAT + "/usage", {"usage": {"prompt_tokens": 1000}})],
     "streamContext": [(CHAT + "/stream", None)],
+    "getUiMessages": [(CHAT + "/ui/messages", None)],
+    "getUiTree": [(CHAT + "/ui/tree", None)],
+    "streamUiEvents": [(CHAT + "/ui/events?duration_s=0.01", None)],
+    "streamUiChunks": [(CHAT + "/ui/chunks", {"position": {"seq": 1}})],
     "createStreamTicket": [(CHAT + "/stream-ticket", None)],
     "getPolicy": [("/v1/policies/<policy>", None)],
     "previewPolicy": [

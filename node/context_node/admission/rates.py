@@ -80,6 +80,16 @@ class KeyRates:
         self._full_at_s[key_id] = now_s + missing_s + cost_s
         self._report(key_id).spent_s += cost_s
 
+    def charge(self, key_id: str, rate: float, requests: float, now_s: float) -> None:
+        """Count work that is done already against a key's limit, as so many requests."""
+        self._full_at_s[key_id] = max(now_s, self._full_at_s.get(key_id, now_s)) + requests / rate
+        self._report(key_id).spent_s += requests / rate
+
+    def excess_s(self, key_id: str, rate: float, now_s: float) -> float:
+        """Return by how many seconds `charge` has taken a key beyond its whole overdraft, or 0."""
+        missing_s = self._full_at_s.get(key_id, now_s) - now_s
+        return max(0.0, missing_s - max(BURST_S, 1 / rate) - OVERDRAFT_S)
+
     def count_storage_limited(self, key_id: str) -> None:
         """Count a write that was refused by this API key's storage limit."""
         self.counts[key_id].storage_limited += 1

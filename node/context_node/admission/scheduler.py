@@ -284,17 +284,16 @@ async def take_turn() -> None:
 
 
 @asynccontextmanager
-async def idle(wait: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
+async def idle(wait: Callable[[], Awaitable[Result]]) -> AsyncIterator[Result]:
     """Let the current request wait for something without counting as a request in progress, and
-    admit it again for the block."""
+    admit it again for the block, which gets the result of `wait`."""
     if (request := _CURRENT.get()) is None:
-        await wait()
-        yield
+        yield await wait()
         return
     request.end()
-    await wait()
+    result = await wait()
     with await request.admission.admit(request.flow, is_new=False):
-        yield
+        yield result
 
 
 async def in_thread(work: Callable[P, Result], *args: P.args, **kwargs: P.kwargs) -> Result:

@@ -28,6 +28,9 @@ FILE_BYTES = 384 * KIB
 """Memory that a stream needs while it sends an attached file. It covers one stored chunk of the
 file, and the copies made while encoding it."""
 
+FREE_PIN_BYTES = 32 * KIB
+"""A page may always follow an answer of this size."""
+
 
 @dataclass(slots=True, eq=False)
 class StreamBudget:
@@ -38,6 +41,8 @@ class StreamBudget:
     bytes_max: int
     kept_bytes: int = 0
     """Total size of the data that event streams keep cached while they wait for new messages."""
+    pinned_bytes: int = 0
+    """Total size of the answers that streams for pages are following."""
     senders: Counter[Flow] = field(default_factory=Counter)
     """For each client, how many of its event streams are currently sending an attached file."""
     queues: WeakValueDictionary[tuple[Flow, str], asyncio.Lock] = field(
@@ -63,7 +68,7 @@ class StreamMemory:
         # CPU time is scheduled in a separate queue, because a flow with many unsent bytes is not
         # allowed to run.
         self._turns = f"streams of {client}", Lane.STREAMS
-        self._held_bytes = self._kept_bytes = 0
+        self._held_bytes = self._kept_bytes = self._pinned_bytes = 0
 
     def hold(self, size: int) -> None:
         """Report that this stream now uses `size` bytes of memory in total."""
@@ -87,6 +92,15 @@ class StreamMemory:
         self._kept_bytes = size
         budget.kept_bytes += size
         return True
+
+    def pin(self, size: int) -> bool:
+        """Report that the stream cannot go on without `size` bytes. Returns False if it has to end
+        instead. Waiting would not help, because other streams may wait while they hold theirs."""
+        budget = self._budget
+        budget.pinned_bytes += size - self._pinned_bytes
+        has_grown, self._pinned_bytes = size > self._pinned_bytes, size
+        is_scarce = budget.pinned_bytes > budget.bytes_max // 2
+        return not (is_scarce and has_grown and size > FREE_PIN_BYTES)
 
     async def reserve(self, size: int) -> None:
         """Wait until `size` more bytes of memory are available, and charge them to this stream."""
@@ -129,6 +143,7 @@ class StreamMemory:
     def close(self) -> None:
         """Release all memory that is charged to this stream. Call this only once."""
         self.hold(0)
+        self.pin(0)
         self._budget.admission.leave(self._ticket)
 
     async def _wait(self, queue: str, fits: Callable[[], bool]) -> None:

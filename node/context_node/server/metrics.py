@@ -217,6 +217,12 @@ def _chat_metrics(node: Node) -> Iterator[Metric]:
     answers = node.service.answers
     yield gauge("live_answers", "Drafts in the shards that this node leads.", answers.count_led())
     yield by_cause("answers", "Answers that have ended, by ending.", answers.endings, "ending")
+    yield by_cause(
+        "takeovers",
+        "Turns that have lost their worker: taken over, or why they were left to their user.",
+        answers.takeovers,
+        "outcome",
+    )
     recalls = node.service.appends.recaller.counts
     yield by_cause(
         "recalls",

@@ -10,10 +10,10 @@ from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.control.health.conditions import Readiness
 from context_node.jobs.backup.destination import Destination
 from context_node.service.answers.drafts import Drafts
-from context_node.service.answers.endings import Endings
 from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.live_text import LiveText
 from context_node.service.answers.questions import Questions
+from context_node.service.answers.takeovers import Takeovers
 from context_node.service.answers.turn_log import TurnLog
 from context_node.service.answers.turns import Turns
 from context_node.service.appends.appends import Appends
@@ -205,22 +205,26 @@ class Service:
             defaults=defaults,
             check_derived=self.erasures.check_derived,
         )
-        endings = Endings(self.appends, self.writes, histories)
-        turn_log = TurnLog(self.appends, self.writes, endings, self.answers)
+        turn_log = TurnLog(self.appends, self.writes, histories, self.answers)
         self.turns = Turns(
             **common,
             log=turn_log,
-            questions=Questions(turn_log, histories, self.answers),
+            questions=Questions(turn_log, self.appends, histories, self.answers, common["now_ms"]),
             appends=self.appends,
             settings=settings,
             histories=histories,
             answers=self.answers,
+            feature_level=feature_level,
         )
+        self.takeovers = Takeovers(
+            **common, log=turn_log, settings=settings, histories=histories, answers=self.answers
+        )
+        settings.before_override = self.takeovers.keep_preamble
         self.drafts = Drafts(
             **common,
+            takeovers=self.takeovers,
             turns=self.turns,
             log=turn_log,
-            endings=endings,
             settings=settings,
             answers=self.answers,
         )

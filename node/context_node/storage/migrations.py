@@ -64,8 +64,8 @@ PREVIOUS_RELEASE: Final = "0.4"
 """The release whose feature level is `OLDEST_REVISION`."""
 
 THROUGH_PREVIOUS: Final = (
-    f"Nothing was changed. Go through release {PREVIOUS_RELEASE} first: run it on this data,"
-    " finalize the upgrade if this is a cluster, and stop it with SIGTERM"
+    f"Go through release {PREVIOUS_RELEASE} first: run it on this data, finalize the upgrade if"
+    " this is a cluster, and stop it with SIGTERM"
 )
 """The remedy for a data directory that is too old."""
 
@@ -143,7 +143,9 @@ def unfinalized_cluster(level: int) -> str:
     return (
         f"belongs to a cluster at feature level {level}, and this is {__version__}, which needs"
         f" level {OLDEST_REVISION}. Run release {PREVIOUS_RELEASE} on all nodes, run `contextstore"
-        " cluster finalize`, and then start this release again"
+        " cluster finalize`, and then start this release again. If the cluster is finalized"
+        f" already, this node stopped before it had saved that: run {PREVIOUS_RELEASE} on it for"
+        " ten more seconds"
     )
 
 

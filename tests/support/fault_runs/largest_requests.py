@@ -156,6 +156,8 @@ class LargestRequests:
         add("reportProgress", "", "", body={"turns": reports})
         answer = {"messages": [{**self._largest_messages[0], "role": "assistant"}]}
         add("writeTurn", "", "", body=answer, id="turn-#", token="t")
+        add("claimTakeovers", "", "", body={"app": "app", "limit": 100})
+        add("declineTakeover", "", "", id="turn-#", seq=1)
         add("stopAnswers", "", "open", id="open-#")
         add("previewPolicy", "given", "", body=lambda _: self._full_batch)
 
@@ -202,6 +204,11 @@ class LargestRequests:
             add("streamContext", state, state, id=state)
             add("forkContext", state, state, body={"seq": last_seq}, id=state)
         add("getMessages", "", "deep", f"{page}&format=anthropic", id="deep")
+        for state in "file", "wide", "deep":
+            add("getUiMessages", state, state, page, id=state)
+            add("getUiTree", state, state, id=state)
+            add("streamUiEvents", state, state, f"{page}&duration_s=0.01", id=state)
+        add("streamUiChunks", "", "wide", body={"position": {"seq": 1}}, id="wide")
         add("getTail", "", "deep", page, id="deep")
         add("getMessageById", "", "wide", "format=openai", id="wide", message_id="m1")
         add("createStreamTicket", "", "wide", id="wide")

@@ -22,9 +22,22 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self._now_s
 
-    async def shutdown_default_executor(self, timeout: float | None = None) -> None:
-        # Threads end in real time, so the timeout that newer Pythons pass would expire at once.
-        await super().shutdown_default_executor()
+    def run_in_executor(  # type: ignore[override]
+        self, executor: Any, func: Callable[..., Any], *args: Any
+    ) -> "asyncio.Future[Any]":
+        """Run `func` in the loop's next turn. Virtual time would race on while a thread works."""
+        future = self.create_future()
+
+        def work() -> None:
+            if future.cancelled():
+                return
+            try:
+                future.set_result(func(*args))
+            except Exception as error:
+                future.set_exception(error)
+
+        self.call_soon(work)
+        return future
 
     def _run_once(self) -> None:
         # Private attributes of asyncio, unchanged since 3.4: `_ready` has the callbacks that are

@@ -183,17 +183,51 @@ class Chats:
         """Let a turn pass, with other operations between its steps. They may stop it."""
         question, token = await self._begin_turn()
         for _ in range(self._random.randint(0, 2)):
-            call = {"type": "tool_call", "tool_call_id": f"c{next(self._numbers)}", "name": "f"}
-            result = {"role": "tool", "tool_call_id": call["tool_call_id"], "content": self._text()}
-            await self._write(token, {"role": "assistant", "parts": [{**call, "input": {}}]})
-            await self._interrupt_turn()
-            await self._write(token, result, window={})
+            (call_id,) = await self._write_calls(token, 1)
+            await self._run_call(token, call_id)
         progress = {"context_id": self._id, "token": token, "text": self._random.choice(TOPICS)}
         await self.api.call("POST", "/v1/live", {"turns": [progress]})
         await self._interrupt_turn()
         if self._random.random() < 0.7:
             await self._write(token, {"role": "assistant", "content": self._text()})
         await self._end_turns(question, token)
+
+    async def ask_for_approval(self) -> None:
+        """A turn pauses at two calls. Other operations come before and between the decisions."""
+        question, asker = await self._begin_turn()
+        ids, token = await self._write_calls(asker, 2), self._marker()[2:]
+        await self._write(asker, pause=ids)
+        approved = [id for id in ids if self._random.random() < 0.6]
+        for id in ids:
+            if self._random.random() < 0.5:
+                await self._interrupt_turn()
+            decision = {"call_id": id, "approved": id in approved, "reason": TOPICS[0]}
+            body = {"decisions": [decision], "token": token, "hold_calls": True, "window": {}}
+            told = await self._ask("POST", "/turns", body) or {}
+            assert "token" not in told or id == ids[-1], "H11: a call has no decision yet"
+        if "token" in told:
+            assert [call["id"] for call in told.get("calls", ())] == approved, "H11"
+            for id in approved:
+                await self._run_call(token, id)
+            await self._write(token, {"role": "assistant", "content": self._text()})
+        await self._end_turns(question, token)
+
+    async def regenerate(self) -> None:
+        """Ask for another answer while a second question waits, which stays on the page."""
+        question, first = await self._begin_turn()
+        waiting, token = (await self._begin_turn())[0], self._marker()[2:]
+        seq = (await self._ask("GET", f"/messages/by-id/{waiting}"))["seq"]
+        await self._random.choice([Chats.send_picture, Chats.change_model, Chats.pause])(self)
+        body = {"question": question, "regenerate": token, "token": token, "retry": True}
+        assert "token" in await self._ask("POST", "/turns", {**body, "window": {}})
+        await self._write(first, ending="stopped")
+        (copy,) = [at for at in await self._history() if at.get("id", "").startswith(waiting)]
+        if self._random.random() < 0.3:  # Either erasure must reach both.
+            await self.erase(self._random.choice((seq, copy["seq"])))
+        await self._interrupt_turn()
+        if self._random.random() < 0.7:
+            await self._write(token, {"role": "assistant", "content": self._text()})
+        await self._end_turns(waiting, token)
 
     async def think_in_turn(self) -> None:
         """Claude thinks, perhaps while another question arrives."""
@@ -475,7 +509,8 @@ class Chats:
         """Return the id of a new question, and the token for its turn."""
         id, token = self._marker()[2:], self._marker()[2:]
         body = {"message": {"id": id, "role": "user", "content": self._text()}, "token": token}
-        told = await self._ask("POST", "/turns", {**body, "window": {}})
+        holds_calls = self._random.random() < 0.7
+        told = await self._ask("POST", "/turns", {**body, "hold_calls": holds_calls, "window": {}})
         if "token" in told:
             assert told["window"]["messages"][-1]["role"] == "user", "H10"
         return id, token
@@ -485,6 +520,27 @@ class Chats:
         told = await self._ask("POST", f"/turns/{token}/messages", body)
         assert not told or "window_error" not in told, told
         return told
+
+    async def _write_calls(self, token: str, count: int) -> list[str]:
+        """Let a turn's model call tools. Returns the ids of the calls."""
+        ids = [f"c{next(self._numbers)}" for _ in range(count)]
+        parts = [{"type": "tool_call", "tool_call_id": id, "name": "f", "input": {}} for id in ids]
+        await self._write(token, {"role": "assistant", "parts": parts})
+        return ids
+
+    async def _run_call(self, token: str, id: str) -> None:
+        """Start a call, and store its result. Other operations may come before either."""
+        if self._random.random() < 0.3:
+            await self._interrupt_turn()
+        told = await self._write(token, start=[id])
+        if not told or told["state"] != "running":
+            return
+        await self._interrupt_turn()
+        result = {"role": "tool", "tool_call_id": id, "content": self._text()}
+        await self._write(token, result, window={})
+        for message in await self._history("all"):
+            outcome = message["metadata"].get("outcomes", {}).get(id)
+            assert outcome in (None, "unknown"), f"H11: {id} has started, but is {outcome}"
 
     async def _interrupt_turn(self) -> None:
         others = [Chats.change_model, Chats.change_policy, Chats.summarize, Chats.rebuild]
@@ -544,6 +600,8 @@ OPERATIONS: dict[Operation, int] = {
     Chats.go_on: 3,
     Chats.leave_draft: 2,
     Chats.take_turn: 4,
+    Chats.ask_for_approval: 3,
+    Chats.regenerate: 2,
     Chats.think_in_turn: 2,
     Chats.ask_twice: 1,
     Chats.think: 4,

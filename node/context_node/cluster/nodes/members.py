@@ -105,7 +105,7 @@ class Members:
         # Use the new address before the log has it. If a majority of the nodes restarted at other
         # addresses, the log cannot change until they reach each other there.
         self._moved[known.number] = (peer, known.peer)
-        # An older release announces an empty address, and is still reached at its registered one.
+        # A node that announces no address is still reached at its registered one.
         if (now := self.peer_address(known)) == before:
             return False
         logger.info(

@@ -265,11 +265,16 @@ class Upload:
         self._text_bytes = 0
 
     async def read_messages(
-        self, bodies: Sequence[msgspec.Raw], format: str | None, field: str
+        self,
+        bodies: Sequence[msgspec.Raw],
+        format: str | None,
+        field: str,
+        ids_may_repeat: bool = False,
     ) -> list[NewMessage]:
         """Parse and validate a list of messages from the request, pausing regularly to let other
         requests run. `field` is the name of the list in error messages."""
-        return await in_slices(new_messages(bodies, format, field, self._limits, self.read_message))
+        read = new_messages(bodies, format, field, self._limits, self.read_message, ids_may_repeat)
+        return await in_slices(read)
 
     def read_message(self, data: msgspec.Raw, format: str | None, field: str) -> NewMessage:
         """Parse and validate one message from the request, and collect its attached files in

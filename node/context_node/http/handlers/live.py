@@ -1,11 +1,13 @@
 """The HTTP handler that takes the heartbeats and the streamed text of many turns at once."""
 
 import asyncio
+import math
 from contextlib import suppress
 
 import msgspec
 from msgspec.structs import replace
 
+from context_node.admission.rates import OVERDRAFT_S
 from context_node.http import auth
 from context_node.http.calls import CONTEXT_ID, Call, check_content_type, read_body, valid_id
 from context_node.http.routing import HANDLER, JSON, WRITE, Routes
@@ -16,10 +18,11 @@ from context_node.service.answers.drafts import SAVE_TICKS
 from context_node.state.api.errors import (
     ApiError,
     InvalidRequest,
+    RateLimited,
     StorageLimitExceeded,
     Unavailable,
 )
-from context_node.state.api.turns import Progress
+from context_node.state.api.turns import Progress, TurnStatus
 
 routes = Routes("Turns", errors=(422,), is_frequent=True)
 
@@ -27,6 +30,9 @@ BODY_BYTES_MAX = 256 << 10
 
 TURN_TIMEOUT_S = 1.0
 """How long one turn, whose shard may have no leader, can hold up the others in its request."""
+
+SAVED_BYTES_PER_REQUEST = 16 << 10
+"""A report can make the node save the whole draft. So many bytes of that count as one request."""
 
 _LIVE = msgspec.json.Decoder(LiveBody)
 
@@ -48,8 +54,8 @@ async def report_progress(call: Call) -> LiveResponse:
     After 12 seconds of silence, it is `abandoned`.
     """
     turns = await _read_turns(call)
-    has_room = await _has_room(call, turns)
-    reports = [asyncio.create_task(_report(call, each, has_room)) for each in turns]
+    refusal = _rate_refusal(call) or await _storage_refusal(call, turns)
+    reports = [asyncio.create_task(_report(call, each, refusal)) for each in turns]
     try:
         done, _ = await asyncio.wait(reports, timeout=TURN_TIMEOUT_S)
     finally:
@@ -57,11 +63,6 @@ async def report_progress(call: Call) -> LiveResponse:
             report.cancel()
     late = "The context's leader did not respond in time; report again."
     statuses = [each.result() if each in done else _failed(Unavailable(late)) for each in reports]
-    key, admission = call.identity, call.environment.admission
-    # A turn has paid for its reports when it began. Made-up tokens must not be free.
-    if key.requests_per_second and all(at.state not in ("running", "unknown") for at in statuses):
-        # A writer must hear of a stop although its steps have overdrawn the key.
-        admission.rates.take(key.key_id, key.requests_per_second, admission.clock(), True)
     return LiveResponse(statuses)
 
 
@@ -78,28 +79,59 @@ async def _read_turns(call: Call) -> list[Progress]:
     return turns
 
 
-async def _has_room(call: Call, turns: list[Progress]) -> bool:
-    """Whether the text fits the key's storage limit. The node saves it without another request."""
+def _rate_refusal(call: Call) -> ApiError | None:
+    """Return why the key's text has to wait, if it does. Far beyond its limit, this raises
+    `RateLimited`. Until then heartbeats pass, because a writer must hear of a stop."""
+    key, admission = call.identity, call.environment.admission
+    if not (rate := key.requests_per_second):
+        return None
+    if not (excess_s := admission.rates.excess_s(key.key_id, rate, admission.clock())):
+        return None
+    refusal = RateLimited(
+        f"This API key may send {rate:g} requests per second. Saves of a long draft count too, and"
+        " so do reports of turns that are not running. Report again after the given time.",
+        retry_after_s=math.ceil(excess_s),
+    )
+    if excess_s > OVERDRAFT_S:
+        raise refusal
+    return refusal
+
+
+async def _storage_refusal(call: Call, turns: list[Progress]) -> ApiError | None:
+    """Return an error if the text does not fit the key's storage limit. The node saves it without
+    another request."""
     key, limits = call.identity, call.environment.storage_limits
     if key.storage_bytes and (size := sum([len(each.text.encode()) for each in turns])):
         with suppress(ApiError, TimeoutError):  # Heartbeats must pass while a shard is down.
             async with asyncio.timeout(TURN_TIMEOUT_S):
-                return await limits.take(key.prefix, key.storage_bytes, size, SAVE_TICKS + 1)
-    return True
+                if not await limits.take(key.prefix, key.storage_bytes, size, SAVE_TICKS + 1):
+                    text = "This text does not fit into the API key's storage limit."
+                    return StorageLimitExceeded(f"{text} Purge contexts.")
+    return None
 
 
-async def _report(call: Call, progress: Progress, has_room: bool) -> LiveStatus:
-    taken = progress if has_room else replace(progress, text="")
+async def _report(call: Call, progress: Progress, refusal: ApiError | None) -> LiveStatus:
+    """Pass one report to its context's leader. With a `refusal`, it counts only as a heartbeat."""
+    taken = progress if refusal is None else replace(progress, text="")
     try:
         bytes_max = call.limits.message_bytes_max
         status = await call.service.drafts.report_progress(progress.context_id, taken, bytes_max)
     except ApiError as error:
         return _failed(error)
-    if status.state == "running" and taken.text != progress.text:
-        call.environment.admission.rates.count_storage_limited(call.identity.key_id)
-        text = "This text does not fit into the API key's storage limit. Purge contexts."
-        return _failed(StorageLimitExceeded(text))
+    _charge(call, status)
+    if refusal is not None and status.state == "running" and progress.text:
+        if isinstance(refusal, StorageLimitExceeded):
+            call.environment.admission.rates.count_storage_limited(call.identity.key_id)
+        return _failed(refusal)
     return LiveStatus(status.state, status.seq, status.length, status.followed)
+
+
+def _charge(call: Call, status: TurnStatus) -> None:
+    """Charge the key for the work of a report. A turn has paid for its heartbeats when it began."""
+    key, admission = call.identity, call.environment.admission
+    requests = status.saved_bytes / SAVED_BYTES_PER_REQUEST if status.state == "running" else 1
+    if key.requests_per_second and requests:
+        admission.rates.charge(key.key_id, key.requests_per_second, requests, admission.clock())
 
 
 def _failed(error: ApiError) -> LiveStatus:

@@ -8,10 +8,11 @@ is told why its stream ended.
 import asyncio
 import logging
 import struct
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
+from typing import Protocol
 
 import msgspec
 from aiohttp import WSMsgType, web
@@ -39,9 +40,6 @@ routes = Routes("Streams")
 
 POLL_S = 2.0
 """Interval at which an idle stream checks that its client is still connected."""
-MISSING_POLL_S = 1.0
-"""A client may open an event stream before its context is created. The stream then checks at this
-interval, in seconds, whether the context exists."""
 CLIENT_MESSAGE_BYTES_MAX = 4096
 CLOSE_TIMEOUT_S = 2.0
 PIECE_BYTES = 64 << 10
@@ -58,6 +56,20 @@ waits while the socket's buffer is full. `is_last` is true for the event's final
 Envelope = Callable[[Frame | None], tuple[bytes, bytes]]
 """A function that returns the WebSocket or SSE framing for a stream event: the bytes to write
 before and after its data. Pass None to get a heartbeat."""
+
+
+class EventSource(Protocol):
+    """Supplies the events of one stream."""
+
+    async def next(self, timeout_s: float) -> Frame | None:
+        """Return the next event, or None if there is none yet. Raises `StreamEnd`."""
+
+    def data(self, frame: Frame) -> AsyncGenerator[bytes, None]:
+        """Yield an event's payload in chunks."""
+
+
+class StreamEnd(Exception):
+    """A stream has no more events. The argument is the reason."""
 
 
 @routes.add(
@@ -77,9 +89,9 @@ async def stream_context(call: Call, context_id: str, query: StreamQuery) -> web
     The stream first sends the stored messages after the seq `cursor`, and then each change as it
     happens. Open it as a WebSocket, or send `Accept: text/event-stream` for Server-Sent Events.
 
-    The event types are message, delta, metadata, branch, context, compaction, erased, tombstoned,
-    purged, gap, heartbeat and closing. If you choose a `format`, each message event has the data
-    `{seq, messages}`.
+    The event types are message, delta, metadata, branch, turn, context, context_metadata,
+    compaction, erased, tombstoned, purged, gap, heartbeat and closing. If you choose a `format`,
+    each message event has the data `{seq, messages}`.
 
     A browser can authenticate with the WebSocket subprotocols `contextstore.v1` and
     `contextstore.bearer.KEY`, or with a token from `POST /v1/contexts/{id}/stream-ticket`.
@@ -95,14 +107,15 @@ async def stream_context(call: Call, context_id: str, query: StreamQuery) -> web
     if query.visitor and query.format != "parts":
         raise InvalidRequest("A visitor's stream has the format parts.", field="format")
     with call.environment.streams.slot(call.identity, request.get(TICKET)) as slot:
-        source = _Source(call, context_id, query, slot.memory)
+        source = Source(call, context_id, query, slot.memory)
         await source.open(cursor)
         try:
             if is_websocket:
                 return await _follow_by_websocket(call, slot, source)
             renew = None if request.get(TICKET) is None else source.renewed_ticket
             ids = EventIds(renew, seq_in(request.headers.get("Last-Event-ID", "")))
-            return await _follow_by_events(call, slot, source, ids)
+            opening = b": stream of contextstore\n\n"
+            return await send_events(call, slot, source, partial(sse_envelope, ids), opening)
         finally:
             source.close()
 
@@ -123,7 +136,7 @@ async def create_stream_ticket(call: Call, context_id: str) -> TicketResponse:
     return TicketResponse(issued, tickets.ttl_s)
 
 
-class _Source:
+class Source:
     """Supplies a context's live events to one client, in the format that the client asked for.
 
     If the context does not exist yet, this waits for it, so that a web page can connect before the
@@ -135,11 +148,15 @@ class _Source:
     ) -> None:
         self._memory = memory
         self._pull_bytes = BYTES_PER_PULL + call.limits.message_bytes_max
-        self._service = call.service
+        self._call, self._service = call, call.service
         self._tickets = call.environment.tickets
         self._context_id = context_id
         self._format, self._media = query.format, query.media
         self._ticket = call.request.get(TICKET)
+        self._incarnation = None if query.incarnation is None else int(query.incarnation)
+        """The context that the stream is bound to, or None while any with this id will do."""
+        if self._ticket is not None and self._ticket.incarnation is not None:
+            self._incarnation = self._ticket.incarnation
         self._visitor = VisitorEvents() if query.visitor else None
         self._subscription: FrameSource | None = None
 
@@ -153,7 +170,7 @@ class _Source:
                 self._context_id, cursor, self._format
             )
         except ContextNotFound:
-            if cursor > 0 or (self._ticket is not None and self._ticket.incarnation is not None):
+            if cursor > 0 or self._incarnation is not None:
                 raise  # The context has existed.
             return
         try:
@@ -165,7 +182,7 @@ class _Source:
 
     async def next(self, timeout_s: float) -> Frame | None:
         if self._subscription is None:
-            await asyncio.sleep(min(timeout_s, MISSING_POLL_S))
+            await self._service.streams.wait_for_context(self._context_id, timeout_s)
             await self.open(0)
         frame = None
         if self._subscription is not None:
@@ -187,11 +204,9 @@ class _Source:
                 data = await asyncio.to_thread(message_as, data, self._format)
         if keys:
             data = await json_for_clients(data, keys, self._context_id, self._media)
-        if not (keys and inline_bytes(data, keys)):
-            yield data
-            return
-        async with self._memory.sending_file():
-            async for piece in self._service.files.inline_in_chunks(self._context_id, data, keys):
+        pieces = with_files(self._call, self._context_id, self._memory, data, keys)
+        async with aclosing(pieces):
+            async for piece in pieces:
                 yield piece
 
     def close(self) -> None:
@@ -216,18 +231,30 @@ class _Source:
         return frame
 
     async def _check_incarnation(self) -> None:
-        """If this stream was opened with a temporary access token, check that the context for which
-        the token was issued still exists.
-
-        Raises `ContextNotFound` if it does not, even if a new context has reused its id.
-        """
-        if self._ticket is None:
+        """Raise `ContextNotFound` if the context that the client or its ticket means was purged,
+        even if a new context has reused its id."""
+        if self._ticket is None and self._incarnation is None:
             return
         present = await _incarnation(self._service, self._context_id)
-        if self._ticket.incarnation not in (None, present):
-            raise ContextNotFound("The context of this ticket was purged.", id=self._context_id)
+        if self._incarnation not in (None, present):
+            raise ContextNotFound("The context of this stream was purged.", id=self._context_id)
         # A ticket that was issued before the context existed is bound to the context from now on.
-        self._ticket = replace(self._ticket, incarnation=present)
+        self._incarnation = present
+        if self._ticket is not None:
+            self._ticket = replace(self._ticket, incarnation=present)
+
+
+async def with_files(
+    call: Call, context_id: str, memory: StreamMemory, data: bytes, keys: Collection[str]
+) -> AsyncGenerator[bytes, None]:
+    """Yield an event's data in chunks, with files in place of the placeholders that have one of
+    these keys. Raises an `ApiError` if a file cannot be read."""
+    if not (keys and inline_bytes(data, keys)):
+        yield data
+        return
+    async with memory.sending_file():
+        async for piece in call.service.files.inline_in_chunks(context_id, data, keys):
+            yield piece
 
 
 async def _incarnation(service: Service, context_id: str) -> int:
@@ -245,7 +272,7 @@ def _cursor(request: web.Request, query: StreamQuery) -> int:
     return int(last)
 
 
-async def _follow_by_websocket(call: Call, slot: Slot, source: _Source) -> web.StreamResponse:
+async def _follow_by_websocket(call: Call, slot: Slot, source: Source) -> web.StreamResponse:
     request = call.request
     socket = web.WebSocketResponse(
         protocols=chosen_protocols(request),
@@ -283,14 +310,20 @@ async def _follow_by_websocket(call: Call, slot: Slot, source: _Source) -> web.S
     return socket
 
 
-async def _follow_by_events(
-    call: Call, slot: Slot, source: _Source, ids: EventIds
+async def send_events(
+    call: Call,
+    slot: Slot,
+    source: EventSource,
+    envelope: Envelope,
+    opening: bytes,
+    own_headers: Mapping[str, str] | None = None,
 ) -> web.StreamResponse:
+    """Respond with server-sent events until the stream ends. `opening` goes out at once."""
     # Without `X-Accel-Buffering`, nginx would hold events back in its buffer.
     headers = {"Content-Type": EVENTS, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-    response = web.StreamResponse(headers=headers)
+    response = web.StreamResponse(headers={**headers, **(own_headers or {})})
     await response.prepare(call.request)
-    await response.write(b": stream of contextstore\n\n")
+    await response.write(opening)
     is_between_events = True
 
     async def send(piece: bytes, is_last: bool) -> None:
@@ -300,12 +333,12 @@ async def _follow_by_events(
         await call.request.writer.drain()
 
     async def pump() -> None:
-        reason = await _pump(call, slot, source, send, partial(sse_envelope, ids))
+        reason = await _pump(call, slot, source, send, envelope)
         if not is_between_events:
             return call.abort()  # Any further event would complete the truncated one.
         closing = Frame("closing", None, msgspec.json.encode({"reason": reason}))
         with suppress(ConnectionError):  # The client disconnected first.
-            await response.write(closing.data.join(sse_envelope(ids, closing)))
+            await response.write(closing.data.join(envelope(closing)))
             await response.write_eof()
 
     async with asyncio.TaskGroup() as tasks:
@@ -313,7 +346,7 @@ async def _follow_by_events(
     return response
 
 
-async def _pump(call: Call, slot: Slot, source: _Source, send: Send, envelope: Envelope) -> str:
+async def _pump(call: Call, slot: Slot, source: EventSource, send: Send, envelope: Envelope) -> str:
     """Send events to the client until the stream ends, and return why it ended. Raises
     `CancelledError` if the client disconnected."""
     try:
@@ -324,6 +357,8 @@ async def _pump(call: Call, slot: Slot, source: _Source, send: Send, envelope: E
         if not slot.stop_reason:
             raise
         return slot.stop_reason
+    except StreamEnd as end:
+        return str(end)
     except ApiError as error:
         return error.message
     except ConnectionError:
@@ -337,7 +372,7 @@ async def _pump(call: Call, slot: Slot, source: _Source, send: Send, envelope: E
         return "internal error"
 
 
-async def _pump_frames(call: Call, source: _Source, send: Send, envelope: Envelope) -> str:
+async def _pump_frames(call: Call, source: EventSource, send: Send, envelope: Envelope) -> str:
     clock, metrics, limits = call.environment.clock, call.environment.metrics, call.limits
 
     async def send_in_time(piece: bytes, is_last: bool) -> None:
@@ -354,7 +389,7 @@ async def _pump_frames(call: Call, source: _Source, send: Send, envelope: Envelo
                 return "the connection is closed"
             if clock() < last_sent + limits.heartbeat_s:
                 continue
-        if frame is not None and frame.event == "delta" and _fits_buffer(call, frame):
+        if frame is not None and frame.event in ("delta", "text") and _fits_buffer(call, frame):
             # Most events are a few words, which need no conversion, no chunks and no timeout.
             await send(event := frame.data.join(envelope(frame)), True)
             metrics.bytes_out += len(event)
@@ -373,7 +408,7 @@ def _fits_buffer(call: Call, frame: Frame) -> bool:
     return bool(transport and transport.get_write_buffer_size() + len(frame.data) < UNBLOCKED_BYTES)
 
 
-async def _write(source: _Source, frame: Frame | None, send: Send, envelope: Envelope) -> None:
+async def _write(source: EventSource, frame: Frame | None, send: Send, envelope: Envelope) -> None:
     """Send one stream event, or a heartbeat if `frame` is None. A large event is sent in chunks,
     each smaller than twice `PIECE_BYTES`."""
     unsent, ending = envelope(frame)

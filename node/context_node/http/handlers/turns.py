@@ -4,6 +4,7 @@ import asyncio
 import secrets
 from collections.abc import Sequence
 from functools import partial
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -22,14 +23,16 @@ from context_node.http.handlers.contexts import call_settings
 from context_node.http.handlers.media import json_for_clients
 from context_node.http.routing import CONTEXT, PATH, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
-from context_node.http.schema.bodies import StopBody, TurnBody, WriteBody
+from context_node.http.schema.bodies import PageBody, StopBody, TurnBody, WriteBody
 from context_node.http.schema.queries import BeginQuery, WriteQuery
 from context_node.http.schema.responses import StopResponse, TurnResponse
+from context_node.service.answers import browser
 from context_node.service.answers.marks import has_content
 from context_node.service.answers.turns import TurnStep
-from context_node.state.api.errors import InvalidRequest, Unprocessable
+from context_node.service.pages.answer_reads import FIRST_SEQ, chunks_so_far, position_after
+from context_node.state.api.errors import InvalidRequest, TooLarge, Unprocessable
 from context_node.state.api.requests import Append
-from context_node.state.api.turns import Begin, Write
+from context_node.state.api.turns import Begin, PageRequest, Write
 from context_windows.messages.file_stubs import file_keys
 from context_windows.messages.parts import RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
@@ -38,6 +41,9 @@ routes = Routes("Turns", errors=WRITE_ERRORS, is_frequent=True)
 TURN = CONTEXT + "/turns/{token}"
 
 TOKEN_CHARS_MAX = 128
+
+RECOVERY_BYTES_MAX = 24 << 10
+"""Each write of a turn has it in its log entry."""
 
 WAITING_BYTES_MAX = 64 << 10
 """A larger request does not wait for its turn, because its body would stay in memory."""
@@ -56,7 +62,13 @@ async def begin_turn(call: Call, context_id: str, query: BeginQuery) -> TurnResp
     """
     upload = await read_upload(call, context_id)
     body, is_repaired = parsing.decode_repaired(upload.json, _BEGIN, call.limits.json_depth_max)
-    request = _begin(call, context_id, query, body, upload)
+    _check_one_question(body)
+    page = None
+    if body.request is not None:
+        body, page = await _read_page_request(call, context_id, body, body.request, upload)
+    if body.retry is not None or body.hold_calls or body.decisions or body.request or body.recovery:
+        await call.service.turns.check_level()  # A leader of 0.4 would ignore these.
+    request = replace(_begin(call, context_id, query, body, upload), page=page)
     read = None if body.window is None else window_read(call, body.window)
     turns, timeout_s = call.service.turns, call.limits.request_timeout_s / 2
     async with upload.stored_files(call, context_id):
@@ -67,13 +79,17 @@ async def begin_turn(call: Call, context_id: str, query: BeginQuery) -> TurnResp
     until_s = clock() + min(body.wait_s, timeout_s / 2) * is_small
     awaited = ("waiting",) if body.follow else ("waiting", "running")
     append = replace(request.append, messages=(), if_version=None)
-    again = replace(request, append=append, question=body.question or step.turn.question_seq)
+    question = body.question or step.turn.question_seq
+    again = replace(request, append=append, question=question, retry=False, decisions=(), page=None)
     while step.turn.state in awaited and not step.turn.is_own and (left_s := until_s - clock()) > 0:
         async with idle(partial(turns.wait_for_turn, context_id, step.view, left_s)):
             if call.is_disconnected:
                 break  # Nobody would write the turn.
             step = await turns.begin_turn(context_id, again, read, timeout_s)
-    return await _respond(call, context_id, step, request.token, is_repaired)
+    for_page = {}
+    if body.request is not None and call.may_read:
+        for_page = await _for_page(call, context_id, body, body.request, step)
+    return await _respond(call, context_id, step, request.token, is_repaired, **for_page)
 
 
 @routes.add(
@@ -90,16 +106,25 @@ async def write_turn(
     """
     upload = await read_upload(call, context_id)
     body, is_repaired = parsing.decode_repaired(upload.json, _WRITE, call.limits.json_depth_max)
-    messages = await upload.read_messages(body.messages or (), query.format, "messages")
-    if body.ending in ("completed", "length") and not messages:
-        raise InvalidRequest(f"The ending {body.ending} needs the whole answer.", field="messages")
+    messages = await upload.read_messages(
+        body.messages or (), query.format, "messages", ids_may_repeat=True
+    )
+    if body.open and messages:
+        messages[-1] = replace(messages[-1], open=True)
+    if body.more and (body.ending or body.pause):
+        raise InvalidRequest("With more, the turn can neither end nor pause.", field="more")
+    if body.hand_over and (messages or body.ending or body.pause or body.start):
+        raise InvalidRequest("Send hand_over alone.", field="hand_over")
+    if body.error and body.ending != "failed":
+        raise InvalidRequest("error needs the ending failed.", field="error")
     if body.window_version is not None:
         version = body.window_version
         messages = [
             replace(at, window_version=version) if at.role == "assistant" else at for at in messages
         ]
-    append = _append(call, context_id, body, messages)
-    request = Write(token, replace(append, key=key), body.ending, body.finish_reason, body.pause)
+    request = _write(token, replace(_append(call, context_id, body, messages), key=key), body)
+    if request.start or request.undecided or request.has_more or request.hands_over:
+        await call.service.turns.check_level()
     read = None if body.window is None else window_read(call, body.window)
     async with upload.stored_files(call, context_id):
         timeout_s = call.limits.request_timeout_s / 2
@@ -130,9 +155,68 @@ async def stop_answers(call: Call, context_id: str, body: StopBody) -> StopRespo
     return StopResponse(stopped)
 
 
+def _check_one_question(body: TurnBody) -> None:
+    others = [each for each in (body.question, body.decisions, body.request) if each is not None]
+    if len(others) != (1 if body.message is UNSET else 0):
+        text = "Give one of message, question for a stored one, decisions, and request."
+        raise InvalidRequest(text, field="message")
+
+
+async def _read_page_request(
+    call: Call, context_id: str, body: TurnBody, posted: PageBody, upload: Upload
+) -> tuple[TurnBody, PageRequest]:
+    """Move a page's question to `message`, with only the fields that a page may set."""
+    message = browser.check_shape(posted.message)
+    page = PageRequest(path=posted.path, server_tools=posted.server_tools)
+    if message.get("role") == "assistant":
+        answer, bytes_max = _last_calls(message, upload), call.limits.message_bytes_max
+        return body, replace(page, answer=answer, page_tools=posted.page_tools, bytes_max=bytes_max)
+    upload.json = msgspec.json.encode(browser.question_of(message, context_id))
+    await upload.resolve_references(call.service, context_id)
+    if posted.trigger == "regenerate-message":
+        page = replace(page, action="regenerate")
+    elif posted.message_id == message["id"]:
+        page = replace(page, action="edit")
+    return replace(body, message=msgspec.Raw(upload.json)), page
+
+
+def _last_calls(message: dict[str, Any], upload: Upload) -> NewMessage:
+    """Return the calls of an answer's last step. Each is read alone, because the page may have
+    joined the results of several stored messages."""
+    read = []
+    for part in browser.last_calls(message["parts"]):
+        alone = msgspec.Raw(msgspec.json.encode({"role": "assistant", "parts": [part]}))
+        read.append(upload.read_message(alone, "ai-sdk", browser.FIELD))
+    file_key = next((each.file_key for each in read if each.file_key), "")
+    parts = [part for each in read for part in each.parts]
+    return NewMessage("assistant", parts, id=message["id"], file_key=file_key)
+
+
+async def _for_page(
+    call: Call, context_id: str, body: TurnBody, posted: PageBody, step: TurnStep
+) -> dict[str, Any]:
+    """Return the fields of a response that tell what the page lacks of its answer."""
+    reads, turn = call.service.reads, step.turn
+    if posted.message.get("role") == "assistant":
+        return {"position": await position_after(reads, context_id, posted.message)}
+    fields: dict[str, Any] = {"position": {FIRST_SEQ: turn.question_seq}}
+    is_retry = turn.is_own and bool(turn.messages or turn.draft)
+    if is_retry and step.view is not None and body.answer is not UNSET:
+        fields["chunks"] = await chunks_so_far(reads, context_id, step.view.seq)
+    return fields
+
+
 def _begin(call: Call, context_id: str, query: BeginQuery, body: TurnBody, upload: Upload) -> Begin:
-    if (body.message is UNSET) == (body.question is None):
-        raise InvalidRequest("Give either message, or question for a stored one.", field="message")
+    named = [each.call_id for each in body.decisions or ()]
+    if len(set(named)) < len(named):
+        raise InvalidRequest("Give one decision for each call.", field="decisions")
+    if body.takeover and (body.question is None or body.recovery is None or body.wait_s):
+        raise InvalidRequest(
+            "takeover needs question and recovery, and no wait_s.", field="takeover"
+        )
+    if len(msgspec.json.encode(body.recovery)) > RECOVERY_BYTES_MAX:
+        text = f"recovery may have at most {RECOVERY_BYTES_MAX} bytes. Give ids in place of data."
+        raise TooLarge(text, field="recovery")
     if body.parent is not None and body.replaces is not None:
         raise InvalidRequest("Give either parent or replaces, not both.", field="replaces")
     messages, answer = [], None
@@ -151,7 +235,40 @@ def _begin(call: Call, context_id: str, query: BeginQuery, body: TurnBody, uploa
         replaces=body.replaces,
     )
     token = valid_id(body.token or secrets.token_hex(16), TOKEN_CHARS_MAX, "token")
-    return Begin(token, append, body.question, body.regenerate, answer, body.if_busy == "stop")
+    only_waits = body.retry is None and body.wait_s > 0
+    return Begin(
+        token,
+        append,
+        body.question,
+        body.regenerate,
+        answer,
+        stops_running=body.if_busy == "stop",
+        retry=False if only_waits else body.retry,
+        holds_calls=body.hold_calls,
+        decisions=body.decisions or (),
+        recovery=body.recovery,
+        is_takeover=body.takeover,
+    )
+
+
+def _write(token: str, append: Append, body: WriteBody) -> Write:
+    if body.pause == []:
+        raise InvalidRequest("Name the calls that need a decision.", field="pause")
+    reasons = body.finish_reason if isinstance(body.finish_reason, list) else [body.finish_reason]
+    first, *others = [each for each in reasons if each] or [""]
+    return Write(
+        token,
+        append,
+        body.ending,
+        first or None,
+        pause=bool(body.pause),
+        undecided=body.pause if isinstance(body.pause, list) else (),
+        start=body.start,
+        other_reasons=others,
+        has_more=body.more,
+        error=body.error,
+        hands_over=body.hand_over,
+    )
 
 
 def _checked_question(message: NewMessage) -> NewMessage:
@@ -176,13 +293,19 @@ def _append(
 
 
 async def _respond(
-    call: Call, context_id: str, step: TurnStep, token: str, is_repaired: bool
+    call: Call,
+    context_id: str,
+    step: TurnStep,
+    token: str,
+    is_repaired: bool,
+    **for_page: Any,
 ) -> TurnResponse | web.Response:
-    turn, messages = step.turn, b"[]"
+    turn, messages, draft = step.turn, b"[]", None
     if call.may_read:  # S5
-        messages = b"[%b]" % b",".join(turn.messages)
-        if keys := file_keys(turn.messages):
-            messages = await json_for_clients(messages, keys, context_id, "reference")
+        messages = await _with_references(
+            b"[%b]" % b",".join(turn.messages), turn.messages, context_id
+        )
+        draft = turn.draft and await _with_references(turn.draft, [turn.draft], context_id)
     response = TurnResponse(
         state=turn.state,
         messages=pre_encoded(messages),
@@ -190,10 +313,19 @@ async def _respond(
         token=token if turn.is_own else UNSET,
         question_seq=turn.question_seq or UNSET,
         seq=turn.draft_seq or UNSET,
+        draft=pre_encoded(draft) if draft else UNSET,
         answer=turn.answer if turn.answer is not None and call.may_read else UNSET,
         token_estimate=turn.token_estimate or UNSET,
         repaired=is_repaired or UNSET,
+        **for_page,
     )
     if step.window is None:
         return response
     return await respond_with_window(call, context_id, response, step.window)
+
+
+async def _with_references(json: bytes, messages: Sequence[bytes], context_id: str) -> bytes:
+    """Return the JSON of stored messages, with a path in place of each of their files."""
+    if keys := file_keys(messages):
+        return await json_for_clients(json, keys, context_id, "reference")
+    return json

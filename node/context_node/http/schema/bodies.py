@@ -5,7 +5,7 @@ Unknown fields are rejected. Sending `null` is the same as omitting a field, exc
 settings, such as `retention`, where it removes the setting.
 """
 
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -27,7 +27,7 @@ from context_node.state.api.fields import (
     Version,
 )
 from context_node.state.api.searches import ENTRY_CHARS_MAX, Recall
-from context_node.state.api.turns import Progress
+from context_node.state.api.turns import AppName, Decision, Progress, Recovery
 from context_windows.formats.reading.usage import COUNT_MAX
 from context_windows.preparation.fields import JsonObject, MessageId, MetadataObject, Tokens
 
@@ -169,6 +169,35 @@ class AppendBody(CallBody, frozen=True):
     replaces: MessageName | None = None
 
 
+Reason = Annotated[str, Meta(max_length=100)]
+CallIds = Annotated[list[str], Meta(max_length=1_000)]
+
+
+class PageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What the AI SDK's `useChat` has posted, and what your server knows about it. Only a user's
+    text and files, approvals, and the results of the page's own tools are stored."""
+
+    message: Any
+    """The last of its `messages`."""
+    trigger: Annotated[str, Meta(max_length=100)] | None = None
+    message_id: Annotated[str, Meta(max_length=1024)] | None = None
+    """Its `messageId`."""
+    path: list[Annotated[str, Meta(max_length=1024)]] | None = None
+    """The ids of its other messages, if the question is to follow those and not the stored ones."""
+    server_tools: CallIds = []
+    """The names of the tools whose results a page must not supply."""
+    page_tools: CallIds = []
+    """The names of the tools that run in the page, even after an approval."""
+
+
+class ChunksBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Says which answer to stream, and what the page has of it."""
+
+    position: JsonObject = {}
+    """The `position` from the beginning of a turn, or `{"seq": QUESTION_SEQ}`. To go on after a
+    broken stream, merge its `id`s into that, which are JSON objects."""
+
+
 class TurnBody(CallBody, frozen=True):
     """A request to answer a question: a new `message`, or the stored one that `question` names."""
 
@@ -176,6 +205,9 @@ class TurnBody(CallBody, frozen=True):
     """A user's message with an `id`, which stays the same when it is sent again."""
     question: MessageName | None = None
     """The seq or id of a stored question, or of a message that answers it."""
+    request: PageBody | None = None
+    """In place of a question: a request of `useChat`, which may also be an edit, a retry or an
+    approval."""
     token: Annotated[str, Meta(min_length=1, max_length=128)] | None = None
     """A random token of your choice, so that a repeat of this request gets the same turn even if
     the first response was lost. By default the node makes one."""
@@ -183,6 +215,17 @@ class TurnBody(CallBody, frozen=True):
     wait_s: Annotated[float, Meta(ge=0, le=60)] = 0
     """How long to wait while another worker is busy. The node may respond earlier; send the request
     again then."""
+    retry: bool | None = None
+    """Whether to try again if the question's answer has failed or was abandoned. By default, only a
+    request without `wait_s` does."""
+    decisions: Annotated[list[Decision], Meta(min_length=1, max_length=1_000)] | None = None
+    """In place of a question: a person's decisions about the calls at which the turn is paused."""
+    recovery: Recovery | None = None
+    takeover: bool = False
+    """With `question` and `recovery`: begin only the turn that `POST /v1/takeovers` has offered."""
+    hold_calls: bool = False
+    """Whether you will ask with `start` before you run a call. Otherwise each call counts as
+    started once a response has listed it."""
     follow: bool = False
     """Whether to stop waiting as soon as another worker runs this question's turn, in order to
     follow its draft."""
@@ -199,18 +242,46 @@ class TurnBody(CallBody, frozen=True):
     if_version: Version | None = None
 
 
+class ClaimBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A worker's request for turns to take over."""
+
+    app: AppName
+    """The name that the turns' requests have given in `recovery`."""
+    prefix: Prefix = ""
+    age_max_s: Annotated[int, Meta(ge=1, le=3_600)] = 900
+    """Turns whose worker has been gone for longer stay as they are."""
+    limit: Annotated[int, Meta(ge=1, le=100)] = 10
+    wait_s: Annotated[float, Meta(ge=0, le=60)] = 0
+    """How long to wait if there is none. The node may respond earlier."""
+
+
 class WriteBody(CallBody, frozen=True):
     """A turn's next messages, its ending, or a request for its window."""
 
     messages: Batch | None = None
-    """The model's output and tool results. If the last is `open`, it is saved as the draft."""
+    """The model's output and tool results."""
+    open: bool = False
+    """Whether the last message is not finished, and is saved as the draft. A message with an id can
+    also say so itself."""
     window: WindowBody | None = None
-    finish_reason: Annotated[str, Meta(max_length=100)] | None = None
-    """The provider's reason for ending the output, such as `max_tokens`. It sets the ending."""
+    finish_reason: Reason | Annotated[list[Reason], Meta(max_length=8)] | None = None
+    """The provider's reason for ending the output, such as `max_tokens`. It sets the ending, and
+    decides whether the calls may run. If the response has several reasons, give all."""
+    start: CallIds = []
+    """With `hold_calls`: the ids of the calls that you are about to run. Run them only if this
+    request succeeds, and the turn is still `running`."""
     ending: Ending | None = None
     """Ends the turn. Not needed after a final answer."""
-    pause: bool = False
-    """Whether to leave the turn until a person has decided about a call. Begin it again then."""
+    error: Annotated[str, Meta(min_length=1, max_length=2_000)] | None = None
+    """With the ending `failed`: the reason, which pages show to their users."""
+    hand_over: bool = False
+    """Leaves the turn to another worker of the app that `recovery` has named. Send it alone."""
+    more: bool = False
+    """Whether the answer may go on, even if the last message looks final. Such a message is then
+    kept as the `draft`. Send it again at the beginning of your next write."""
+    pause: CallIds | bool = False
+    """The ids of the calls that need a person's decision. The turn is `paused` until all have one.
+    With `true`, as the clients of 0.4 send it, any begin without `retry` and `wait_s` lifts it."""
     window_version: Count | None = None
     """The `version` of the window that the model got, if it is not the turn's own."""
 

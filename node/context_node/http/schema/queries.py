@@ -78,6 +78,33 @@ class ContextQuery(ReadQuery, frozen=True):
     visitor: Visitor = False
 
 
+class DeclineQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    for_others: bool = False
+    """Whether another worker is to get the turn instead, as when yours is shutting down."""
+
+
+class UiQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    files: Annotated[str, Meta(max_length=2048)] | None = None
+    """The beginning of the URL under which the page can get a file. The file's SHA-256 is appended.
+    Without it, files come as data URLs."""
+    visitor: Visitor = False
+    incarnation: Annotated[str, Meta(pattern="^([0-9]{1,19}|none)$")] | None = None
+    """The `incarnation` of the context whose owner you have checked, or `none` if it was missing.
+    Any other context with this id counts as missing."""
+
+
+class UiPageQuery(UiQuery, frozen=True):
+    limit: Limit = 50
+    before: Annotated[int, Meta(ge=2, le=SEQ_MAX)] | None = None
+    """The `previous` of a page, for the messages before it."""
+
+
+class UiEventsQuery(UiQuery, frozen=True):
+    limit: Limit = 50
+    duration_s: Annotated[float, Meta(gt=0, le=3600)] = 60
+    """After this time the stream ends, and the browser connects again."""
+
+
 class FileQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     visitor: Visitor = False
 
@@ -234,6 +261,9 @@ class StreamQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     format: Format = "parts"
     media: Media = "inline"
     visitor: Visitor = False
+    incarnation: Annotated[str, Meta(pattern="^[0-9]{1,19}$")] | None = None
+    """The `incarnation` of the context that you mean. If that was purged, the response is 404, even
+    if another context has its id now. Send it whenever you reconnect."""
     ticket: Annotated[str, Meta(max_length=512)] | None = None
     """A short-lived token from `POST /v1/contexts/{id}/stream-ticket`, for browsers that cannot
     send an API key in a header."""

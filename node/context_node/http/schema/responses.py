@@ -23,11 +23,12 @@ from context_node.state.api.fields import (
     Version,
 )
 from context_node.state.api.searches import RecallResult
-from context_node.state.api.turns import ToolCall
+from context_node.state.api.turns import Takeover, ToolCall
 from context_node.state.api.views import (
     ContextView,
     NamedPolicyView,
     TurnState,
+    TurnView,
     UsageSum,
     WindowMetadata,
 )
@@ -76,6 +77,46 @@ class AppendResponse(msgspec.Struct, frozen=True):
     window_error: "Problem | UnsetType" = UNSET
 
 
+class ChatState(msgspec.Struct, frozen=True):
+    """What a page may know about its chat."""
+
+    title: Any
+    visibility: Any
+    """These fields of the context's metadata, or null."""
+    cleared_seq: Count
+    """The last message that a clear has hidden from the model, or 0."""
+
+
+class UiPageResponse(msgspec.Struct, frozen=True):
+    """A page of a chat, as the AI SDK's UI messages."""
+
+    messages: list[dict[str, Any]]
+    previous: Seq | None
+    """The `before` for older messages, or null if there are none."""
+    turn: TurnView | None
+    chat: ChatState
+
+
+class UiNode(msgspec.Struct, frozen=True, rename="camel"):
+    """A UI message, and the id of the one that it follows."""
+
+    parent_id: str | None
+    message: dict[str, Any]
+
+
+class UiTreeResponse(msgspec.Struct, frozen=True, rename="camel"):
+    """All branches of a chat. `headId` is the last message of the active one."""
+
+    head_id: str | None
+    messages: list[UiNode]
+
+
+class TakeoversResponse(msgspec.Struct, frozen=True):
+    """Turns that are reserved for you."""
+
+    takeovers: list[Takeover]
+
+
 class TurnResponse(msgspec.Struct, frozen=True):
     """A turn, after you have begun it or written to it."""
 
@@ -90,6 +131,14 @@ class TurnResponse(msgspec.Struct, frozen=True):
     question_seq: Seq | UnsetType = UNSET
     seq: Seq | UnsetType = UNSET
     """The draft: the message that the model is writing."""
+    draft: "Message | UnsetType" = UNSET
+    """The draft, if it has content that your next write must keep: after a begin, such as the calls
+    that were approved, and after a write with `more`."""
+    chunks: list[dict[str, Any]] | UnsetType = UNSET
+    """After a retry with `request` and `answer`: the chunks of the earlier steps, which you send to
+    the page before your own."""
+    position: dict[str, Any] | UnsetType = UNSET
+    """After a begin with `request`: what to pass to `POST /ui/chunks`."""
     answer: str | UnsetType = UNSET
     """The text of the answer, once the turn has ended."""
     token_estimate: Count | UnsetType = UNSET

@@ -15,9 +15,12 @@ from msgspec.structs import replace
 
 from context_node.base.timers import coalesced
 from context_node.cluster.replication.replica import Replica
-from context_node.service.answers.endings import Endings
+from context_node.service.answers import orphans
+from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.live_answers import Draft, LiveAnswers, LiveContext, Spawn
-from context_node.service.answers.turn_log import Target, TurnLog
+from context_node.service.answers.steps import Change
+from context_node.service.answers.takeovers import Takeovers
+from context_node.service.answers.turn_log import TurnLog
 from context_node.service.answers.turns import Turns
 from context_node.service.contexts.settings import ContextSettings
 from context_node.service.lookups import find_context, pause
@@ -35,7 +38,7 @@ from context_node.state.api.errors import (
 )
 from context_node.state.api.requests import Append, ListContexts
 from context_node.state.api.turns import Progress, TurnStatus
-from context_node.state.shard.list_filter import ListFilter
+from context_node.state.shard.list_filter import ListFilter, Position
 from context_node.state.shard.open_messages import OPEN_MS
 
 logger = logging.getLogger("contextstore.service")
@@ -55,6 +58,7 @@ FOUND_MAX = 500
 """How many contexts with a running turn a new leader looks up at a time."""
 
 _UNATTENDED = ListFilter(ListContexts(turn=("running", "waiting")))
+_ABANDONED = ListFilter(ListContexts(turn=("abandoned",), order="-updated_at"))
 
 
 @dataclass(kw_only=True, eq=False)
@@ -62,13 +66,11 @@ class Drafts(Operations):
     """Takes the text and the heartbeats of running turns."""
 
     turns: Turns
+    takeovers: Takeovers
     log: TurnLog
-    endings: Endings
     settings: ContextSettings
     answers: LiveAnswers
-    _terms: dict[int, int] = field(default_factory=dict)
-    """The Raft term in which this node last searched each shard for running turns."""
-    _attended: set[LiveContext] = field(default_factory=set)
+    _busy: set[LiveContext] = field(default_factory=set)
 
     @read(On.SHARD_LEADER)
     async def report_progress(
@@ -84,12 +86,14 @@ class Drafts(Operations):
                 return TurnStatus("stopped")
         if not live.is_run_by(token):
             return live.status(token)
-        live.idle_ticks = 0
+        live.note_writer()
         # While a stop is being stored, followers must not see text that its entry lacks.
         async with self.settings.lock(context_id) if progress.text else nullcontext():
             if not (status := live.status(token)).seq:
                 return status
-            return replace(status, length=await self._add_text(live, progress, message_bytes_max))
+            saved_bytes = live.saved_bytes
+            length = await self._add_text(live, progress, message_bytes_max)
+            return replace(status, length=length, saved_bytes=live.saved_bytes - saved_bytes)
 
     @write(On.SHARD_LEADER)
     async def stop_answers(self, context_id: str, seq: int | None) -> int:
@@ -107,11 +111,15 @@ class Drafts(Operations):
         while True:
             await asyncio.sleep(coalesced(TICK_S))
             for replica in self.shards.all():
-                if replica.leads and self._terms.get(replica.shard) != replica.group.term:
-                    self._terms[replica.shard] = replica.group.term
+                if (
+                    replica.leads
+                    and self.answers.searched_terms.get(replica.shard) != replica.group.term
+                ):
+                    self.answers.searched_terms[replica.shard] = replica.group.term
                     spawn(self._discover(replica), "running turns")
             for live in list(self.answers.contexts.values()):
                 self._tick(live, spawn)
+            self.takeovers.tick()
 
     def _tick(self, live: LiveContext, spawn: Spawn) -> None:
         # The replica may have moved to another node, or a snapshot may have replaced it.
@@ -121,17 +129,18 @@ class Drafts(Operations):
         live.tick()
         if live.is_idle:
             del self.answers.contexts[live.id]
-        elif live not in self._attended and (work := self._due(live)) is not None:
-            self._attended.add(live)
-            spawn(self._attend(live, work), "turn")
+            self.answers.offered.pop(live.id, None)
+        elif live not in self._busy and (work := self._due(live)) is not None:
+            self._busy.add(live)
+            spawn(self._run_due_work(live, work), "turn")
 
     async def _find(self, context_id: str, token: str) -> LiveContext:
         async with self.settings.lock(context_id):
             replica, _ = await find_context(self.shards, context_id)
-            await self.turns.revive(target := Target(replica, context_id), token)
-            self.answers.discover(replica, target.context)
+            await self.turns.resume_abandoned(ref := ContextRef(replica, context_id), token)
+            self.answers.discover(replica, ref.context)
             live = self.answers.of(replica, context_id)
-            live.note_turn(target.newest)
+            live.note_turn(ref.newest)
             return live
 
     async def _add_text(self, live: LiveContext, progress: Progress, bytes_max: int) -> int:
@@ -170,19 +179,21 @@ class Drafts(Operations):
             return None
         if left := [seq for seq, draft in live.stray_drafts.items() if _is_left(draft)]:
             return partial(self._seal, live, left, "abandoned")
+        if self.takeovers.needs_review(live):
+            return partial(self.takeovers.review, live)
         turn = live.turn
         if turn is None or not turn.needs_worker:
             return None
         draft = live.drafts.get(turn.draft_seq)
-        if live.idle_ticks > LEASE_S or (draft is not None and turn.state != "running"):
+        if _is_overdue(live) or (draft is not None and turn.state != "running"):
             return partial(self._give_up, live)
-        if draft is None:
+        if draft is None or live.offer is not None:
             return None
         has_text = draft.unsaved is not None and bool(draft.unsaved.text)
         is_due = draft.unsaved_ticks >= (SAVE_TICKS if has_text else REFRESH_TICKS)
         return partial(self._save, live) if is_due else None
 
-    async def _attend(self, live: LiveContext, work: Callable[[], Awaitable[object]]) -> None:
+    async def _run_due_work(self, live: LiveContext, work: Callable[[], Awaitable[object]]) -> None:
         try:
             async with self.settings.lock(live.id):
                 await live.replica.read_barrier()  # A deposed leader gets no heartbeats.
@@ -195,38 +206,41 @@ class Drafts(Operations):
                 extra={"event": "ending_failed", "context_id": live.id, "reason": str(error)},
             )
         finally:
-            self._attended.remove(live)
+            self._busy.remove(live)
 
     async def _save(self, live: LiveContext, piece: Piece | None = None) -> bool:
         """Save the running turn's draft, with `piece` in place of its unsaved text if that is
         given. Returns whether it has worked."""
-        target = Target(live.replica, live.id)
-        turn = target.newest
+        ref = ContextRef(live.replica, live.id)
+        turn = ref.newest
         if turn is None or turn.state != "running" or (piece and piece.seq != turn.draft_seq):
             return False
         try:
-            if (draft := self.log.draft_so_far(target, piece)) is not None:
-                await self.log.write(target, Append([replace(draft, open=True)]))
+            if (draft := self.log.draft_so_far(ref, piece)) is not None:
+                await self.log.write(ref, Append([replace(draft, open=True)]), Change())
         except TurnOutdated:
             return False
         return draft is not None
 
     async def _give_up(self, live: LiveContext) -> None:
         """Do what the app has left undone: end its turn, or close the draft of a stopped one."""
-        target = Target(live.replica, live.id)
-        if (turn := target.newest) is None:
+        ref = ContextRef(live.replica, live.id)
+        if (turn := ref.newest) is None:
             return live.note_turn(None)
         is_running = turn.state == "running"
         if turn.draft_seq and not is_running:
-            await self.log.close_draft(target)
-        elif live.idle_ticks > LEASE_S:
-            await self.turns.end(target, "abandoned", running=is_running, waiting=not is_running)
+            await self.log.close_draft(ref)
+        elif _is_overdue(live):
+            await self.turns.end(ref, "abandoned", running=is_running, waiting=not is_running)
 
     async def _seal(self, live: LiveContext, seqs: list[int], ending: Interruption) -> None:
         """End drafts that belong to no turn."""
+        ref = ContextRef(live.replica, live.id)
         try:
             for seq in seqs:
-                await self.endings.seal(live, seq, ending)
+                if seq in live.drafts:
+                    await self.log.close_stray_draft(ref, seq, ending)
+                live.drafts.pop(seq, None)
         except (ContextNotFound, ContextTombstoned, MessageNotFound, TooLarge):
             # Another attempt would fail too, and would hold up the context's turn.
             for seq in seqs:
@@ -234,18 +248,31 @@ class Drafts(Operations):
             raise
 
     async def _discover(self, replica: Replica) -> None:
-        """Find the turns that were running before this node led their shard."""
-        after = None
+        """Find the turns that were running before this node led their shard, or were restored."""
+        oldest: Position = orphans.AGE_MAX_S * 1000 - self.now_ms(), ""
         try:
             await replica.read_barrier()
-            while found := await find_positions(replica, _UNATTENDED, after, FOUND_MAX):
-                for _, context_id in found:
-                    if (context := replica.context(context_id)) is not None:
-                        self.answers.discover(replica, context)
-                    await pause(replica)
-                after = found[-1]
+            await self._discover_all(replica, _UNATTENDED, None)
+            await self._discover_all(replica, _ABANDONED, oldest)
         except ApiError:
-            self._terms.pop(replica.shard, None)  # The next tick tries again.
+            self.answers.searched_terms.pop(replica.shard, None)  # The next tick tries again.
+
+    async def _discover_all(
+        self, replica: Replica, wanted: ListFilter, before: Position | None
+    ) -> None:
+        after = None
+        while found := await find_positions(replica, wanted, after, FOUND_MAX, before):
+            for _, context_id in found:
+                if (context := replica.context(context_id)) is not None:
+                    self.answers.discover(replica, context)
+                await pause(replica)
+            after = found[-1]
+
+
+def _is_overdue(live: LiveContext) -> bool:
+    """Whether a turn has been without a worker for too long."""
+    is_offered = live.offer is not None
+    return live.turn is not None and live.idle_ticks > orphans.patience_s(live.turn, is_offered)
 
 
 def _is_left(draft: Draft) -> bool:
@@ -257,14 +284,14 @@ def _has_other_text(live: LiveContext, seq: int, part: int) -> bool:
     """Whether another part of the draft than `part` has text that is only in memory."""
     if (piece := live.drafts[seq].piece) is None or piece.part == part:
         return False
-    stored = Target(live.replica, live.id).open_message(seq)
+    stored = ContextRef(live.replica, live.id).open_message(seq)
     return stored is not None and with_piece(stored, piece) is not None
 
 
 def _unsaved_text(live: LiveContext, seq: int, progress: Progress) -> Piece | None:
     """Return the text of the writer's part that is only in memory. None if the draft has no such
     text part, which is an error only if there is text for it."""
-    if (stored := Target(live.replica, live.id).open_message(seq)) is None:
+    if (stored := ContextRef(live.replica, live.id).open_message(seq)) is None:
         return None
     parts, piece, part = stored["parts"], live.drafts[seq].piece, progress.part
     if type(saved := parts[part].get("text") if part < len(parts) else None) is not str:

@@ -13,8 +13,9 @@ from typing import Any, get_args
 import msgspec
 
 from context_node.cluster.replication.replica import Replica
+from context_node.service.answers.context_ref import ContextRef
+from context_node.service.answers.orphans import Orphan, orphan_of
 from context_node.state.api.answers import (
-    ENDING,
     LEASE,
     UNFINISHED,
     Ending,
@@ -46,6 +47,16 @@ class Draft:
     node. Each poll from that node restarts the countdown."""
 
 
+@dataclass(frozen=True, slots=True)
+class Offer:
+    """An orphan that the workers of its app may claim. Any change of its context withdraws it,
+    until the node has looked at the turn again."""
+
+    orphan: Orphan
+    left_at_ms: int
+    """When its worker was last known to be alive, in Unix milliseconds."""
+
+
 class LiveContext:
     """Tracks the answers that are currently streaming into one context, and who is writing them."""
 
@@ -57,6 +68,11 @@ class LiveContext:
         """A copy of the record of the newest turn, so that a heartbeat needs no read."""
         self.idle_ticks = 0
         """For how many seconds the worker that this turn needs has been silent."""
+        self.offer: Offer | None = None
+        self.claims = self.reserved_ticks = 0
+        """How often workers have claimed the orphan, and for how long the last one still has it."""
+        self.saved_bytes = 0
+        """The total size of the saves of its drafts, which their writer pays for."""
         self._waiters: dict[asyncio.Event, Callable[[], bool]] = {}
 
     @property
@@ -72,12 +88,24 @@ class LiveContext:
 
     @property
     def is_idle(self) -> bool:
-        return not (self.drafts or (self.turn and self.turn.needs_worker))
+        return not (self.drafts or _is_tracked(self.turn))
 
     def note_turn(self, turn: Turn | None) -> None:
         old, self.turn = self.turn, turn
         if old is None or turn is None or (old.token, old.state) != (turn.token, turn.state):
             self.idle_ticks = 0
+        if old is None or turn is None or old.token != turn.token:
+            self.forget_claims()
+        if old != turn:
+            self.offer = None
+
+    def forget_claims(self) -> None:
+        self.claims = self.reserved_ticks = 0
+
+    def note_writer(self) -> None:
+        """Note that the turn's writer is alive."""
+        self.idle_ticks, self.offer = 0, None
+        self.forget_claims()
 
     def is_run_by(self, token: str) -> bool:
         return self.turn is not None and (self.turn.token, self.turn.state) == (token, "running")
@@ -124,10 +152,17 @@ class LiveContext:
         """Count one second. Only the leader counts silence, because only it gets heartbeats."""
         leads = self.replica.leads
         self.idle_ticks = self.idle_ticks + 1 if leads else 0
+        self.offer = self.offer if leads else None
+        self.reserved_ticks = max(0, self.reserved_ticks - 1)
         for draft in self.drafts.values():
             draft.unsaved_ticks = draft.unsaved_ticks + 1 if leads else 0
             draft.watched_ticks = max(0, draft.watched_ticks - 1)
         self.notify()
+
+
+def _is_tracked(turn: Turn | None) -> bool:
+    """Whether the node may have to do something for a turn, even if no request comes."""
+    return turn is not None and (turn.needs_worker or orphan_of(turn, 0) is not None)
 
 
 class _Marks(msgspec.Struct):
@@ -141,6 +176,8 @@ _decode_marks = msgspec.json.Decoder(_Marks).decode
 _LEASED, _UNFINISHED = b'"lease":', b'"unfinished":true'
 _ENDINGS = get_args(Ending)
 
+TAKEOVER_OUTCOMES = "after_crash", "after_handover", "unsafe", "declined", "too_old", "failed"
+
 
 class LiveAnswers:
     """Tracks the answers that are currently streaming, for all contexts on this node."""
@@ -150,6 +187,12 @@ class LiveAnswers:
         self.endings = Counter[str](dict.fromkeys(_ENDINGS, 0))
         """Counts streamed answers by how they ended, such as `stopped` or `abandoned`. Only the
         shard's leader counts an answer."""
+        self.offered: dict[str, LiveContext] = {}
+        """The contexts that have or had an offer."""
+        self.takeovers = Counter[str](dict.fromkeys(TAKEOVER_OUTCOMES, 0))
+        """Counts the turns that have lost their worker, by what became of them."""
+        self.searched_terms: dict[int, int] = {}
+        """The Raft term in which this node last searched each shard for running turns."""
         self.needs_relay = asyncio.Event()
         """Wakes the background task that fetches streaming text from the shards' leaders. It is set
         when a client of this node is watching an answer in a shard that another node leads."""
@@ -164,6 +207,11 @@ class LiveAnswers:
         if live is None or live.replica is not replica:
             live = self.contexts[context_id] = LiveContext(replica, context_id)
         return live
+
+    def orphan(self, ref: ContextRef) -> Orphan | None:
+        """Return what could be taken over in a context that this node leads."""
+        live = self.contexts.get(ref.id)
+        return orphan_of(ref.newest, live.idle_ticks if live else 0)
 
     def piece(self, context_id: str, seq: int) -> Piece | None:
         """Return the text that the streaming message `seq` has gained since it was last saved, or
@@ -180,7 +228,7 @@ class LiveAnswers:
         """
         if context.meta.status != ACTIVE:
             return
-        if (turn := context.meta.turn) is not None and turn.needs_worker:
+        if _is_tracked(turn := context.meta.turn):
             self.of(replica, context.id).note_turn(turn)
         opened = [context.recent_row(each.seq)[:2] for each in context.meta.opened]
         # The context lists its own streaming messages, but not those that a fork or an import has
@@ -200,9 +248,12 @@ class LiveAnswers:
     def note(self, replica: Replica, event: Event) -> None:
         """Update the node's list of streaming answers after a change to a context, such as a saved
         or erased message. Call this before `event` is sent to clients."""
+        if event.kind == "restored":  # Its contexts could not be written until now.
+            self.searched_terms.pop(replica.shard, None)
         context = replica.machine.contexts.get(event.context_id)
-        turn = None if context is None else context.meta.turn
-        if event.context_id in self.contexts or (turn is not None and turn.needs_worker):
+        is_active = context is not None and context.meta.status == ACTIVE
+        turn = context.meta.turn if context is not None and is_active else None
+        if event.context_id in self.contexts or _is_tracked(turn):
             self.of(replica, event.context_id).note_turn(turn)
         if event.kind == "message" and context is not None:
             # Only the first body can replace an existing message. The others are the newest in the
@@ -212,15 +263,9 @@ class LiveAnswers:
                 seq = first_new + index if index else event.first_seq
                 is_open = context.meta.open_message(seq) is not None
                 self._note_message(replica, context.id, seq, body if is_open else b"")
-                # A stopped draft is counted when it is closed.
-                if (
-                    b'"ending":' in body
-                    and replica.leads
-                    and not (is_open and _LEASED in body and b'"stopped"' in body)
-                ):
-                    self._count_ending(body)
         if (live := self.contexts.get(event.context_id)) is None:
             return
+        live.offer = None
         is_patched = event.kind == "metadata" and _UNFINISHED not in event.metadata
         if is_patched or event.kind == "message_erased":
             live.drafts.pop(event.first_seq, None)
@@ -235,13 +280,11 @@ class LiveAnswers:
             if context_id in self.contexts:
                 self.contexts[context_id].drafts.pop(seq, None)
             return
-        draft = self.of(replica, context_id).drafts.setdefault(seq, Draft())
+        live = self.of(replica, context_id)
+        live.saved_bytes += len(body)
+        draft = live.drafts.setdefault(seq, Draft())
         draft.has_token, draft.size_bytes = LEASE in metadata, len(body)
         draft.unsaved, draft.unsaved_ticks = None, 0
-
-    def _count_ending(self, body: bytes) -> None:
-        if (ending := _decode_marks(body).metadata.get(ENDING)) in _ENDINGS:
-            self.endings[str(ending)] += 1
 
     def _note_change(self, live: LiveContext) -> None:
         live.notify()

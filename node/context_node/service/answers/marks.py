@@ -1,13 +1,12 @@
-"""Reads and writes what a message says about its turn: its metadata, and its tool calls."""
+"""Reads and writes what a message's metadata says about its turn."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from context_node.state.api.answers import ENDING, LEASE, UNFINISHED, Ending
-from context_node.state.api.turns import ToolCall
-from context_node.state.messages.interrupted import CANCELLED, ended_part
+from context_node.service.answers import calls
+from context_node.state.api.answers import ENDING, LEASE, UNFINISHED
 from context_node.state.shard.turns import Turn
 from context_windows import formats
 from context_windows.messages import parts as kinds
@@ -27,18 +26,6 @@ BLANK: Final = NewMessage("assistant", [{"type": "text", "text": ""}])
 OF_TURN: Final = TURN, JOINED, REGENERATE
 
 _OWN_FIELDS = *OF_TURN, ENDING, UNFINISHED, LEASE
-_APPROVALS = kinds.APPROVAL_REQUEST, kinds.APPROVAL_RESPONSE
-# The finish reasons of OpenAI, Anthropic, Gemini, Bedrock and the AI SDK, in lower case.
-_CUT = {"length", "max_tokens", "max_output_tokens", "model_context_window_exceeded"}
-_FAILED = {
-    "error",
-    "failed",
-    "content_filter",
-    "content_filtered",
-    "safety",
-    "recitation",
-    "refusal",
-}
 
 
 def marks_of(turn: Turn) -> dict[str, Any]:
@@ -46,7 +33,14 @@ def marks_of(turn: Turn) -> dict[str, Any]:
     marks = {TURN: turn.first.id}
     if turn.last != turn.first:
         marks[JOINED] = turn.last.id
-    return marks | ({REGENERATE: turn.regenerate} if turn.regenerate else {})
+    if turn.regenerate:
+        marks[REGENERATE] = turn.regenerate
+    return marks
+
+
+def marks_in(metadata: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a message's metadata that tie it to its turn."""
+    return {name: value for name, value in metadata.items() if name in OF_TURN}
 
 
 def as_draft(message: NewMessage, turn: Turn) -> NewMessage:
@@ -57,12 +51,23 @@ def as_draft(message: NewMessage, turn: Turn) -> NewMessage:
 
 def with_marks(message: NewMessage, marks: Mapping[str, Any]) -> NewMessage:
     """Return a message that has these marks in its metadata, and none of its earlier ones."""
-    metadata = {name: value for name, value in message.metadata.items() if name not in _OWN_FIELDS}
-    fields = {
-        name: getattr(message, name) for name in ("role", "parts", "metadata", "id", "source")
+    return with_fields(message, dict.fromkeys(_OWN_FIELDS) | dict(marks))
+
+
+def with_fields(message: NewMessage, fields: Mapping[str, Any]) -> NewMessage:
+    """Return a message with these fields in its metadata. A field that is None is removed."""
+    metadata = {name: value for name, value in message.metadata.items() if name not in fields}
+    metadata |= {name: value for name, value in fields.items() if value is not None}
+    stored: dict[str, Any] = {
+        "role": message.role,
+        "parts": message.parts,
+        "metadata": message.metadata,
     }
-    present = {name: value for name, value in fields.items() if value is not None}
-    changed = formats.with_metadata(present, metadata | dict(marks))
+    if message.id is not None:
+        stored["id"] = message.id
+    if message.source is not None:
+        stored["source"] = message.source
+    changed = formats.with_metadata(stored, metadata)
     return replace(message, metadata=changed["metadata"], source=changed.get("source"))
 
 
@@ -78,11 +83,6 @@ def as_new(stored: dict[str, Any]) -> NewMessage:
     )
 
 
-def interrupted(message: NewMessage) -> NewMessage:
-    """Return a message without parts that still wait for something."""
-    return replace(message, parts=[ended_part(dict(part)) for part in message.parts])
-
-
 def id_of(stored: Mapping[str, Any]) -> str:
     """Return the name by which an answer refers to this question."""
     return str(stored.get("id") or f"seq-{stored['seq']}")
@@ -93,66 +93,36 @@ def has_content(parts: Sequence[Part]) -> bool:
     return not all(describe_part(part, 0).is_unseen() for part in parts)
 
 
+def has_text(parts: Sequence[Part]) -> bool:
+    """Whether these parts have words for the user."""
+    return any(part["type"] == "text" and part["text"].strip() for part in parts)
+
+
+def is_empty_answer(message: Mapping[str, Any]) -> bool:
+    """Whether a stored message is an answer that was interrupted before its first word."""
+    if message["metadata"].get(ENDING, "completed") == "completed":
+        return False
+    wordless = "step-start", "data-", "source-", "reasoning"
+    return all(
+        part["type"].startswith(wordless) or part.get("text") == "" for part in message["parts"]
+    )
+
+
 def stays_open(message: NewMessage) -> bool:
     """Whether the writer will send this message again, as the AI SDK does with each tool result."""
-    return message.open or bool(message.id and has_running_call(message))
-
-
-def has_running_call(message: NewMessage) -> bool:
-    """Whether a message has a call whose result belongs in the same part, and is still missing."""
-    tools = (part for part in message.parts if part_kind(part) == kinds.CALL_AND_RESULT)
-    return any(not describe_part(at, 0).ended for at in tools)
-
-
-def open_calls(calls: Iterable[str], parts: Iterable[Part]) -> tuple[str, ...]:
-    """Return the ids of the calls that the app still has to run, given those before `parts`."""
-    waiting = list(calls)
-    for part in parts:
-        if part_kind(part) not in (kinds.CALL, kinds.RESULT) or part["type"] in _APPROVALS:
-            continue
-        info = describe_part(part, 0)
-        if kinds.is_run_by_app(part):
-            waiting.append(info.call_id)
-        elif info.kind == kinds.RESULT and info.ended and info.call_id in waiting:
-            waiting.remove(info.call_id)
-    return tuple(waiting)
-
-
-def tool_calls(parts: Sequence[Part]) -> Iterator[ToolCall]:
-    """Yield the calls among these parts."""
-    for part in parts:
-        if part_kind(part) == kinds.CALL:
-            info = describe_part(part, 0)
-            yield ToolCall(info.call_id, info.name, part.get("input"))
-
-
-def result_ids(parts: Sequence[Part]) -> list[str]:
-    """Return the ids of the calls that these parts answer."""
-    return [describe_part(part, 0).call_id for part in parts if part_kind(part) == kinds.RESULT]
-
-
-def stopped_result(call_id: str) -> NewMessage:
-    """Return the result that tells the model that a call was stopped."""
-    return NewMessage("tool", [kinds.marker_part(call_id, CANCELLED)], open=True)
-
-
-def ending_of(message: NewMessage, finish_reason: str | None) -> Ending | None:
-    """Return how a message ends its turn, if no call is open. None if the model has more to say."""
-    reason = (finish_reason or "").lower().replace("-", "_")
-    if message.role != "assistant" or stays_open(message):
-        return None
-    if reason in _CUT or reason in _FAILED:
-        return "length" if reason in _CUT else "failed"
-    return None if message.parts and kinds.is_interim(message.parts[-1]) else "completed"
+    return message.open or bool(message.id and calls.waiting_tool_parts(message.parts))
 
 
 def answer_text(messages: Iterable[Mapping[str, Any]]) -> str:
-    """Return the text that the model wrote after its last tool call."""
-    texts: list[str] = []
+    """Return the text that the model wrote after its last tool call. If several speakers have each
+    finished a text, these are paragraphs."""
+    texts = [""]
     for message in messages:
         for part in message["parts"]:
             if part_kind(part) in (kinds.CALL, kinds.RESULT, kinds.CALL_AND_RESULT):
-                texts.clear()
+                texts = [""]
             elif message["role"] == "assistant" and part["type"] == "text":
-                texts.append(part["text"])
-    return "".join(texts)
+                texts[-1] += part["text"]
+        if message["parts"] and message["parts"][-1]["type"] == "text":
+            texts.append("")
+    return "\n\n".join(filter(None, texts))

@@ -13,30 +13,40 @@ from typing import Any, get_args
 import msgspec
 from msgspec.structs import replace
 
+from context_node.service.answers.calls import (
+    Outcome,
+    open_calls,
+    outcomes_in,
+    result_ids,
+    tool_calls,
+    with_outcome,
+)
+from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.marks import (
     JOINED,
     REGENERATE,
     TURN,
     as_new,
-    ending_of,
     has_content,
     id_of,
-    open_calls,
-    result_ids,
-    tool_calls,
+    is_empty_answer,
+    marks_in,
     with_marks,
 )
-from context_node.service.answers.turn_log import Target
+from context_node.service.answers.orphans import uncertain_tools
+from context_node.service.answers.responses import judge
 from context_node.service.history import HistoryReader, with_patches
-from context_node.service.lookups import find_seq, pause
-from context_node.state.api.answers import ENDING, UNFINISHED, Ending
+from context_node.service.lookups import COPY, find_copies, find_seq, pause
+from context_node.state.api.answers import ENDING, LEASE, UNFINISHED, Ending
 from context_node.state.api.errors import IdempotencyConflict, MessageNotFound
 from context_node.state.api.requests import MessageName
-from context_node.state.api.turns import ToolCall
+from context_node.state.api.turns import Decision, ToolCall
+from context_node.state.apply.checks import conflict
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.shard_state import not_found
-from context_node.state.shard.turns import Question, Turn
+from context_node.state.shard.turns import WAITING_MAX, Caller, Question, Turn
+from context_windows.messages.shapes import object_or_empty
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.window.ranges import Range
 
@@ -49,7 +59,7 @@ MESSAGES_MAX, MESSAGES_BYTES_MAX = 200, 8 << 20
 """How much of a long answer is returned: its newest messages."""
 
 VARIANTS_MAX = 16
-"""How many of a question's newest answers are searched for a repeated regeneration."""
+"""How many of a question's newest answers are searched, as for a repeated regeneration."""
 
 
 @dataclass(slots=True)
@@ -85,6 +95,62 @@ class Answer:
             and (ENDING in each["metadata"] or has_content(each["parts"]) or each.get("erased"))
         ]
 
+    @property
+    def retry_seq(self) -> int:
+        """The first message that a retry leaves behind: the one with the ending, or the results of
+        cancelled calls before it. Those calls can still run."""
+        *earlier, last = [message for _, message in self.messages]
+        while earlier and _is_result(earlier[-1], "cancelled"):
+            if not self.is_unbroken_from(earlier[-1]["seq"]):
+                break
+            last = earlier.pop()
+        return int(last["seq"])
+
+    def interruption_seq(self, token: str) -> int:
+        """Return the first message that the node wrote when it took the turn from this token."""
+        *earlier, last = [message for _, message in self.messages]
+        while earlier:
+            is_own = earlier[-1]["metadata"].get(LEASE) == token
+            if not (is_own or _is_result(earlier[-1], "cancelled")):
+                break
+            last = earlier.pop()
+        return int(last["seq"])
+
+    def is_unbroken_from(self, seq: int) -> bool:
+        """Whether no other message stands between its messages from `seq` on. A branch that began
+        at `seq` would take such a message off the page."""
+        own = [message["seq"] for _, message in self.messages if message["seq"] >= seq]
+        return own == [*range(seq, seq + len(own))]
+
+    def has_id(self, id: str | None) -> bool:
+        return bool(self.messages) and self.newest.get("id") == id
+
+    def before(self, seq: int) -> "Answer":
+        """Return the answer without its messages from `seq` on. With 0, all stay."""
+        kept = Answer(self.first, self.last)
+        for body, message in self.messages:
+            if not seq or message["seq"] < seq:
+                kept.add(body, message)
+        return kept
+
+    def calls_from(self, seq: int, outcome: Outcome) -> set[str]:
+        """Return the calls that get this outcome in the messages from `seq` on. None do for 0."""
+        later = [message for _, message in self.messages if 0 < seq <= message["seq"]]
+        return {id for message in later for id in with_outcome(message["metadata"], outcome)}
+
+    def agrees_with(self, decision: Decision, turn: Turn) -> bool:
+        """Whether a decision only repeats what has become of its call."""
+        if decision.call_id in turn.approved:
+            return decision.approved
+        for _, message in reversed(self.messages):
+            for part in message["parts"]:
+                if part.get("toolCallId") == decision.call_id and "approval" in part:
+                    return object_or_empty(part["approval"]).get("approved") is decision.approved
+            if decision.call_id in result_ids(message["parts"]):
+                outcome = outcomes_in(message["metadata"]).get(decision.call_id)
+                return outcome in ((None, "unknown") if decision.approved else ("denied",))
+        return False
+
     def add(self, body: bytes, message: Stored) -> None:
         self.messages.append((body, message))
         while len(self.messages) > MESSAGES_MAX or (
@@ -98,7 +164,7 @@ class Answer:
             self.ending = "stopped"  # Its metadata is gone, and nothing may bring its text back.
         elif _turn_of(message) is None and not (self.calls or self.is_unfinished):
             # It was appended without a turn, so only its shape shows whether it is final.
-            self.ending = ending_of(as_new(message), None)
+            self.ending = judge([as_new(message)], (), ()).ending
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,14 +172,14 @@ class StoredAnswers:
     """Reads one context's history. The methods raise `ContextNotFound` after its purge."""
 
     histories: HistoryReader
-    target: Target
+    ref: ContextRef
 
     async def message(self, seq: int) -> Stored:
         return (await self._read([(seq, seq)]))[0][1]
 
     async def steps(self, first: int, last: int) -> list[tuple[bytes, Stored]]:
         """Return the finished messages of turns from `first` to `last`, on the branch of `last`."""
-        branch = Branch(self.target.meta.tree.branch(last).between(first, last))
+        branch = Branch(self.ref.meta.tree.branch(last).between(first, last))
         found = [each async for each in self._after(branch, first - 1)]
         return [at for at in found if _turn_of(at[1]) and UNFINISHED not in at[1]["metadata"]]
 
@@ -125,16 +191,17 @@ class StoredAnswers:
             for call in tool_calls((await self.message(seq))["parts"]):
                 if call.id in turn.calls:
                     found.setdefault(call.id, call)
-            seq = self.target.meta.tree.parent(seq)
-        return [found[id] for id in turn.calls if id in found]
+            seq = self.ref.meta.tree.parent(seq)
+        waiting = [found[id] for id in turn.calls if id in found]
+        return [replace(call, approved=call.id in turn.approved) for call in waiting]
 
     async def results_after(self, seq: int) -> list[NewMessage]:
         """Return the results of the tools that were running when the question `seq` arrived."""
-        meta, results = self.target.meta, []
+        meta, results = self.ref.meta, []
         async with aclosing(self._after(meta.branch, seq)) as messages:
             async for _, message in messages:
-                is_output = message["role"] == "assistant" and has_content(message["parts"])
-                if is_output or seq not in meta.branch:
+                had_content = has_content(message["parts"]) or message.get("erased")
+                if (message["role"] == "assistant" and had_content) or seq not in meta.branch:
                     break
                 if result_ids(message["parts"]) and meta.is_visible(message["seq"]):
                     results.append(replace(with_marks(as_new(message), {}), id=None))
@@ -142,15 +209,14 @@ class StoredAnswers:
 
     async def is_withdrawn(self, seq: int) -> bool:
         """Whether the question that message `seq` answers is hidden, or it or a step is erased."""
-        asked, meta = (await self.question(seq))["seq"], self.target.meta
+        asked, meta = (await self.question(seq))["seq"], self.ref.meta
         branch, erased = meta.tree.branch(seq), erased_seqs(meta.history.erasures)
-        is_hidden = any(each.first <= asked <= each.last for each in meta.hidden())
-        return is_hidden or any(asked <= each and each in branch for each in erased)
+        return self.ref.is_hidden(asked) or any(asked <= each and each in branch for each in erased)
 
     async def question(self, name: MessageName) -> Stored:
         """Return the question with this seq or id, or else the one that this message answers.
         Raises `MessageNotFound`."""
-        replica, context = self.target.replica, self.target.context
+        replica, context = self.ref.replica, self.ref.context
         message = await self.message(find_seq(replica, context, name))
         if not _is_question(message) and (id := _newest_question_id(message)):
             with suppress(MessageNotFound):  # Other questions may stand between the two.
@@ -159,10 +225,118 @@ class StoredAnswers:
             if not (parent := context.meta.tree.parent(message["seq"])):
                 raise MessageNotFound(f"The message {name} follows no question of a user.")
             message = await self.message(parent)
+        if isinstance(name, str) or message["seq"] == name:
+            return await self._on_page(message)
         return message
 
-    async def check_repeat(self, seq: int, sent: NewMessage) -> Stored:
-        """Return the stored message `seq`. Raises `IdempotencyConflict` if `sent` has its id but
+    async def _on_page(self, question: Stored) -> Stored:
+        """Return the copy of a question that a regeneration has made, if that has replaced it."""
+        ref = self.ref
+        if question["seq"] not in ref.meta.branch:
+            for seq in find_copies(ref.replica, ref.context, id_of(question)):
+                if seq in ref.meta.branch:
+                    return await self.message(seq)
+        return question
+
+    async def added_behind(self, answer: Answer) -> list[Stored]:
+        """Return the messages that were added to the active branch since `answer` began, if it is
+        the newest answer there. For an older one, all later messages belong to its branch."""
+        name, added = _turn_of(answer.newest), list[Stored]()
+        if answer.newest.get("erased"):  # It has lost its marks.
+            name = answer.first.id
+        if name is None or answer.start_seq not in self.ref.meta.branch:
+            return []
+        async with aclosing(self._after(self.ref.meta.branch, answer.start_seq)) as messages:
+            async for _, message in messages:
+                if _turn_of(message) == name or message.get("erased"):
+                    continue
+                follows_question = any(map(_is_question, added))
+                is_answer = message["role"] == "assistant" and follows_question
+                if is_answer or _turn_of(message) is not None:
+                    return []
+                added.append(message)
+                if len(added) > WAITING_MAX:
+                    raise conflict(
+                        self.ref.context,
+                        f"More than {WAITING_MAX} messages were added behind this answer, and"
+                        " would leave the page. Ask the question again, with a new id.",
+                    )
+        return added
+
+    async def is_safe_for(self, caller: Caller) -> bool:
+        """Whether the newest turn may go on with nobody watching: each call of unknown outcome
+        that the model would read is one of the caller's safe tools."""
+        turn = self.ref.turn
+        messages = await self._since_last_answer(turn.tip_seq)
+        return uncertain_tools(messages, turn) <= {*caller.safe_tools}
+
+    async def _since_last_answer(self, seq: int) -> list[Stored]:
+        """Return the messages up to `seq` that follow the last answer that has ended by itself or
+        by a stop. There are at most `MESSAGES_MAX`."""
+        branch, found = self.ref.meta.tree.branch(seq), list[Stored]()
+        while len(found) < MESSAGES_MAX and (ranges := branch.before(seq + 1, READ_MESSAGES)):
+            for _, message in await self._read(ranges, descending=True):
+                if message["metadata"].get(ENDING) in ("completed", "length", "stopped"):
+                    return found[::-1]
+                found.append(message)
+                seq = message["seq"] - 1
+        return found[::-1]
+
+    async def end_of(self, first: Stored) -> int:
+        """Return the last of the messages that a page shows as one with `first`."""
+        end_seq, own = int(first["seq"]), marks_in(first["metadata"])
+        if first["role"] != "assistant":
+            return end_seq
+        async with aclosing(self._after(self._branch_through(end_seq), end_seq)) as messages:
+            async for _, message in messages:
+                other = marks_in(message["metadata"])
+                if other == own and not _is_question(message):
+                    end_seq = message["seq"]
+                elif other or not own:  # Only a turn's answer goes on after a question.
+                    break
+        return end_seq
+
+    async def first_said_after(self, seq: int) -> int | None:
+        """Return the active branch's first question or answer after message `seq`, if any."""
+        async with aclosing(self._after(self.ref.meta.branch, seq)) as messages:
+            async for _, message in messages:
+                if message["role"] in ("user", "assistant"):
+                    return int(message["seq"])
+        return None
+
+    def _branch_through(self, seq: int) -> Branch:
+        """Return the active branch if it has message `seq`, and otherwise the newest that has."""
+        meta = self.ref.meta
+        if seq in meta.branch:
+            return meta.branch
+        return meta.tree.branch(meta.tree.newest_leaf(seq, meta.last_seq))
+
+    async def previous_answer(self, seq: int) -> int:
+        """If message `seq` is an empty answer that ends the chat, return the end of a branch that
+        has an earlier answer in its place. Otherwise return 0."""
+        meta = self.ref.meta
+        siblings = meta.tree.siblings([seq]).get(seq, []) if seq in meta.branch else []
+        if not siblings or self.ref.turn.waiting or not is_empty_answer(await self.message(seq)):
+            return 0
+        # The earlier answer's branch must have each later message too, or a copy of it.
+        needed = []
+        async with aclosing(self._after(meta.branch, seq)) as later:
+            async for _, message in later:
+                if COPY not in id_of(message):
+                    return 0
+                needed.append(find_copies(self.ref.replica, self.ref.context, id_of(message)))
+        # The branch that the user has left last comes first. It need not have the newest answer.
+        ends = [*siblings, *[head for head, _ in meta.tree.left]][-VARIANTS_MAX:]
+        for end in reversed(ends):
+            branch = meta.tree.branch(end)
+            other = next((each for each in siblings if each in branch), None)
+            has_later = all(any(each in branch for each in copies) for copies in needed)
+            if other and has_later and not is_empty_answer(await self.message(other)):
+                return end
+        return 0
+
+    async def check_repeat(self, seq: int, sent: NewMessage) -> None:
+        """Raise `IdempotencyConflict` if `sent` has the id of the stored message `seq`, but
         other content. Metadata may differ, as a webhook's event id does at each delivery."""
         stored = await self.message(seq)
         own = _content(stored["role"], stored["parts"], stored.get("file_key", ""))
@@ -174,15 +348,11 @@ class StoredAnswers:
                 seqs=[seq],
                 seq=seq,
             )
-        return stored
 
     async def answer(self, question: Stored, through: int) -> Answer:
         """Return the answer to a question, on the active branch if that has the message `through`,
         and otherwise on the newest branch that has it."""
-        meta, asked = self.target.meta, Question(question["seq"], id_of(question))
-        branch = meta.branch
-        if through not in branch:
-            branch = meta.tree.branch(meta.tree.newest_leaf(through, meta.last_seq))
+        asked, branch = Question(question["seq"], id_of(question)), self._branch_through(through)
         search = _Search(Answer(asked, asked), {asked.id: asked})
         async with aclosing(self._after(branch, asked.seq)) as messages:
             async for body, message in messages:
@@ -191,9 +361,13 @@ class StoredAnswers:
                     break
         return search.answer
 
-    async def regenerated(self, seq: int, name: str) -> int:
-        """Return the newest variant of message `seq` that was regenerated under this name, or 0."""
-        variants = self.target.meta.tree.siblings([seq]).get(seq, [seq])
+    async def regenerated(self, answer: Answer, name: str) -> int:
+        """Return the newest variant of an answer that was regenerated under this name, or 0."""
+        # The start of an answer moves when a question joins it, so earlier variants begin before.
+        seqs = [each["seq"] for _, each in answer.messages if each["seq"] < answer.start_seq]
+        siblings = self.ref.meta.tree.siblings([*seqs, answer.start_seq])
+        variants = [each for seq in seqs for each in siblings.get(seq, ())]
+        variants += siblings.get(answer.start_seq, [answer.start_seq])
         for variant in reversed(variants[-VARIANTS_MAX:]):
             if (await self.message(variant))["metadata"].get(REGENERATE) == name:
                 return variant
@@ -205,11 +379,16 @@ class StoredAnswers:
                 seq = message["seq"]
                 yield body, message
             if seq < branch.head:
-                await pause(self.target.replica)
+                await pause(self.ref.replica)
 
-    async def _read(self, ranges: list[Range]) -> list[tuple[bytes, Stored]]:
-        replica, context = self.target.replica, self.target.context
-        if not (rows := await self.histories.read(replica, context, ranges, bytes_max=READ_BYTES)):
+    async def _read(
+        self, ranges: list[Range], descending: bool = False
+    ) -> list[tuple[bytes, Stored]]:
+        replica, context = self.ref.replica, self.ref.context
+        rows = await self.histories.read(
+            replica, context, ranges, descending=descending, bytes_max=READ_BYTES
+        )
+        if not rows:
             raise not_found(context.id)
         return [
             (body, msgspec.json.decode(body)) for _, body in with_patches(replica, context, rows)
@@ -249,6 +428,14 @@ class _Search:
             # A question that was stopped while it waited leaves only an ending in another turn.
             is_mark = ENDING in message["metadata"] and not has_content(message["parts"])
             answer.is_superseded |= not is_mark
+        elif result_ids(message["parts"]) and len(self.questions) > 1:
+            # An edit has stopped the turn, and has taken its results to this branch.
+            answer.is_superseded = True
+
+
+def _is_result(message: Stored, outcome: Outcome) -> bool:
+    """Whether a message is a result that the node has written, with this outcome."""
+    return message["role"] == "tool" and bool(with_outcome(message["metadata"], outcome))
 
 
 def _is_question(message: Stored) -> bool:

@@ -9,86 +9,38 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
-from context_node.cluster.replication.replica import Replica
-from context_node.service.answers import marks
-from context_node.service.answers.endings import Endings
+from context_node.cluster.replication.command_needs import id_rows
+from context_node.service.answers import calls, marks, orphans, steps
+from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.marks import BLANK, as_draft, marks_of, with_marks
+from context_node.service.answers.steps import Change
+from context_node.service.answers.stored_answers import StoredAnswers
 from context_node.service.appends.appends import Appends
 from context_node.service.contexts.writes import Writes
-from context_node.service.lookups import require_context
+from context_node.service.history import HistoryReader
 from context_node.state.api.answers import (
     ENDING,
     LEASE,
     UNFINISHED,
-    Ending,
     Interruption,
     Piece,
     with_piece,
 )
-from context_node.state.api.errors import RateLimited, TurnOutdated, VersionConflict
-from context_node.state.api.requests import Append, ChooseBranch
+from context_node.state.api.errors import (
+    IdempotencyConflict,
+    RateLimited,
+    TurnOutdated,
+    VersionConflict,
+)
+from context_node.state.api.requests import Append, ChooseBranch, PatchMetadata
 from context_node.state.api.results import Appended
-from context_node.state.shard.context import Context, ContextMeta
-from context_node.state.shard.turns import WAITING_MAX, Action, Question, Turn, TurnChange
-from context_node.state.window.stored_items import info_decoder
+from context_node.state.shard.turns import WAITING_MAX, Caller, Question, Turn, TurnChange
 from context_windows.preparation.new_messages import NewMessage
 
 NO_MESSAGES = Append(())
-
-_ACTIONS: dict[Ending, Action] = {
-    "completed": "complete",
-    "length": "cut",
-    "failed": "fail",
-    "stopped": "stop",
-    "abandoned": "abandon",
-}
-
-
-@dataclass(frozen=True, slots=True)
-class Target:
-    """The context that an operation is about. It is looked up at each use, because the replica may
-    replace the object during any wait. The properties raise `ContextNotFound`."""
-
-    replica: Replica
-    id: str
-
-    @property
-    def exists(self) -> bool:
-        return self.replica.context(self.id) is not None
-
-    @property
-    def context(self) -> Context:
-        return require_context(self.replica, self.id)
-
-    @property
-    def meta(self) -> ContextMeta:
-        return self.context.meta
-
-    @property
-    def newest(self) -> Turn | None:
-        """The newest turn, or None if there is none or no such context."""
-        return self.meta.turn if self.exists else None
-
-    @property
-    def turn(self) -> Turn:
-        """The newest turn, where one is known to have existed."""
-        if (turn := self.meta.turn) is None:
-            raise TurnOutdated("The context was replaced.")
-        return turn
-
-    def open_message(self, seq: int) -> dict[str, Any] | None:
-        """Return a stored message if it is open. Such messages are always in memory."""
-        if self.meta.open_message(seq) is None:
-            return None
-        return dict(msgspec.json.decode(self.context.recent_row(seq)[1]))
-
-    def reserved_version(self, seq: int) -> int:
-        """Return the version of the context at which the open draft `seq` got its place."""
-        return info_decoder.decode(self.context.recent_row(seq)[2]).first_version
 
 
 @dataclass(eq=False)
@@ -97,274 +49,371 @@ class TurnLog:
 
     appends: Appends
     writes: Writes
-    endings: Endings
+    histories: HistoryReader
     answers: LiveAnswers
 
     async def start(
         self,
-        target: Target,
+        ref: ContextRef,
         turn: Turn,
         append: Append = NO_MESSAGES,
         answer: NewMessage | None = None,
     ) -> None:
-        """Let `turn` run, after the messages of `append`. Unless a tool has to run first, the same
-        entry reserves the place of the answer, with `answer` as its first form."""
-        turn = _running(target, turn)
-        draft = None if turn.calls else as_draft(answer or BLANK, turn)
-        if draft is not None:
-            seq = (target.meta.last_seq if target.exists else 0) + len(append.messages) + 1
-            turn = replace(turn, last_seq=seq, draft_seq=seq)
-        await self._propose(target, turn, append, draft=draft)
+        """Let `turn` run, after the messages of `append`. The same entry reserves the place of the
+        answer, with `answer` as its first form."""
+        turn = _running(ref, turn)
+        last_seq = ref.meta.last_seq if ref.exists else 0
+        seq = last_seq + len(append.messages) + 1
+        turn = replace(turn, last_seq=seq, draft_seq=seq)
+        await self._propose(ref, turn, append, draft=as_draft(answer or BLANK, turn))
 
-    async def reopen(self, target: Target, turn: Turn, form: NewMessage) -> None:
-        """Let `turn` run with the open answer that ends the context as its draft, now in this
-        form. The AI SDK goes on in one message after an approval."""
-        seq = target.meta.head_seq
-        turn = replace(_running(target, turn), last_seq=seq, draft_seq=seq)
-        await self._propose(target, turn, Append([as_draft(form, turn)]), fills=seq)
+    async def restart(
+        self,
+        ref: ContextRef,
+        turn: Turn,
+        cut_seq: int,
+        results: Sequence[NewMessage] = (),
+        answer: NewMessage | None = None,
+    ) -> None:
+        """Let `turn` go on from an earlier answer. One entry does it all, so a page never lacks
+        the answer.
+
+        Args:
+            cut_seq: The first message to leave behind on a branch, or 0 to keep all.
+            results: Results for the earlier answer's calls, to store first.
+            answer: The first form of the draft, unless calls of `turn` have to run before.
+        """
+        turn = _running(ref, turn)
+        own = marks_of(turn)
+        if turn.calls:
+            # A branch needs a message of its own. It is open, so that a result can take its place.
+            last = replace(with_marks(BLANK, own), open=True)
+        else:
+            last = as_draft(answer or BLANK, turn)
+        messages = [*[with_marks(each, own) for each in results], last]
+        seq = ref.meta.last_seq + len(messages)
+        turn = replace(turn, last_seq=seq, draft_seq=0 if turn.calls else seq)
+        await self._propose(ref, turn, Append(messages, replaces=cut_seq or None))
+
+    async def reopen(self, ref: ContextRef, turn: Turn, seq: int, form: NewMessage) -> None:
+        """Let `turn` run with the open answer `seq` as its draft, now in this form. The AI SDK goes
+        on in one message after an approval."""
+        turn = replace(_running(ref, turn), last_seq=seq, draft_seq=seq)
+        await self._propose(ref, turn, Append([as_draft(form, turn)]), replaces_seq=seq)
 
     async def add_waiting(
-        self, target: Target, waiting: Sequence[Question], append: Append = NO_MESSAGES
+        self,
+        ref: ContextRef,
+        waiting: Sequence[Question],
+        append: Append = NO_MESSAGES,
+        caller: Caller | None = None,
     ) -> None:
-        """Store the messages of `append`, and let these questions wait for the running turn."""
+        """Store the messages of `append`, and let these questions wait for the running turn.
+        `caller` is the request of the last."""
         if len(waiting) > WAITING_MAX:
             raise RateLimited(
                 f"{WAITING_MAX} questions are waiting for an answer already. Send this one again"
                 " later, or stop the turn.",
                 retry_after_s=1,
             )
-        await self._propose(target, replace(target.turn, waiting=tuple(waiting)), append)
+        caller = caller and replace(caller, seq=waiting[-1].seq)
+        turn = replace(ref.turn, waiting=tuple(waiting), next_caller=caller)
+        await self._propose(ref, turn, append)
 
-    async def join_waiting(self, target: Target) -> None:
+    async def join_waiting(self, ref: ContextRef) -> None:
         """Let the running turn answer the questions that wait before its empty draft, because its
         model is about to read them."""
-        turn = target.turn
+        turn = ref.turn
         seen = [each for each in turn.waiting if each.seq < turn.draft_seq]
-        draft = self.draft_so_far(target)
-        if seen and draft is not None and not marks.has_content(draft.parts):
-            turn = replace(turn, last=seen[-1], waiting=turn.waiting[len(seen) :])
-            await self._propose(target, turn, Append([as_draft(draft, turn)]), fills=turn.draft_seq)
+        draft = self.draft_so_far(ref)
+        if not seen or draft is None or marks.has_content(draft.parts):
+            return
+        turn = replace(turn, last=seen[-1], waiting=turn.waiting[len(seen) :])
+        await self._propose(ref, turn, Append([as_draft(draft, turn)]), turn.draft_seq)
+
+    async def start_calls(self, ref: ContextRef, append: Append, start: Sequence[str]) -> None:
+        """Record that the writer is about to run these calls. `append` has no messages."""
+        draft = ref.open_message(ref.turn.draft_seq)
+        tool_parts = calls.waiting_tool_parts(draft["parts"]) if draft else []
+        await self._propose(ref, steps.with_started(ref.turn, start, tool_parts), append)
 
     async def write(
-        self,
-        target: Target,
-        append: Append,
-        ending: Ending | None = None,
-        *,
-        pauses: bool = False,
-        reads_window: bool = False,
+        self, ref: ContextRef, append: Append, change: Change, turn: Turn | None = None
     ) -> Appended:
-        """Store messages of the running turn. The first takes the draft's place.
+        """Store messages of the running turn. The first takes the draft's place. Pass `turn` to
+        begin from another record than the stored one."""
+        old = turn or ref.turn
+        step = steps.next_step(old, _as_output(ref, append.messages), change)
+        replaces_seq = _replaced_seq(ref) if step.messages else 0
 
-        Args:
-            ending: How they end the turn, or None if it goes on.
-            pauses: Whether the turn waits for a person, and no longer for its worker.
-            reads_window: Whether the model will get the window after this write. It then sees the
-                questions that have waited, so the turn answers those too.
-        """
-        old, draft = target.turn, None
-        if _paused_answer(target) is not None or _has_placeholder(target):
-            old = replace(old, draft_seq=old.last_seq)
-        turn = old.after(_ACTIONS[ending] if ending else "pause" if pauses else "write")
-        parts = [part for message in append.messages for part in message.parts]
-        turn = replace(turn, calls=marks.open_calls(old.calls, parts))
-        messages = [
-            with_marks(each, marks_of(turn)) for each in _as_output(target, append.messages)
-        ]
-        if ending:
-            messages = _ended(messages, turn, ending)
-            has_draft = LEASE in messages[-1].metadata
-        elif has_draft := bool(messages) and marks.stays_open(messages[-1]) and not pauses:
-            messages[-1] = as_draft(messages[-1], turn)
-        elif has_draft := not (turn.calls or pauses):
-            if reads_window and turn.waiting:
-                turn = replace(turn, last=turn.waiting[-1], waiting=())
-            draft = as_draft(BLANK, turn)
-        fills = old.draft_seq if messages else 0
-        added = len(messages) - bool(fills) + (draft is not None)
-        last_seq = target.meta.last_seq + added if added else old.last_seq
-        turn = replace(turn, last_seq=last_seq, draft_seq=last_seq if has_draft else 0)
-        append = replace(append, messages=messages)
-        return await self._propose(target, turn, append, fills, _first_unseen(target), draft)
+        added = len(step.messages)
+        if replaces_seq:
+            added -= 1
+        if step.new_draft is not None:
+            added += 1
+        last_seq = ref.meta.last_seq + added if added else old.last_seq
+        has_draft = step.keeps_draft or step.new_draft is not None
+        new = replace(step.turn, last_seq=last_seq, draft_seq=last_seq if has_draft else 0)
 
-    async def interrupt(self, target: Target, ending: Interruption) -> None:
+        if change.ending == "abandoned" and new.caller is not None:
+            new = replace(new, caller=replace(new.caller, at_ms=ref.meta.updated_at_ms))
+
+        append = replace(append, messages=step.messages)
+        before_seq = _first_unseen(ref)
+        appended = await self._propose(ref, new, append, replaces_seq, before_seq, step.new_draft)
+        if change.ending is not None:
+            self.answers.endings[change.ending] += 1
+        return appended
+
+    async def interrupt(
+        self, ref: ContextRef, ending: Interruption, error: str | None = None
+    ) -> None:
         """End the running or paused turn without its writer, and keep the text that the node has.
         After a stop, the draft stays open for the text that only the writer has."""
-        await self.forget_closed_draft(target)
-        async with self.visiting(target, 0 if target.turn.draft_seq else target.turn.tip_seq):
-            draft = self.draft_so_far(target)
-            messages = [] if draft is None else [replace(draft, open=ending == "stopped")]
-            if (paused := _paused_answer(target)) is not None:
+        await self.forget_closed_draft(ref)
+        async with self.on_branch_of(ref, 0 if ref.turn.draft_seq else ref.turn.tip_seq):
+            if ref.state not in ("running", "paused"):
+                raise TurnOutdated("A clear or an erasure has stopped the turn.")
+            messages = []
+            if (paused := paused_answer(ref)) is not None:
                 messages = [marks.as_new(paused)]
-            await self.write(target, Append(messages), ending)
-        await self.show_previous_answer(target)
+            elif (draft := self.draft_so_far(ref)) is not None:
+                messages = [replace(draft, open=ending == "stopped")]
+            await self.write(ref, Append(messages), Change(ending, error=error))
+        await self.show_previous_answer(ref)
 
-    async def drop_waiting(self, target: Target, ending: Interruption) -> None:
+    async def drop_waiting(self, ref: ContextRef, ending: Interruption) -> None:
         """End the turn that the waiting questions would have got, with an empty answer."""
-        await self.close_withdrawn_draft(target)
-        if not (waiting := target.turn.waiting):
+        await self.close_withdrawn_draft(ref)
+        if not (waiting := ref.turn.waiting):
             return
-        async with self.visiting(target, waiting[-1].seq):
-            old, seq = target.turn, target.meta.last_seq + 1
+        async with self.on_branch_of(ref, waiting[-1].seq):
+            old, seq = ref.turn, ref.meta.last_seq + 1
             turn = Turn(waiting[0], waiting[-1], last_seq=seq, lost_tokens=old.lost_tokens)
-            turn = turn.after(_ACTIONS[ending])
+            caller = old.next_caller
+            is_last = caller is not None and caller.seq == waiting[-1].seq
+            turn = replace(turn.after(steps.ACTIONS[ending]), caller=caller if is_last else None)
             new = replace(old, waiting=()) if old.state == "running" else turn
-            await self._propose(target, new, Append(_ended([], turn, ending)))
+            await self._propose(ref, new, Append([steps.ending_alone(turn, ending)]))
+        self.answers.endings[ending] += 1
 
-    async def close_draft(self, target: Target) -> None:
+    async def close_draft(self, ref: ContextRef) -> None:
         """Close the draft that a stop, a clear or an erasure has left open."""
-        await self.forget_closed_draft(target)
-        if (draft := self.draft_so_far(target)) is not None:
-            await self.hand_in(target, target.turn.draft_seq, draft)
+        await self.forget_closed_draft(ref)
+        if (draft := self.draft_so_far(ref)) is not None:
+            await self.finalize_open_message(ref, ref.turn.draft_seq, replace(draft, open=True))
 
-    async def close_withdrawn_draft(self, target: Target) -> None:
+    async def close_withdrawn_draft(self, ref: ContextRef) -> None:
         """Give its ending to a draft whose turn a clear or an erasure has stopped. Call this before
         another turn replaces the record, because nothing would name the draft afterwards."""
-        if (turn := target.newest) is not None and turn.state != "running":
-            left = target.open_message(turn.draft_seq)
-            if left is not None and UNFINISHED in left["metadata"]:
-                await self.close_draft(target)
+        if ref.state in (None, "running"):
+            return
+        left = ref.open_message(ref.turn.draft_seq)
+        if left is not None and UNFINISHED in left["metadata"]:
+            await self.close_draft(ref)
 
-    async def forget_closed_draft(self, target: Target) -> None:
+    async def close_stray_draft(self, ref: ContextRef, seq: int, ending: Interruption) -> None:
+        """Give an ending to a draft that belongs to no turn, such as the copy in a fork."""
+        stored = ref.open_message(seq)
+        if stored is not None and "id" in stored:  # Only its turn can replace a draft without one.
+            last = steps.closed(marks.as_new(stored), lambda _: "unknown")
+            last = with_marks(last, marks.marks_in(stored["metadata"]) | {ENDING: ending})
+            with suppress(IdempotencyConflict):  # It is sealed already.
+                await self.appends.append(ref.id, Append([last], if_version=ref.meta.version))
+        if seq in self.answers.of(ref.replica, ref.id).drafts:
+            # The message accepts no new content, because of its age, later messages or a fork.
+            patch = PatchMetadata({ENDING: ending, UNFINISHED: None, LEASE: None})
+            await self.writes.patch_message_metadata(ref.id, seq, patch)
+        self.answers.endings[ending] += 1
+
+    async def forget_closed_draft(self, ref: ContextRef) -> None:
         """Go on without the draft if it was closed because too much was appended after it."""
-        turn = target.turn
-        if turn.draft_seq and target.meta.open_message(turn.draft_seq) is None:
-            await self._propose(target, replace(turn, draft_seq=0), NO_MESSAGES)
+        turn = ref.turn
+        if turn.draft_seq and ref.meta.open_message(turn.draft_seq) is None:
+            await self._propose(ref, replace(turn, draft_seq=0), NO_MESSAGES)
 
-    async def forget_writer(self, target: Target) -> None:
-        """Take an abandoned turn's token away, so that its writer cannot be revived."""
-        await self._propose(target, replace(target.turn, token=""), NO_MESSAGES)
+    async def forget_writer(self, ref: ContextRef) -> None:
+        """Make sure that neither its writer nor another worker resumes an abandoned turn."""
+        await self.change(ref, replace(ref.turn, token="", caller=None))
 
-    async def hand_in(self, target: Target, seq: int, message: NewMessage) -> None:
-        """Replace an open message of a stopped turn for the last time. Only an `open` answer with
-        a call that still runs keeps its place, for that call's result."""
-        if (stored := target.open_message(seq)) is None:
+    async def change(self, ref: ContextRef, turn: Turn) -> None:
+        """Replace the turn's record, and store no message."""
+        await self._propose(ref, turn, NO_MESSAGES)
+
+    async def take_over(self, ref: ContextRef, turn: Turn) -> None:
+        """Let `turn` go on in place of the running one, whose writer is gone. Its finished steps
+        stay, its started calls get an unknown outcome, and its unfinished text is dropped."""
+        await self.forget_closed_draft(ref)
+        old, messages = ref.turn, list[NewMessage]()
+        unknown = [id for id in old.calls if old.may_have_started(id)]
+        if (draft := self.draft_so_far(ref)) is not None and not old.calls:
+            messages = [replace(steps.finished_part_of(draft, old), open=True)]
+        messages += [replace(calls.result_for(id, "unknown"), open=False) for id in unknown]
+        turn = replace(turn, draft_seq=old.draft_seq)
+        if not messages and old.calls:
+            await self.change(ref, turn)
+            return
+        async with self.on_branch_of(ref, old.tip_seq):
+            await self.write(ref, Append(messages), Change(), turn)
+
+    async def finalize_open_message(self, ref: ContextRef, seq: int, message: NewMessage) -> None:
+        """Replace an open message of a turn that has ended. An `open` message keeps its place only
+        while one of its tool parts has an unknown outcome, for that call's real result."""
+        if (stored := ref.open_message(seq)) is None:
             raise TurnOutdated("The message was closed.")
-        kept = {name: value for name, value in stored["metadata"].items() if name in marks.OF_TURN}
-        kept |= {ENDING: "stopped"} if stored["role"] == "assistant" else {}
-        stays = message.open and marks.has_running_call(message)
-        kept |= {LEASE: stored["metadata"][LEASE]} if stays else {}
-        message = replace(marks.interrupted(message), id=stored.get("id", message.id), open=stays)
-        turn = target.turn
-        turn = replace(turn, draft_seq=0) if turn.draft_seq == seq else turn
-        await self._propose(target, turn, Append([with_marks(message, kept)]), fills=seq)
+        metadata, turn = stored["metadata"], ref.turn
+        is_withdrawn = UNFINISHED in metadata
+        known = calls.outcomes_in(metadata)
 
-    def draft_so_far(self, target: Target, piece: Piece | None = None) -> NewMessage | None:
+        def outcome_of(id: str) -> calls.Outcome:
+            if id in known:
+                return known[id]
+            # A writer that does not ask before it runs a call may have one that the node never saw.
+            is_own_record = turn.token == metadata.get(LEASE)
+            return "cancelled" if is_own_record and not turn.may_have_started(id) else "unknown"
+
+        message = steps.closed(message, outcome_of)
+        kept = marks.marks_in(metadata)
+        if stored["role"] == "assistant":
+            kept[ENDING] = metadata.get(ENDING, "stopped")
+        stays_open = message.open and bool(calls.with_outcome(message.metadata, "unknown"))
+        if stays_open:
+            kept[LEASE] = metadata[LEASE]
+        message = replace(with_marks(message, kept), id=stored.get("id", message.id))
+        if turn.draft_seq == seq:
+            turn = replace(turn, draft_seq=0)
+        await self._propose(ref, turn, Append([replace(message, open=stays_open)]), seq)
+        if is_withdrawn:  # The state machine has stopped its turn, so no write has counted that.
+            self.answers.endings["stopped"] += 1
+
+    def draft_so_far(self, ref: ContextRef, piece: Piece | None = None) -> NewMessage | None:
         """Return the turn's draft with the text that is only in memory, or with that of `piece`.
         None if the turn has no open draft."""
-        seq = target.turn.draft_seq
-        if (stored := target.open_message(seq)) is None:
+        seq = ref.turn.draft_seq
+        if (stored := ref.open_message(seq)) is None:
             return None
-        piece = piece or self.answers.piece(target.id, seq)
+        piece = piece or self.answers.piece(ref.id, seq)
         return marks.as_new((piece and with_piece(stored, piece)) or stored)
 
-    async def show_previous_answer(self, target: Target) -> None:
+    async def show_previous_answer(self, ref: ContextRef) -> None:
         """If the turn has ended without a word in place of an earlier answer, show that again."""
-        live = self.answers.of(target.replica, target.id)
-        await self.endings.restore_previous_answer(live, target.turn.last_seq)
+        version = ref.meta.version
+        if end := await StoredAnswers(self.histories, ref).previous_answer(ref.turn.last_seq):
+            with suppress(VersionConflict):  # The user has moved on.
+                choice = ChooseBranch("through", end, if_version=version)
+                await self.writes.switch_branch(ref.id, choice)
 
-    async def switch(self, target: Target, head: int) -> None:
+    async def switch(self, ref: ContextRef, head: int) -> None:
         """Make the branch that ends with `head` the active one."""
-        if head == target.meta.head_seq:
+        if head == ref.meta.head_seq:
             return
         try:
-            choice = ChooseBranch("exactly", head, if_version=target.meta.version)
-            await self.writes.switch_branch(target.id, choice)
+            choice = ChooseBranch("exactly", head, if_version=ref.meta.version)
+            await self.writes.switch_branch(ref.id, choice)
         except VersionConflict:
             raise TurnOutdated("Another write came before the switch.") from None
 
     @asynccontextmanager
-    async def visiting(self, target: Target, seq: int) -> AsyncIterator[None]:
+    async def on_branch_of(self, ref: ContextRef, seq: int) -> AsyncIterator[None]:
         """Make a branch with message `seq` active during the block, and then the user's again.
 
         Only the active branch has a window, and can get new messages.
         """
-        meta = target.meta
+        meta = ref.meta
         if not seq or seq in meta.branch:
             yield
             return
         shown, version = meta.head_seq, meta.version + 1
-        await self.switch(target, meta.tree.newest_leaf(seq, meta.last_seq))
+        await self.switch(ref, meta.tree.newest_leaf(seq, meta.last_seq))
         try:
-            if seq not in target.meta.branch:
+            if seq not in ref.meta.branch:
                 raise TurnOutdated("The user has switched again.")
             yield
         finally:
             # After another switch, the user has chosen.
-            while target.exists and target.meta.tree.switched_version == version:
+            while ref.exists and ref.meta.tree.switched_version == version:
                 with suppress(TurnOutdated):
-                    await self.switch(target, shown)
+                    await self.switch(ref, shown)
                     break
 
     async def _propose(
         self,
-        target: Target,
+        ref: ContextRef,
         turn: Turn,
         append: Append,
-        fills: int = 0,
-        precedes: int = 0,
+        replaces_seq: int = 0,
+        before_seq: int = 0,
         draft: NewMessage | None = None,
     ) -> Appended:
-        version = target.meta.version if target.exists else 0
-        change = TurnChange(version, target.newest, turn, fills, precedes)
-        return await self.appends.append_to_turn(target.replica, target.id, append, change, draft)
+        version = ref.meta.version if ref.exists else 0
+        turn = orphans.with_needed_callers(turn)
+        change = TurnChange(version, ref.newest, turn, replaces_seq, before_seq)
+        return await self.appends.append_to_turn(ref.replica, ref.id, append, change, draft)
 
 
-def _paused_answer(target: Target) -> dict[str, Any] | None:
+def _replaced_seq(ref: ContextRef) -> int:
+    """Return the open message whose place the turn's next message takes, or 0."""
+    if paused_answer(ref) is not None or _has_placeholder(ref):
+        return ref.turn.last_seq
+    return ref.turn.draft_seq
+
+
+def paused_answer(ref: ContextRef) -> dict[str, Any] | None:
     """Return the open answer in which the turn has paused, as the AI SDK's does for an approval. A
-    stop has to close its calls."""
-    stored = target.open_message(target.turn.last_seq) if target.turn.state == "paused" else None
-    is_answer = stored is not None and stored["role"] == "assistant"
-    return stored if is_answer and not _has_placeholder(target) else None
+    stop has to close its tool parts."""
+    stored = ref.open_message(ref.turn.last_seq) if ref.state == "paused" else None
+    if stored is None or not calls.waiting_tool_parts(stored["parts"]):
+        return None
+    return stored
 
 
-def _has_placeholder(target: Target) -> bool:
+def _has_placeholder(ref: ContextRef) -> bool:
     """Whether the turn ends with the empty message that a retry keeps for a tool's result."""
-    stored = target.open_message(target.turn.last_seq) if target.turn.calls else None
+    stored = ref.open_message(ref.turn.last_seq) if ref.turn.calls else None
     return stored is not None and not marks.has_content(stored["parts"])
 
 
-def _running(target: Target, turn: Turn) -> Turn:
-    lost = () if target.newest is None else target.newest.lost_tokens
+def _running(ref: ContextRef, turn: Turn) -> Turn:
+    lost = () if ref.newest is None else ref.newest.lost_tokens
     return replace(turn.after("resume"), lost_tokens=lost)
 
 
-def _as_output(target: Target, messages: Sequence[NewMessage]) -> list[NewMessage]:
+def _as_output(ref: ContextRef, messages: Sequence[NewMessage]) -> list[NewMessage]:
     """Give a writer's first message the draft's id, and note which window the model has read.
 
     Claude accepts its earlier thinking only while nothing before it has changed.
     """
-    output = [replace(message, seq=None, parent=None) for message in messages]
-    if not (output and (draft := target.meta.open_message(target.turn.draft_seq))):
+    output = _with_own_ids(ref, [replace(each, seq=None, parent=None) for each in messages])
+    if not (output and (draft := ref.meta.open_message(ref.turn.draft_seq))):
         return output
-    reserved = target.reserved_version(draft.seq)
-    is_rewritten = target.context.window.rewritten_version > reserved
+    reserved = ref.reserved_version(draft.seq)
+    is_rewritten = ref.context.window.rewritten_version > reserved
     for position, message in enumerate(output):
         if message.role == "assistant" and message.window_version in (None, reserved):
             # The first keeps the version that the draft has.
-            version = reserved if is_rewritten else target.meta.version
+            version = reserved if is_rewritten else ref.meta.version
             output[position] = replace(message, window_version=version if position else None)
     output[0] = replace(output[0], id=draft.id or output[0].id)
     return output
 
 
-def _ended(messages: list[NewMessage], turn: Turn, ending: Ending) -> list[NewMessage]:
-    """Return a turn's last messages: the final one is the model's, and has the ending."""
-    own = marks_of(turn)
-    if ending not in ("completed", "length"):
-        messages = [marks.interrupted(message) for message in messages]
-    if ending == "stopped":
-        # These stay open, so that a tool that still finishes can put its result in their place.
-        late = own | {LEASE: turn.token}
-        messages += [with_marks(marks.stopped_result(call), late) for call in turn.calls]
-    last = messages.pop() if messages and messages[-1].role == "assistant" else BLANK
-    held = {LEASE: turn.token} if ending == "stopped" and last.open else {}
-    return [*messages, with_marks(last, own | held | {ENDING: ending})]
+def _with_own_ids(ref: ContextRef, messages: Sequence[NewMessage]) -> list[NewMessage]:
+    """Store a message without its id if another one has that. Behind LiteLLM, OpenAI's Agents SDK
+    gives every item the same, and a refusal would lose the answer."""
+    ids = [each.id for each in messages if each.id is not None]
+    rows = id_rows(ref.context, ids, ref.replica.store) if ids else {}
+    replaced_seq = _replaced_seq(ref)
+    taken = {id for id, row in rows.items() if row.seq != replaced_seq}
+    own = []
+    for message in messages:
+        own.append(replace(message, id=None) if message.id in taken else message)
+        taken |= {message.id} if message.id is not None else set()
+    return own
 
 
-def _first_unseen(target: Target) -> int:
+def _first_unseen(ref: ContextRef) -> int:
     """Return the first question that came after the model had got its window, or 0."""
-    meta, turn = target.meta, target.turn
+    meta, turn = ref.meta, ref.turn
     asked = [seq for seq, _ in meta.history.questions if seq in meta.branch]
     later = [seq for seq in asked if 0 < turn.draft_seq < seq]
     return min([*later, *[each.seq for each in turn.waiting]], default=0)

@@ -5,7 +5,7 @@ the state machine to refuse an outdated decision. One that only reports or refus
 a barrier, so that it is linearizable too (H5).
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -14,15 +14,19 @@ from typing import TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from context_node.service.answers import marks
+from context_node.service.answers import calls, marks
+from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.questions import Questions
-from context_node.service.answers.stored_answers import StoredAnswers
-from context_node.service.answers.turn_log import Target, TurnLog
+from context_node.service.answers.responses import Verdict, judge
+from context_node.service.answers.steps import Change
+from context_node.service.answers.stored_answers import Stored, StoredAnswers
+from context_node.service.answers.turn_log import TurnLog
 from context_node.service.appends.appends import Appends, Stepped
 from context_node.service.contexts.settings import ContextSettings
+from context_node.service.feature_level import FeatureLevel
 from context_node.service.history import HistoryReader
-from context_node.service.lookups import find_context, find_seq
+from context_node.service.lookups import find_context, find_copies, find_seq
 from context_node.service.routing import On, Operations, read, write
 from context_node.state.api.answers import ENDING, LEASE, UNFINISHED, Interruption
 from context_node.state.api.errors import (
@@ -34,11 +38,12 @@ from context_node.state.api.errors import (
 )
 from context_node.state.api.requests import Append, MessageName, ReadWindow
 from context_node.state.api.results import Appended
-from context_node.state.api.turns import Begin, TurnResult, Write
-from context_node.state.api.views import TurnView
+from context_node.state.api.turns import CALLS_LEVEL, Begin, TurnResult, Write
+from context_node.state.api.views import TurnState, TurnView
 from context_node.state.apply.checks import check_active, check_version
 from context_node.state.shard.context import ACTIVE
 from context_node.state.shard.turns import turn_ended
+from context_windows.preparation.new_messages import NewMessage
 
 ATTEMPTS_MAX = 10
 """How often an operation decides again because the context has changed under it."""
@@ -65,6 +70,11 @@ class Turns(Operations):
     settings: ContextSettings
     histories: HistoryReader
     answers: LiveAnswers
+    feature_level: FeatureLevel
+
+    async def check_level(self) -> None:
+        """Raise `Unprocessable` unless all nodes know how calls are started and approved."""
+        await self.feature_level.require(CALLS_LEVEL, "The turns of this client")
 
     @write(On.SHARD_LEADER)
     async def begin_turn(
@@ -78,18 +88,18 @@ class Turns(Operations):
             MessageNotFound: The named question does not exist.
             VersionConflict: The question is hidden or erased, or `if_version` does not match.
         """
-        target = Target(self.shards.replica_for(context_id), context_id)
+        ref = ContextRef(self.shards.replica_for(context_id), context_id)
+        if request.holds_calls or request.decisions or request.page or request.recovery:
+            await self.check_level()
         async with self.settings.lock(context_id):
             if request.question is not None:  # A purged context's successor must keep its settings.
                 find_seq(*await find_context(self.shards, context_id), request.question)
-            append = await self.appends.with_settings(
-                target.replica, context_id, request.append, read
-            )
-            if append.if_version is not None and not _holds(target, request.token):
+            append = await self.appends.with_settings(ref.replica, context_id, request.append, read)
+            if append.if_version is not None and not ref.is_run_by(request.token):
                 check_version((await find_context(self.shards, context_id))[1], append.if_version)
             request = replace(request, append=replace(append, if_version=None))
-            result = await _decided(partial(self.questions.begin, target, request))
-            return await self._step(target, result, request.append, read, timeout_s)
+            result = await _decided(partial(self.questions.begin, ref, request))
+            return await self._step(ref, result, request.append, read, timeout_s)
 
     @write(On.SHARD_LEADER)
     async def write_turn(
@@ -97,10 +107,12 @@ class Turns(Operations):
     ) -> TurnStep:
         """Store a writer's messages after the turn's own, and end the turn if they finish it.
         Raises `TurnEnded` if the turn takes no more."""
-        target = Target(self.shards.replica_for(context_id), context_id)
+        ref = ContextRef(self.shards.replica_for(context_id), context_id)
+        if request.undecided or request.hands_over:
+            await self.check_level()
         try:
             async with self.settings.lock(context_id):
-                return await _decided(partial(self._write, target, request, read, timeout_s))
+                return await _decided(partial(self._write, ref, request, read, timeout_s))
         except (ContextNotFound, ContextTombstoned):
             raise turn_ended("stopped") from None
 
@@ -113,22 +125,24 @@ class Turns(Operations):
             check_active(context)
             if (turn := context.meta.turn) is None:
                 return 0
+            ref = ContextRef(replica, context_id)
             is_meant, has_waiting = True, bool(turn.waiting)
             if name is not None:
                 try:
                     seq = find_seq(replica, context, name)
                 except MessageNotFound:
                     return 0
-                has_waiting = any(seq == each.seq for each in turn.waiting)
-                is_meant = turn.first.seq <= seq and seq in context.meta.tree.branch(turn.last_seq)
+                seqs = find_copies(replica, context, name) if isinstance(name, str) else [seq]
+                has_waiting = any(each.seq in seqs for each in turn.waiting)
+                branch = context.meta.tree.branch(turn.last_seq)
+                is_meant = any(turn.first.seq <= each and each in branch for each in seqs)
                 # The model reads a question that came during a tool at its next step.
                 is_meant |= has_waiting and turn.state == "running" and not turn.draft_seq
-            target = Target(replica, context_id)
             is_running = is_meant and turn.state in ("running", "paused")
-            if is_meant and turn.state == "abandoned" and turn.token:
-                await _decided(partial(self.log.forget_writer, target))
-            await self.end(target, "stopped", running=is_running, waiting=has_waiting)
-            return is_running + has_waiting
+            if is_meant and turn.state == "abandoned" and (turn.token or turn.caller):
+                await _decided(partial(self.log.forget_writer, ref))
+            await self.end(ref, "stopped", running=is_running, waiting=has_waiting)
+            return [is_running, has_waiting].count(True)
 
     @read(On.SHARD_LEADER)
     async def wait_for_turn(self, context_id: str, known: TurnView | None, wait_s: float) -> None:
@@ -144,160 +158,255 @@ class Turns(Operations):
 
         await live.wait_until(has_news, wait_s)
 
-    async def end(self, target: Target, ending: Interruption, running: bool, waiting: bool) -> None:
+    async def end(
+        self, ref: ContextRef, ending: Interruption, running: bool, waiting: bool
+    ) -> None:
         """End the running turn, the waiting one, or both. Hold the context's lock."""
 
         async def attempt() -> None:
-            if running and target.newest and target.turn.state in ("running", "paused"):
-                await self.log.interrupt(target, ending)
-            if waiting and target.newest and target.turn.waiting:
-                await self.log.drop_waiting(target, ending)
+            if running and ref.newest and ref.turn.state in ("running", "paused"):
+                await self.log.interrupt(ref, ending)
+            if waiting and ref.newest and ref.turn.waiting:
+                await self.log.drop_waiting(ref, ending)
 
         await _decided(attempt)
 
-    async def revive(self, target: Target, token: str) -> None:
+    async def resume_abandoned(self, ref: ContextRef, token: str) -> None:
         """Give an abandoned turn back to its writer, who was alive after all, unless the chat has
-        gone on. What the node has kept of the draft stays on a branch. Hold the context's lock."""
+        gone on. The ending that the node wrote stays on a branch. Hold the context's lock."""
+        await _decided(partial(self._resume_abandoned, ref, token))
 
-        async def attempt() -> None:
-            turn = target.newest
-            if turn is None or (turn.token, turn.state, turn.waiting) != (token, "abandoned", ()):
-                return
-            given_up = await StoredAnswers(self.histories, target).message(turn.last_seq)
-            meta = target.meta
-            is_withdrawn = given_up.get("erased") or not meta.is_visible(turn.last.seq)
-            if meta.status != ACTIVE or turn.last_seq != meta.last_seq or is_withdrawn:
-                return
-            parent = meta.tree.parent(turn.last_seq)
-            elsewhere = 0 if parent in meta.branch else meta.head_seq
-            await self.log.switch(target, parent)
-            # An id names one message, and the writer goes on sending the old one.
-            answer = replace(marks.BLANK, id=given_up.get("id") and f"{given_up['id']}~late")
-            await self.log.start(target, replace(turn, last_seq=parent), answer=answer)
-            if elsewhere:  # The user is reading another branch.
-                await self.log.switch(target, elsewhere)
+    async def _resume_abandoned(self, ref: ContextRef, token: str) -> None:
+        turn = ref.newest
+        if turn is None or (turn.token, turn.state, turn.waiting) != (token, "abandoned", ()):
+            return
+        history = StoredAnswers(self.histories, ref)
+        answer = await history.answer(await history.message(turn.last.seq), turn.last_seq)
+        meta = ref.meta
+        has_gone_on = meta.status != ACTIVE or turn.last_seq != meta.last_seq
+        if has_gone_on or not answer.messages or answer.newest["seq"] != turn.last_seq:
+            return
+        given_up = answer.newest
+        if given_up.get("erased") or not meta.is_visible(turn.last.seq):
+            return
 
-        await _decided(attempt)
+        cut_seq = answer.interruption_seq(token)
+        if not answer.is_unbroken_from(cut_seq):
+            return
+        is_shown = meta.tree.parent(cut_seq) in meta.branch
+        shown_seq = meta.head_seq
+        turn = replace(turn, calls=answer.before(cut_seq).calls)
+        # An id names one message, and the writer goes on sending the old one.
+        id = given_up.get("id") and f"{given_up['id']}~late"
+        draft = calls.reopened(replace(marks.as_new(given_up), id=id))
+        draft = marks.with_fields(draft, {calls.OUTCOMES: None})
+        await self.log.restart(ref, turn, cut_seq, answer=draft)
+        if not is_shown:  # The user is reading another branch.
+            await self.log.switch(ref, shown_seq)
+        # Call ids may come again, so a later result of this writer could land in these places.
+        for stored in _left_open(ref, token):
+            await self.log.finalize_open_message(ref, stored["seq"], marks.as_new(stored))
 
     async def _write(
-        self, target: Target, request: Write, read: ReadWindow | None, timeout_s: float
+        self, ref: ContextRef, request: Write, read: ReadWindow | None, timeout_s: float
     ) -> TurnStep:
         append, token = request.append, request.token
-        if not _holds(target, token):
-            await find_context(self.shards, target.id)
-        if appended := self.appends.repeated(target.replica, target.context, append.key, token):
-            result = await self._written(target, token, appended)
-            return await self._step(target, result, append, read, timeout_s)
-        if append.messages or read is not None:
-            await self.revive(target, token)
-        if not _holds(target, token):
-            return TurnStep(await self._write_late(target, request))
-        self.answers.of(target.replica, target.id).idle_ticks = 0
-        append = await self.appends.with_settings(target.replica, target.id, append, read)
-        await self.log.forget_closed_draft(target)
+        if not ref.is_run_by(token):
+            await find_context(self.shards, ref.id)
+        if appended := self.appends.repeated(ref.replica, ref.context, append.key, token):
+            if request.start:  # The turn may have been lost together with the first response.
+                await self.resume_abandoned(ref, token)
+                if ref.turn.state_for(token) in ("abandoned", "stopped"):
+                    raise turn_ended(ref.turn.state_for(token))
+            result = await self._written(ref, request, appended)
+            return await self._step(ref, result, append, read, timeout_s)
+        if append.messages or request.start or request.undecided or read is not None:
+            await self.resume_abandoned(ref, token)
+        if not ref.is_run_by(token):
+            return TurnStep(await self._write_late(ref, request))
+
+        self.answers.of(ref.replica, ref.id).note_writer()
+        if request.hands_over:
+            return TurnStep(await self._hand_over(ref))
+        append = await self.appends.with_settings(ref.replica, ref.id, append, read)
+        await self.log.forget_closed_draft(ref)
         # A draft can be saved on any branch.
-        is_save = len(append.messages) == 1 and marks.stays_open(append.messages[0])
-        is_save = is_save and read is None and bool(target.turn.draft_seq)
-        async with self.log.visiting(target, 0 if is_save else target.turn.tip_seq):
-            appended = await self._store(target, replace(request, append=append), read is not None)
-            result = await self._written(target, token, appended)
-            step = await self._step(target, result, append, read, timeout_s)
+        tip_seq = 0 if _only_saves(ref, append, read) else ref.turn.tip_seq
+        async with self.log.on_branch_of(ref, tip_seq):
+            appended = await self._store(ref, replace(request, append=append), read is not None)
+            result = await self._written(ref, request, appended)
+            step = await self._step(ref, result, append, read, timeout_s)
         if result.state in ("stopped", "failed", "abandoned"):
-            await self.log.show_previous_answer(target)
+            await self.log.show_previous_answer(ref)
         return step
 
-    async def _store(self, target: Target, request: Write, reads_window: bool) -> Appended | None:
-        append, ending = request.append, request.ending
-        parts = [part for message in append.messages for part in message.parts]
-        # Earlier calls do not count: after a retry, the model may answer without their results.
-        if ending is None and append.messages and not marks.open_calls((), parts):
-            ending = marks.ending_of(append.messages[-1], request.finish_reason)
-        if not (append.messages or ending or request.pause):
-            if reads_window:
-                await self.log.join_waiting(target)
-            await target.replica.read_barrier()
-            return None
-        if not append.messages and (draft := self.log.draft_so_far(target)):
-            # Only a step can wait for a person. To pause in mid-answer gives the answer up.
-            append, ending = replace(append, messages=[draft]), ending or "abandoned"
-        if request.pause and target.turn.waiting:  # The question that stops it has come already.
-            ending = ending or "stopped"
-        return await self.log.write(
-            target, append, ending, pauses=request.pause, reads_window=reads_window
-        )
+    async def _hand_over(self, ref: ContextRef) -> TurnResult:
+        """Take the turn from its writer. It stays `running` if another worker may take it over."""
+        turn = ref.turn
+        if turn.caller and await StoredAnswers(self.histories, ref).is_safe_for(turn.caller):
+            await self.log.change(ref, turn.with_writer(""))
+        else:  # The writer keeps its token, with which a running tool can still store its result.
+            await self.log.interrupt(ref, "abandoned")
+        return TurnResult("abandoned")
 
-    async def _write_late(self, target: Target, request: Write) -> TurnResult:
-        """Take from a stopped turn only what has a place waiting for it: the text that the user
-        has seen, and the results of tools that were running. Raises `TurnEnded` for all else."""
+    async def _store(self, ref: ContextRef, request: Write, reads_window: bool) -> Appended | None:
+        """Carry out a write of the running turn. Returns None if it had nothing to store."""
+        request = replace(request, append=self._with_results_in_draft(ref, request.append))
+        append = request.append
+        if not (append.messages or request.ending or request.pause):
+            if request.start:
+                await self.log.start_calls(ref, append, request.start)
+            elif reads_window:
+                await self.log.join_waiting(ref)
+            await ref.replica.read_barrier()
+            return None
+
+        if append.messages:
+            verdict = _verdict(request, ref.turn.calls)
+        elif (draft := self.log.draft_so_far(ref)) is not None:
+            # Only a step can wait for a person. To pause in mid-answer gives the answer up.
+            verdict = Verdict([draft], request.ending or "abandoned")
+        else:
+            verdict = Verdict([], request.ending)
+        ending = verdict.ending
+        if ending is None and request.pause and ref.turn.waiting:
+            ending = "stopped"  # The question that would stop the pause has come already.
+        change = Change(
+            ending,
+            is_rejected=verdict.is_rejected,
+            error=request.error,
+            pause=request.undecided if request.pause and not verdict.ending else None,
+            start=request.start,
+            reads_window=reads_window,
+        )
+        return await self.log.write(ref, replace(append, messages=verdict.messages), change)
+
+    def _with_results_in_draft(self, ref: ContextRef, append: Append) -> Append:
+        """Turn results for the tool parts of a UI message into a save of that message. As messages
+        of their own, they would replace it with all its steps."""
+        parts = [part for message in append.messages for part in message.parts]
+        draft = self.log.draft_so_far(ref) if calls.result_ids(parts) else None
+        if draft is None or not calls.are_results_for(draft, parts):
+            return append
+        return replace(append, messages=[replace(calls.with_late_results(draft, parts), open=True)])
+
+    async def _write_late(self, ref: ContextRef, request: Write) -> TurnResult:
+        """Take from a turn that has ended only what has a place waiting for it: the results of
+        tools that were running, and after a stop the text that the user has seen. Raises
+        `TurnEnded` for all else."""
         token, messages = request.token, request.append.messages
-        state = "stopped" if target.newest is None else target.turn.state_for(token)
-        opened = filter(None, [target.open_message(each.seq) for each in target.meta.opened])
-        places = [each for each in opened if each["metadata"].get(LEASE) == token]
-        places = [each for each in places if UNFINISHED not in each["metadata"]]
-        history = StoredAnswers(self.histories, target)
-        if messages and places and await history.is_withdrawn(places[-1]["seq"]):
+        state = "stopped" if ref.newest is None else ref.turn.state_for(token)
+        open_messages = _left_open(ref, token)
+        if request.start and not request.ending:
             raise turn_ended(state)
-        calls = {id: each["seq"] for each in places for id in marks.result_ids(each["parts"])}
-        answered = [marks.result_ids(each.parts) for each in messages]
-        roles = [each.role for each in messages]
-        if messages and all(ids and calls.keys() >= {*ids} for ids in answered):
-            for message, (first, *others) in zip(messages, answered, strict=True):
-                for call in others:
-                    await self.log.hand_in(target, calls[call], marks.BLANK)
-                await self.log.hand_in(target, calls[first], message)
-        elif request.ending == "stopped" and roles == [at["role"] for at in places] == [
-            "assistant"
-        ]:
-            await self.log.hand_in(target, places[0]["seq"], messages[0])
-        elif not messages and (request.ending or request.pause):  # The writer has nothing to add.
-            for place in places:
-                await self.log.hand_in(target, place["seq"], marks.as_new(place))
+        stopped = [each for each in open_messages if each["metadata"].get(ENDING) == "stopped"]
+        if not messages and (request.ending or request.pause or request.hands_over):
+            # The writer has no text to add. A tool that it has given up on may still return.
+            for stored in stopped:
+                draft = replace(marks.as_new(stored), open=True)
+                await self.log.finalize_open_message(ref, stored["seq"], draft)
+            return await self._late_result(ref, state, open_messages)
+        if not (messages and open_messages):
+            raise turn_ended(state)
+        if await StoredAnswers(self.histories, ref).is_withdrawn(open_messages[-1]["seq"]):
+            raise turn_ended(state)
+
+        seq_by_call = {
+            id: stored["seq"]
+            for stored in open_messages
+            for id in calls.with_outcome(stored["metadata"], "unknown")
+        }
+        answered = [calls.result_ids(each.parts) for each in messages]
+        is_one_answer = [each.role for each in messages] == ["assistant"]
+        if all(ids and seq_by_call.keys() >= {*ids} for ids in answered):
+            for message in messages:
+                await self._store_late_result(ref, message, seq_by_call)
+        elif stopped and request.ending == "stopped" and is_one_answer:
+            await self.log.finalize_open_message(ref, stopped[0]["seq"], messages[0])
         else:
             raise turn_ended(state)
-        return TurnResult(state)
+        return await self._late_result(ref, state, open_messages)
 
-    async def _written(self, target: Target, token: str, appended: Appended | None) -> TurnResult:
+    async def _late_result(
+        self, ref: ContextRef, state: TurnState, open_messages: Sequence[Stored]
+    ) -> TurnResult:
+        """Return the last of these messages as it is now, so that a page can show the same."""
+        if not open_messages:
+            return TurnResult(state)
+        seq = open_messages[-1]["seq"]
+        steps = await StoredAnswers(self.histories, ref).steps(seq, seq)
+        return TurnResult(state, messages=[body for body, _ in steps])
+
+    async def _store_late_result(
+        self, ref: ContextRef, message: NewMessage, seq_by_call: dict[str, int]
+    ) -> None:
+        """Put the real results of a message in place of their calls' unknown outcomes."""
+        first, *others = calls.result_ids(message.parts)
+        stored = ref.open_message(seq_by_call[first])
+        if stored is not None and stored["role"] == "assistant":
+            answer = calls.with_late_results(marks.as_new(stored), message.parts)
+            unknown = calls.outcomes_in(answer.metadata).items()
+            left = {id: outcome for id, outcome in unknown if id not in (first, *others)}
+            answer = marks.with_fields(answer, {calls.OUTCOMES: left or None})
+            await self.log.finalize_open_message(ref, stored["seq"], replace(answer, open=True))
+            return
+        for id in others:  # The message stays in one piece, so the other places are emptied.
+            await self.log.finalize_open_message(ref, seq_by_call[id], marks.BLANK)
+        await self.log.finalize_open_message(ref, seq_by_call[first], message)
+
+    async def _written(
+        self, ref: ContextRef, request: Write, appended: Appended | None
+    ) -> TurnResult:
         """Describe a turn after one of its writes, which may be a repeat of an old one."""
-        steps = []
+        token, steps = request.token, []
         if appended is not None and appended.first_seq:
-            history = StoredAnswers(self.histories, target)
+            history = StoredAnswers(self.histories, ref)
             steps = await history.steps(appended.first_seq, appended.last_seq)
         ending = steps[-1][1]["metadata"].get(ENDING) if steps else None
-        state = ending or target.turn.state_for(token)
-        has_ended, is_own = state not in ("running", "paused"), _holds(target, token)
+        state = ending or ref.turn.state_for(token)
+        has_ended, is_own = state not in ("running", "paused"), ref.is_run_by(token)
+        said = [each for _, each in steps]
+        if has_ended and said and said[0]["seq"] > ref.turn.last.seq + 1:  # It has earlier steps.
+            history, seq = StoredAnswers(self.histories, ref), said[-1]["seq"]
+            answer = await history.answer(await history.question(seq), seq)
+            said = [each for _, each in answer.messages]
         return TurnResult(
             state,
             is_own=is_own,
-            draft_seq=target.turn.draft_seq if is_own else 0,
+            draft_seq=ref.turn.draft_seq if is_own else 0,
             messages=[body for body, _ in steps],
-            answer=marks.answer_text([each for _, each in steps]) if has_ended else None,
+            answer=marks.answer_text(said) if has_ended else None,
             token_estimate=appended.token_estimate if appended else 0,
+            draft=_draft_with_content(ref) if is_own and request.has_more else None,
         )
 
     async def _step(
         self,
-        target: Target,
+        ref: ContextRef,
         result: TurnResult,
         append: Append,
         read: ReadWindow | None,
         timeout_s: float,
     ) -> TurnStep:
         """Add what the writer needs next to a result: the calls to run, and the window."""
-        if result.is_own and target.turn.calls:
-            calls = await StoredAnswers(self.histories, target).calls(target.turn)
+        if result.is_own and ref.turn.calls:
+            calls = await StoredAnswers(self.histories, ref).calls(ref.turn)
             result = replace(result, calls=calls)
+        draft = ref.open_message(result.draft_seq) if result.is_own else None
+        if result.question_seq and result.is_own:
+            result = replace(result, draft=_draft_with_content(ref))
         if read is None or not result.is_own:
-            return TurnStep(result, None if target.newest is None else target.turn.view)
-        meta, seq, view = target.meta, target.turn.draft_seq, target.turn.view
-        read_window = partial(self.appends.read_window, target.replica, target.id, append)
-        draft = target.open_message(seq) if meta.last_seq > seq and seq in meta.branch else None
-        if draft is not None and not marks.has_content(draft["parts"]):
+            return TurnStep(result, None if ref.newest is None else ref.turn.view)
+        meta, seq, view = ref.meta, ref.turn.draft_seq, ref.turn.view
+        read_window = partial(self.appends.read_window, ref.replica, ref.id, append)
+        is_followed = meta.last_seq > seq and seq in meta.branch
+        if is_followed and draft is not None and not marks.has_content(draft["parts"]):
             # The model sees exactly what precedes its draft, unless some of that has changed since.
-            past = replace(read, at_version=(reserved := target.reserved_version(seq)), base=None)
-            is_current = target.context.window.rewritten_version <= reserved
+            past = replace(read, at_version=(reserved := ref.reserved_version(seq)), base=None)
+            is_current = ref.context.window.rewritten_version <= reserved
             if is_current and (window := await read_window(past, timeout_s)).error is None:
                 return TurnStep(result, view, window)
-        async with self.log.visiting(target, target.turn.tip_seq):
+        async with self.log.on_branch_of(ref, ref.turn.tip_seq):
             return TurnStep(result, view, await read_window(read, timeout_s))
 
 
@@ -309,6 +418,52 @@ async def _decided(attempt: Callable[[], Awaitable[Result]]) -> Result:
     raise Unavailable("Other writes keep changing the context; retry.", retry_after_s=1)
 
 
-def _holds(target: Target, token: str) -> bool:
-    turn = target.newest
-    return turn is not None and (turn.token, turn.state) == (token, "running")
+def _verdict(request: Write, open_calls: Sequence[str]) -> Verdict:
+    """Return what a write's messages mean. An ending that the writer gives has priority, unless the
+    response says that it was worse."""
+    reasons = [each for each in (request.finish_reason, *request.other_reasons) if each]
+    if request.ending == "length":
+        reasons.append("length")
+    verdict = judge(request.append.messages, reasons, open_calls)
+    if request.has_more:
+        return _before_more(verdict, open_calls)
+    if request.ending is None or (request.ending == "completed" and verdict.is_rejected):
+        return verdict
+    return Verdict(verdict.messages, request.ending, verdict.is_rejected)
+
+
+def _draft_with_content(ref: ContextRef) -> bytes | None:
+    draft = ref.open_message(ref.turn.draft_seq)
+    has_content = draft is not None and marks.has_content(draft["parts"])
+    return msgspec.json.encode(draft) if has_content else None
+
+
+def _before_more(verdict: Verdict, open_calls: Sequence[str]) -> Verdict:
+    """Take the ending from messages after which more may come. Only calls that must not run still
+    end the turn."""
+    parts = [part for message in verdict.messages for part in message.parts]
+    if verdict.ending is None or calls.open_calls((), parts):
+        return verdict
+    if calls.open_calls(open_calls, parts):
+        return Verdict(verdict.messages)
+    # Only the writer's next write shows whether the last message is the one that gets the ending.
+    *earlier, last = verdict.messages
+    return Verdict([*earlier, replace(last, open=True)])
+
+
+def _only_saves(ref: ContextRef, append: Append, read: ReadWindow | None) -> bool:
+    """Whether a write only replaces the turn's draft."""
+    if read is not None or not ref.turn.draft_seq or len(append.messages) != 1:
+        return False
+    return marks.stays_open(append.messages[0])
+
+
+def _left_open(ref: ContextRef, token: str) -> list[Stored]:
+    """Return the messages that the end of a turn has left open for the writer with this token."""
+    found = []
+    for opened in ref.meta.opened:
+        stored = ref.open_message(opened.seq)
+        metadata = {} if stored is None else stored["metadata"]
+        if stored is not None and metadata.get(LEASE) == token and UNFINISHED not in metadata:
+            found.append(stored)
+    return found

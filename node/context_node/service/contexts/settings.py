@@ -6,7 +6,7 @@ it applies its settings and reads the window.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import cast
@@ -79,6 +79,8 @@ class ContextSettings:
     defaults: Defaults
     rules: Rules
     now_ms: Callable[[], int]
+    before_override: Callable[[Replica, str], Awaitable[None]] | None = None
+    """Called before a request's settings replace those that a context has in force."""
     _locks: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
     def lock(self, context_id: str) -> asyncio.Lock:
@@ -189,6 +191,8 @@ class ContextSettings:
             has_hash = call is None or not call.hash or _has_hash(context, call, read)
             if has_hash and self.are_in_force(replica, context_id, call, read):
                 return if_version
+        if self.before_override is not None and call is not None and call.given is not None:
+            await self.before_override(replica, context_id)
 
         async def attempt() -> int | None:
             await replica.read_barrier()

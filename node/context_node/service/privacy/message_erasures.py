@@ -20,7 +20,7 @@ from context_node.cluster.replication.command_needs import AppliedRows
 from context_node.cluster.replication.copies import MachineCopy
 from context_node.cluster.replication.replica import Replica
 from context_node.service.files.files import Files
-from context_node.service.lookups import find_context, require_context
+from context_node.service.lookups import find_context, find_copies, require_context
 from context_node.service.preparation import tools_in_force
 from context_node.service.reads.lists import Lists
 from context_node.service.routing import On, Operations, read, write
@@ -100,10 +100,15 @@ class MessageErasures(Operations):
         """
         replica, context = await find_context(self.shards, context_id)
         incarnation = context.meta.incarnation
-        attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
+        # The message itself comes last, so that a retry still finds its copies.
+        seqs = [*await self._copies(replica, context, seq), seq]
         async with self.withdrawals.awaited(replica, [context_id]), self._turn:
-            version = (await self.proposer.repeat(context_id, attempt)).version
-        if derived := await self.erase_derived(context_id, {context_id: [seq]}, actor):
+            for each in seqs:
+                attempt = partial(
+                    self._erase_message, replica, context_id, incarnation, each, actor
+                )
+                version = (await self.proposer.repeat(context_id, attempt)).version
+        if derived := await self.erase_derived(context_id, {context_id: seqs}, actor):
             version = require_context(replica, context_id).meta.version
         return Erasing(version, derived)
 
@@ -208,6 +213,18 @@ class MessageErasures(Operations):
         attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
         with suppress(ContextNotFound):
             await self.proposer.repeat(context_id, attempt)
+
+    async def _copies(self, replica: Replica, context: Context, seq: int) -> list[int]:
+        """Return the other seqs under which a regeneration has stored the same message."""
+        check_seq(context.meta, seq)
+        if context.meta.branch.ranges == [(1, context.meta.last_seq)]:
+            return []  # It has never had a second branch.
+        try:
+            rows = await self.loader.histories.read(replica, context, [(seq, seq)], bytes_max=1)
+        except ArchiveUnavailable:
+            rows = []  # An erasure must not wait for the archive.
+        id = msgspec.json.decode(rows[0][1]).get("id") if rows else None
+        return [each for each in find_copies(replica, context, id or f"seq-{seq}") if each != seq]
 
     async def _erase_message(
         self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor

@@ -13,11 +13,16 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from context_node.admission.streams import StreamBudget, StreamMemory
+from context_node.control.placement.shard_ids import shard_for
 from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_context
 from context_node.service.routing import On, Operations, read
-from context_node.service.streams.subscriptions import BYTES_PER_PULL, Subscription
+from context_node.service.streams.subscriptions import (
+    BYTES_PER_PULL,
+    Subscription,
+    wait_for_first_event,
+)
 from context_node.service.windows.window_reads import WindowReads
 from context_node.state.api.errors import ApiError, Overloaded, Unavailable
 from context_node.state.api.views import Frame
@@ -29,6 +34,8 @@ subscribes remotely when it has no replica of the chat that its client is watchi
 FORGOTTEN_S = 120.0
 """Other nodes can subscribe to a chat's events on this node and poll for them. A subscription is
 closed after this many seconds without a poll, since its node is probably gone."""
+
+MISSING_POLL_S = 1.0
 
 ASK_S = 20.0
 """When another node long-polls this one for a chat's events, the poll returns after at most this
@@ -139,6 +146,15 @@ class StreamReads(Operations):
             lambda timeout_s: self.fetch_stream(node, handle, min(timeout_s, wait_s_max)),
             lambda: self.close_stream(node, handle),
         )
+
+    async def wait_for_context(self, context_id: str, timeout_s: float) -> None:
+        """Wait until a missing context may have been created. A node that has its shard knows that
+        at its first message. Any other returns after `MISSING_POLL_S`."""
+        replica = self.shards.held(shard_for(context_id, self.shards.count))
+        if replica is None:
+            await asyncio.sleep(min(timeout_s, MISSING_POLL_S))
+        elif replica.context(context_id) is None:
+            await wait_for_first_event(replica, context_id, timeout_s)
 
     @read(On.SHARD_LEADER)
     async def open_stream(self, context_id: str, cursor: int, format: str) -> tuple[int, int]:

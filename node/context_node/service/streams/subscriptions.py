@@ -122,6 +122,9 @@ class Subscription:
         """Whether the subscriber still has to be told that the chat has switched to another version
         of its history, for example because the user edited an earlier question."""
         self._turn = meta.turn and meta.turn.view
+        if cursor < 0 and meta.turn is not None and piece_of(meta.turn.draft_seq):
+            self._revised[meta.turn.draft_seq] = None  # No read has the unsaved text.
+        self._metadata = meta.metadata
         self._is_purged = False
         self._is_over = False
         self._error: Exception | None = None
@@ -159,6 +162,9 @@ class Subscription:
             )
         elif event.compacted:
             self._notices.append((self._head, Frame("compaction", None, self._state())))
+        if meta is not None and meta.metadata != self._metadata:
+            self._metadata = meta.metadata
+            self._announce(Frame("context_metadata", None, b"{}"))
         if meta is not None and meta.turn is not None:
             self._note_turn(meta.turn.view)
         if len(self._notices) > NOTICES_MAX:
@@ -172,9 +178,12 @@ class Subscription:
         """Announce a turn that has changed in more than its newest message."""
         old, self._turn = self._turn, turn
         if old is None or msgspec.structs.replace(old, seq=turn.seq) != turn:
-            # A reader who is behind needs only the newest state.
-            self._notices = deque(each for each in self._notices if each[1].event != "turn")
-            self._notices.append((self._head, Frame("turn", None, encode_json(turn))))
+            self._announce(Frame("turn", None, encode_json(turn)))
+
+    def _announce(self, frame: Frame) -> None:
+        """Queue an event in place of any of its kind. A reader needs only the newest state."""
+        self._notices = deque(each for each in self._notices if each[1].event != frame.event)
+        self._notices.append((self._head, frame))
 
     def notify_piece(self, seq: int) -> None:
         """Tell the subscription that the streaming message `seq` has new text to send to the
@@ -414,6 +423,32 @@ class Subscription:
         """Wake the task that is waiting for events, so that it notices that the shard's replica has
         stopped."""
         self._wake.set()
+
+
+class _Arrival:
+    """Stands among a missing context's subscribers, to learn of its first event."""
+
+    def __init__(self) -> None:
+        self.has_come = asyncio.Event()
+
+    def notify(self, *_: object) -> None:
+        self.has_come.set()
+
+    notify_piece = stop = notify
+
+
+async def wait_for_first_event(replica: Replica, context_id: str, timeout_s: float) -> None:
+    """Return at the first event of a context that does not exist yet, or after `timeout_s`."""
+    followers = replica.followed.setdefault(context_id, [])
+    followers.append(arrival := _Arrival())
+    try:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await arrival.has_come.wait()
+    finally:
+        followers.remove(arrival)
+        if not followers:
+            del replica.followed[context_id]
 
 
 def notify_subscriptions(replica: Replica, event: Event) -> None:

@@ -15,6 +15,10 @@ UNFINISHED: Final = "unfinished"
 ENDING: Final = "ending"
 LEASE: Final = "lease"
 """The metadata field in which an open message of a turn has its writer's token."""
+ERROR: Final = "error"
+"""The metadata field that tells a page's user why an answer has failed."""
+STORED: Final = "stored"
+"""The metadata field that tells a page where a message is in the history. It is never stored."""
 
 Ending = Literal["completed", "stopped", "length", "failed", "abandoned"]
 Interruption = Literal["stopped", "failed", "abandoned"]
@@ -26,7 +30,7 @@ that it is presumed dead, and loses its right to write the answer."""
 
 PIECE_CHARS_MAX: Final = 8192
 """The maximum number of unsaved characters that readers of a streaming answer see live. Any further
-text appears when the app next saves the answer."""
+text appears when the answer is next saved."""
 
 
 class Piece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):

@@ -5,7 +5,8 @@ The worker that writes the answer proves its right to do so with a *token*. The 
 model is about to write is the turn's *draft*. See docs/design/answers.md.
 """
 
-from typing import Any
+from collections.abc import Sequence
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
@@ -13,7 +14,71 @@ from context_node.state.api.answers import Ending
 from context_node.state.api.fields import Count, Seq
 from context_node.state.api.requests import Append, MessageName
 from context_node.state.api.views import TurnState
+from context_windows.preparation.fields import JsonObject
 from context_windows.preparation.new_messages import NewMessage
+
+CALLS_LEVEL: Final = 5
+"""The feature level from which a turn's record knows which calls were started or approved."""
+
+AppName = Annotated[str, msgspec.Meta(min_length=1, max_length=100)]
+
+
+class Decision(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A person's decision about a tool call at which a turn is paused."""
+
+    call_id: str
+    approved: bool
+    reason: Annotated[str, msgspec.Meta(max_length=2_000)] | None = None
+    """Why the call is denied. The model reads it."""
+
+
+class PageRequest(msgspec.Struct, frozen=True):
+    """What a request of the AI SDK's `useChat` says besides its question."""
+
+    action: Literal["ask", "edit", "regenerate"] = "ask"
+    answer: NewMessage | None = None
+    """In place of a question: the last calls of the page's copy of the newest answer."""
+    bytes_max: int = 0
+    """With `answer`: the limit on the size of a message."""
+    path: Sequence[str] | None = None
+    """The ids of the page's messages before the question, if they are to decide its place."""
+    server_tools: Sequence[str] = ()
+    page_tools: Sequence[str] = ()
+    """The tools that run on the server, and those whose results come from the page."""
+
+
+class Recovery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Lets another worker of your app take the turn over, if yours dies or shuts down."""
+
+    app: AppName
+    """Only workers that claim turns under this name get it."""
+    user: Any = None
+    """Who has asked."""
+    data: Any = None
+    settings: JsonObject = {}
+    """The request's settings. Leave out `instructions` and `tools`, which the node adds."""
+    safe_tools: Annotated[list[str], msgspec.Meta(max_length=200)] = []
+    """The tools that may run twice. If a call of any other has an unknown outcome, the turn is left
+    to its user."""
+
+
+class Claim(msgspec.Struct, frozen=True):
+    """A worker's request for turns to take over."""
+
+    app: str
+    prefix: str
+    age_max_s: int
+    limit: int
+
+
+class Takeover(msgspec.Struct, frozen=True):
+    """A turn that needs a worker, with the `recovery` of the request that has begun it."""
+
+    context_id: str
+    question_seq: Seq
+    user: Any
+    data: Any
+    settings: JsonObject
 
 
 class Begin(msgspec.Struct, frozen=True):
@@ -30,6 +95,17 @@ class Begin(msgspec.Struct, frozen=True):
     """The first form of the draft, or the next form of an open answer that is to go on."""
     stops_running: bool = False
     """Whether to stop a running turn, instead of waiting for its end."""
+    retry: bool | None = None
+    """Whether a broken answer may be tried again. False only waits. None is the request of a client
+    of 0.4: it retries, and it also lifts a pause that has named no call."""
+    holds_calls: bool = False
+    """Whether the writer asks before it runs a call, with `Write.start`."""
+    decisions: Sequence[Decision] = ()
+    """In place of a question: decisions about the calls at which the newest turn is paused."""
+    page: PageRequest | None = None
+    recovery: Recovery | None = None
+    is_takeover: bool = False
+    """Whether to begin only if the question's turn is offered to the app of `recovery`."""
 
 
 class Write(msgspec.Struct, frozen=True):
@@ -42,6 +118,18 @@ class Write(msgspec.Struct, frozen=True):
     finish_reason: str | None = None
     """The provider's word for why the model has stopped, such as `max_tokens`."""
     pause: bool = False
+    undecided: Sequence[str] = ()
+    """With `pause`: the calls that need a decision."""
+    start: Sequence[str] = ()
+    """The calls that the writer is about to run."""
+    other_reasons: Sequence[str] = ()
+    """Further finish reasons, such as the original one behind a gateway's."""
+    has_more: bool = False
+    """Whether the answer may go on after these messages, even if the last looks final."""
+    error: str | None = None
+    """With the ending `failed`: the reason, for the user."""
+    hands_over: bool = False
+    """Whether the writer leaves the turn to another worker of its app."""
 
 
 class Progress(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -66,6 +154,8 @@ class TurnStatus(msgspec.Struct, frozen=True, gc=False):
     seq: int = 0
     length: int = 0
     followed: bool = False
+    saved_bytes: int = 0
+    """The size of the saves that this report has caused."""
 
 
 class ToolCall(msgspec.Struct, frozen=True):
@@ -74,6 +164,8 @@ class ToolCall(msgspec.Struct, frozen=True):
     id: str
     name: str
     arguments: Any
+    approved: bool = False
+    """Whether a person has approved it."""
 
 
 class TurnResult(msgspec.Struct, frozen=True):
@@ -90,3 +182,5 @@ class TurnResult(msgspec.Struct, frozen=True):
     """The text after the last tool call, once the turn has ended."""
     token_estimate: int = 0
     calls: list[ToolCall] = []
+    draft: bytes | None = None
+    """For the writer: the draft as JSON, if it has content that the writer has to send again."""

@@ -45,6 +45,8 @@ class TurnView(msgspec.Struct, frozen=True):
     """Its newest message."""
     waiting: Count = 0
     """How many questions no turn has begun to answer yet."""
+    undecided: tuple[str, ...] | UnsetType = UNSET
+    """While it is paused: the ids of the tool calls that wait for a decision."""
 
 
 def shown_setting(json: bytes) -> Any:

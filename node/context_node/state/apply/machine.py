@@ -300,7 +300,10 @@ class Machine(ShardState):
         known = self.known_key(context, command.key, command.rules, found)
         if known is not None:
             return known, None
+        old = context.meta.metadata
         event = self._configure(context, command)
+        if event is None and context.meta.metadata != old:
+            event = Event("configured", context.id)
         result = Put(False, context.meta.version, context.meta.revision)
         self.remember(context, command.key, command.rules, result)
         return result, event
@@ -389,6 +392,7 @@ class Machine(ShardState):
         if metadata != meta.metadata:
             meta.metadata = metadata
             event = self.settle(context, command.rules, is_changed=False, must_compact=False)
+            event = event or Event("configured", context.id)
         return Put(False, meta.version, meta.revision), event
 
     def _report_usage(self, context: Context, command: ReportUsage) -> CommandOutcome:

@@ -45,7 +45,7 @@ def trace_history(messages: Sequence[Message], format: str) -> list[Traced]:
     found = [Traced(message, shown_original(message, format)) for message in messages]
     if all(each.message is not None for each in found):
         return found
-    target = Target(HISTORY, tool_names=_tool_names(messages))
+    target = Target(HISTORY, tool_names=_tool_names(messages), is_page=format == "ai-sdk")
     written: list[Traced] = []
     names = Boundary().names  # Ids stay unique across the groups.
     for is_foreign, run in groupby(found, lambda each: each.message is None):

@@ -774,10 +774,10 @@ _GROWN_FIELDS: Final = {
     CopyPolicy: ("record", record_encoder(PolicyRecord)),
     RestorePolicies: ("records", record_encoder(list[PolicyRecord])),
 }
-"""Special encoders for the command attributes that have gained fields since release 0.2, as
+"""Special encoders for the command attributes whose records have gained fields, as
 `{command type: (attribute name, encoder)}`.
 
-They omit the new fields when those are unused, so that a released command keeps its bytes.
+They omit those fields when they are unused, so that a command has the bytes that 0.4 gives it.
 """
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 

@@ -46,6 +46,23 @@ class Question(msgspec.Struct, frozen=True, gc=False, array_like=True):
     id: str
 
 
+class Caller(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """The request that a turn answers, as far as another worker needs it to take the turn over."""
+
+    app: str
+    json: bytes
+    """The `user`, `data` and small `settings` that the app has given."""
+    safe_tools: tuple[str, ...] = ()
+    at_ms: int = 0
+    """When its worker was last known to be alive, in Unix milliseconds."""
+    seq: int = 0
+    """While it waits: its question."""
+    digest: bytes = b""
+    """Names its instructions and tools, which the context has as long as they are in force."""
+    preamble: tuple[bytes, bytes] | None = None
+    """A copy of those, made when another request replaces them."""
+
+
 class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The newest turn of a context, and the questions that wait for the next."""
 
@@ -55,6 +72,7 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The newest question that the turn answers."""
     state: TurnState = "waiting"
     token: str = ""
+    """Empty while a running turn is handed over."""
     last_seq: int = 0
     """The turn's newest message. Its next ones follow it, whichever branch is active."""
     draft_seq: int = 0
@@ -66,6 +84,19 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     waiting: tuple[Question, ...] = ()
     lost_tokens: tuple[str, ...] = ()
     """The tokens of recent turns that were abandoned. Any other old token is told `stopped`."""
+    started: tuple[str, ...] | None = None
+    """The open calls that were handed out. None if the writer gets each call as soon as it is
+    stored, so that all of them count. This and the next fields are set from feature level 5 on."""
+    undecided: tuple[str, ...] = ()
+    """While the turn is paused: the calls that need a person's decision, if its writer has named
+    them."""
+    approved: tuple[str, ...] = ()
+    """The open calls that a person has approved."""
+    caller: Caller | None = None
+    next_caller: Caller | None = None
+    """The requests of this turn and of the newest waiting question, if they have named an app."""
+    takeovers: int = 0
+    """How often the turn was taken over from a writer that had died."""
 
     def after(self, action: Action) -> "Turn":
         """Return the turn in its next state. Raises `TurnEnded` if the table forbids the action."""
@@ -76,11 +107,25 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
             lost = (*lost, self.token)[-LOST_TOKENS_MAX:]
         return replace(self, state=state, lost_tokens=lost)
 
+    def with_writer(self, token: str) -> "Turn":
+        """Return a running turn that its present writer has lost."""
+        return replace(self.after("abandon").after("resume"), token=token)
+
     def state_for(self, token: str) -> TurnState:
-        """Return the state of the turn that was begun with this token."""
+        """Return the state of the turn that was begun with this token. Only the newest turn has a
+        record, so an older one is reported as `stopped`, even if it was completed."""
         if token == self.token:
             return self.state
         return "abandoned" if token in self.lost_tokens else "stopped"
+
+    def may_have_started(self, call_id: str) -> bool:
+        """Whether an open call may have had an effect."""
+        return self.started is None or call_id in self.started
+
+    @property
+    def awaited_calls(self) -> tuple[str, ...]:
+        """The calls that wait for a person's decision."""
+        return (self.undecided or self.calls) if self.state == "paused" else ()
 
     def is_valid(self, last_seq: int) -> bool:
         """Whether a record from a backup names only messages of a history of this length."""
@@ -102,7 +147,13 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     def view(self) -> TurnView:
         if self.waiting and self.state != "running":
             return TurnView(self.waiting[0].id, "waiting", self.waiting[-1].seq, len(self.waiting))
-        return TurnView(self.first.id, self.state, self.last_seq, len(self.waiting))
+        return TurnView(
+            self.first.id,
+            self.state,
+            self.last_seq,
+            len(self.waiting),
+            self.awaited_calls or msgspec.UNSET,
+        )
 
 
 class TurnChange(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -1,0 +1,118 @@
+"""HTTP handlers for web pages, which get a chat as the AI SDK's UI messages.
+
+An app's server checks who may read the chat, and passes these responses on unchanged.
+"""
+
+from contextlib import closing
+from typing import Any
+
+import msgspec
+from aiohttp import web
+
+from context_node.admission.scheduler import in_thread, in_thread_if
+from context_node.http.calls import Call
+from context_node.http.handlers.media import media_response
+from context_node.http.handlers.page_streams import (
+    RETRY_MS,
+    ChunkSource,
+    PageSource,
+    find_chat,
+    frames_of,
+    page_response,
+    turn_of,
+    viewer_of,
+)
+from context_node.http.handlers.streams import StreamEnd, send_events
+from context_node.http.routing import CONTEXT, EVENTS, PATH, READ, Routes
+from context_node.http.schema.bodies import ChunksBody
+from context_node.http.schema.queries import UiEventsQuery, UiPageQuery, UiQuery
+from context_node.http.schema.responses import UiNode, UiPageResponse, UiTreeResponse
+from context_node.service.pages.answer_reads import follow_answer
+from context_node.service.pages.page_reads import UiPage, read_page, read_tree
+from context_node.state.api.errors import InvalidRequest, Unavailable
+
+routes = Routes("Pages")
+UI = CONTEXT + "/ui"
+_STREAM: dict[str, Any] = {"content_type": EVENTS, "is_stream": True, "is_waiting": True}
+
+
+@routes.add("GET", UI + "/messages", READ, PATH, returns=UiPageResponse)
+async def get_ui_messages(call: Call, context_id: str, query: UiPageQuery) -> web.Response:
+    """Read the newest messages as a page shows them, with one message for each answer.
+
+    A chat that is missing or deleted has none.
+    """
+    view, page = await find_chat(call, context_id, query), UiPage()
+    if view is not None and view.status == "active":
+        reads, viewer = call.service.reads, viewer_of(query)
+        page = await read_page(reads, context_id, viewer, query.limit, query.before)
+        if not await _is_same_chat(call, context_id, view.incarnation):
+            view, page = None, UiPage()
+    is_large = len(page.groups) > 100
+    json = await in_thread_if(is_large, lambda: msgspec.json.encode(page_response(view, page)))
+    return await media_response(call, context_id, json, page.file_keys)
+
+
+@routes.add("GET", UI + "/tree", READ, PATH, returns=UiTreeResponse)
+async def get_ui_tree(call: Call, context_id: str, query: UiQuery) -> UiTreeResponse | web.Response:
+    """Read the messages of all branches as a page shows them, as assistant-ui takes them."""
+    if query.visitor:
+        raise InvalidRequest("A visitor reads only the active branch.", field="visitor")
+    view = await find_chat(call, context_id, query)
+    if view is None or view.status != "active":
+        return UiTreeResponse(None, [])
+    tree = await read_tree(call.service.reads, context_id, viewer_of(query), turn_of(view))
+    if not await _is_same_chat(call, context_id, view.incarnation):
+        return UiTreeResponse(None, [])
+    response = UiTreeResponse(tree.head_id, [UiNode(*each) for each in tree.messages])
+    json = await in_thread(msgspec.json.encode, response)
+    return await media_response(call, context_id, json, tree.file_keys)
+
+
+@routes.add("GET", UI + "/events", READ, PATH, **_STREAM)
+async def stream_ui_events(call: Call, context_id: str, query: UiEventsQuery) -> web.StreamResponse:
+    """Get a chat's newest messages as a page shows them, and then their changes.
+
+    The server-sent events are page, message, text, turn, chat and deleted. The stream ends whenever
+    the app should check again who may read: after `duration_s`, when a missing chat appears, and
+    when its metadata gets another `user` or `visibility`.
+    """
+    with (
+        call.environment.streams.slot(call.identity, None) as slot,
+        closing(PageSource(call, context_id, query, slot.memory)) as source,
+    ):
+        try:
+            await source.open(call.request.headers.get("Last-Event-ID", ""))
+        except StreamEnd:
+            raise Unavailable("The chat has just changed; retry.", retry_after_s=1) from None
+        return await send_events(call, slot, source, source.envelope, b"retry: %d\n\n" % RETRY_MS)
+
+
+@routes.add("POST", UI + "/chunks", READ, PATH, statuses=(200, 204), errors=(404,), **_STREAM)
+async def stream_ui_chunks(
+    call: Call, context_id: str, query: UiQuery, body: ChunksBody
+) -> web.StreamResponse:
+    """Stream one answer in the protocol of the AI SDK's `useChat`, until it ends or pauses.
+
+    With an empty body, that is the answer that is being written, or else the one that ends the
+    chat. If there is none, the response is 204.
+    """
+    with call.environment.streams.slot(call.identity, None) as slot:
+        view, found = await find_chat(call, context_id, query), None
+        if view is not None and view.status == "active":
+            with await slot.memory.turn():
+                reads, viewer = call.service.reads, viewer_of(query)
+                found = await follow_answer(reads, context_id, viewer, body.position)
+        if view is None or found is None:
+            return web.Response(status=204)
+        answer, after_seq = found
+        with closing(frames := frames_of(call, view, query, slot.memory)):
+            await frames.open(after_seq)
+            source = ChunkSource(call, context_id, frames, answer, slot.memory)
+            headers = {"X-Vercel-AI-UI-Message-Stream": "v1"}
+            return await send_events(call, slot, source, source.envelope, b":\n\n", headers)
+
+
+async def _is_same_chat(call: Call, context_id: str, incarnation: str) -> bool:
+    """Another user may have taken the id during a read."""
+    return await find_chat(call, context_id, UiQuery(incarnation=incarnation)) is not None

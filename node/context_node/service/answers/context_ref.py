@@ -1,0 +1,70 @@
+"""Names the context that an operation on a turn is about."""
+
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from context_node.cluster.replication.replica import Replica
+from context_node.service.lookups import require_context
+from context_node.state.api.errors import TurnOutdated
+from context_node.state.shard.context import Context, ContextMeta
+from context_node.state.shard.turns import Turn
+from context_node.state.window.stored_items import info_decoder
+
+
+@dataclass(frozen=True, slots=True)
+class ContextRef:
+    """A reference to a context. The context is looked up at each use, because the replica may
+    replace the object during any wait. The properties raise `ContextNotFound`."""
+
+    replica: Replica
+    id: str
+
+    @property
+    def exists(self) -> bool:
+        return self.replica.context(self.id) is not None
+
+    @property
+    def context(self) -> Context:
+        return require_context(self.replica, self.id)
+
+    @property
+    def meta(self) -> ContextMeta:
+        return self.context.meta
+
+    @property
+    def newest(self) -> Turn | None:
+        """The newest turn, or None if there is none or no such context."""
+        return self.meta.turn if self.exists else None
+
+    @property
+    def turn(self) -> Turn:
+        """The newest turn, where one is known to have existed."""
+        if (turn := self.meta.turn) is None:
+            raise TurnOutdated("The context was replaced.")
+        return turn
+
+    @property
+    def state(self) -> str | None:
+        """The state of the newest turn, or None if there is none."""
+        turn = self.newest
+        return None if turn is None else turn.state
+
+    def is_run_by(self, token: str) -> bool:
+        """Whether a turn is running, and was begun with this token."""
+        return self.state == "running" and self.turn.token == token
+
+    def is_hidden(self, seq: int) -> bool:
+        """Whether a message is hidden from the model, or cleared."""
+        return any(each.first <= seq <= each.last for each in self.meta.hidden())
+
+    def open_message(self, seq: int) -> dict[str, Any] | None:
+        """Return a stored message if it is open. Such messages are always in memory."""
+        if self.meta.open_message(seq) is None:
+            return None
+        return dict(msgspec.json.decode(self.context.recent_row(seq)[1]))
+
+    def reserved_version(self, seq: int) -> int:
+        """Return the version of the context at which the open draft `seq` got its place."""
+        return info_decoder.decode(self.context.recent_row(seq)[2]).first_version

@@ -1,0 +1,50 @@
+"""Decides what a request gets whose question is stored already. This module is pure.
+
+A poll, a repeat and a retry all name the same question. A request that only waits may begin the
+first answer, but it never begins a second attempt, and it never lifts a pause.
+"""
+
+from dataclasses import dataclass
+from typing import Literal
+
+from context_node.state.api.views import TurnState
+
+Action = Literal["report", "begin", "retry", "lift", "wait"]
+"""- `report`: return the answer as it is, and change nothing.
+- `begin`: start a turn after all that is stored of the answer.
+- `retry`: start a turn that replaces the broken end of the answer.
+- `lift`: let the paused turn go on.
+- `wait`: let the question wait for the running turn.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """Where a stored question stands."""
+
+    state: TurnState | None
+    """The state of its turn. None if no turn has begun or ended its answer."""
+    has_steps: bool = False
+    """Whether any message answers it."""
+    is_on_page: bool = True
+    """Whether it is on the active branch, and no later turn has passed it."""
+    ends_chat: bool = True
+    """Whether its answer can be replaced without taking another message off the page."""
+    is_busy: bool = False
+    """Whether a turn of the context is running."""
+    needs_decision: bool = False
+    """Whether it is paused, and only a decision about a named call may lift that."""
+
+
+def decide(standing: Standing, retry: bool | None) -> Action:
+    """Return what to do for a request. `retry` is as in `Begin`."""
+    only_waits = retry is False
+    match standing.state:
+        case "failed" | "abandoned" if standing.ends_chat and not only_waits:
+            return "retry"
+        case "paused" if standing.is_on_page and not standing.needs_decision and retry is None:
+            return "lift"  # This is how the clients of 0.4 approve.
+        case None if standing.is_on_page and not (only_waits and standing.has_steps):
+            return "wait" if standing.is_busy else "begin"
+        case _:
+            return "report"

@@ -1,0 +1,188 @@
+"""Works out what a write stores, and what the turn's record is afterwards. This module is pure.
+
+Invariant: when a turn ends, each of its calls has exactly one result.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from context_node.service.answers import calls, marks
+from context_node.service.answers.calls import OUTCOMES, Outcome
+from context_node.state.api.answers import ENDING, ERROR, LEASE, Ending
+from context_node.state.api.errors import Unprocessable
+from context_node.state.shard.turns import Action, Turn
+from context_windows.messages.parts import STEP_START
+from context_windows.preparation.new_messages import NewMessage
+
+ACTIONS: dict[Ending, Action] = {
+    "completed": "complete",
+    "length": "cut",
+    "failed": "fail",
+    "stopped": "stop",
+    "abandoned": "abandon",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """What a write does besides storing its messages."""
+
+    ending: Ending | None = None
+    is_rejected: bool = False
+    """With `ending`: whether the calls of these messages never had the right to run."""
+    error: str | None = None
+    """With `ending`: why the answer has failed."""
+    pause: Sequence[str] | None = None
+    """If the turn is to wait for a person: the calls that need a decision. Empty if the writer has
+    named none."""
+    start: Sequence[str] = ()
+    """The calls that the writer is about to run."""
+    reads_window: bool = False
+    """Whether the model gets the window after this write. It then sees the questions that have
+    waited, so the turn answers those too."""
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """The content of one log entry. The caller gives the record its seqs."""
+
+    turn: Turn
+    messages: list[NewMessage]
+    keeps_draft: bool = False
+    """Whether the last of the messages is the turn's draft."""
+    new_draft: NewMessage | None = None
+    """An empty message to append last, which keeps the place for the model's next output."""
+
+
+def next_step(old: Turn, output: Sequence[NewMessage], change: Change) -> Step:
+    """Return the step that stores a writer's `output`. Raises `TurnEnded` if the turn's state
+    forbids the change, and `Unprocessable` if the change names a call that is not open."""
+    turn = _with_calls(old.after(_action(change)), output, change)
+    messages = [marks.with_marks(each, marks.marks_of(turn)) for each in output]
+    if change.ending is not None:
+        return _last_step(old, turn, messages, change)
+    if change.pause is not None:
+        return Step(turn, messages)
+
+    is_save = bool(messages) and marks.stays_open(messages[-1])
+    if is_save:
+        messages[-1] = marks.as_draft(messages[-1], turn)
+        return Step(turn, messages, keeps_draft=True)
+    if turn.calls:
+        return Step(turn, messages)
+    if change.reads_window and turn.waiting:
+        turn = replace(turn, last=turn.waiting[-1], waiting=())
+    return Step(turn, messages, new_draft=marks.as_draft(marks.BLANK, turn))
+
+
+def with_started(turn: Turn, start: Sequence[str], tool_parts: Sequence[str]) -> Turn:
+    """Return a record that has handed out the calls `start`. `tool_parts` are the ids of the
+    draft's waiting tool parts. Raises `Unprocessable` for a call that is not open."""
+    open_ids = [*turn.calls, *tool_parts]
+    _check_open(start, open_ids, "start")
+    if turn.started is None:
+        return turn
+    started = [id for id in open_ids if id in turn.started or id in start]
+    return replace(turn, started=tuple(started))
+
+
+def closed(message: NewMessage, outcome_of: Callable[[str], Outcome]) -> NewMessage:
+    """Return a message of an answer that has ended, in which no part waits for anything."""
+    parts, outcomes = calls.closed_parts(message.parts, outcome_of)
+    message = replace(message, parts=parts)
+    if not outcomes:
+        return message
+    return marks.with_fields(message, {OUTCOMES: calls.outcomes_in(message.metadata) | outcomes})
+
+
+def finished_part_of(draft: NewMessage, turn: Turn) -> NewMessage:
+    """Return what another writer has to keep of a draft: the tool parts that may have had an
+    effect, and all before them."""
+    draft = closed(draft, lambda id: "unknown" if turn.may_have_started(id) else "cancelled")
+    parts = calls.finished_parts(draft.parts, draft.metadata)
+    is_ui = draft.parts[0]["type"] == STEP_START
+    empty = [{"type": STEP_START}] if is_ui else marks.BLANK.parts
+    if parts:
+        return replace(draft, parts=parts, source=None)
+    return NewMessage("assistant", empty, id=draft.id)
+
+
+def ending_alone(turn: Turn, ending: Ending) -> NewMessage:
+    """Return the empty message that shows how a turn without an answer has ended."""
+    return marks.with_marks(marks.BLANK, marks.marks_of(turn) | {ENDING: ending})
+
+
+def _action(change: Change) -> Action:
+    if change.ending is not None:
+        return ACTIONS[change.ending]
+    return "write" if change.pause is None else "pause"
+
+
+def _with_calls(turn: Turn, output: Sequence[NewMessage], change: Change) -> Turn:
+    """Return a record that knows the calls and results of `output`."""
+    # The calls of a draft count once it is final, because each save of it has them again.
+    is_save = bool(output) and marks.stays_open(output[-1]) and _action(change) == "write"
+    final = output[:-1] if is_save else output
+    parts = [part for message in final for part in message.parts]
+    # An id may come again in a later step. It then names a new call, which has no approval yet.
+    answered = {*calls.result_ids(parts)}
+    turn = replace(
+        turn,
+        calls=calls.open_calls(turn.calls, parts),
+        started=turn.started and tuple(id for id in turn.started if id not in answered),
+        approved=tuple(id for id in turn.approved if id not in answered),
+    )
+    tool_parts = calls.waiting_tool_parts(output[-1].parts) if output else []
+    turn = with_started(turn, () if change.is_rejected else change.start, tool_parts)
+    if change.pause:
+        _check_open(change.pause, [*turn.calls, *tool_parts], "pause")
+        # A writer that names its calls says that it has not run them. A page may run the others.
+        in_page = [id for id in tool_parts if turn.may_have_started(id) and id not in change.pause]
+        return replace(turn, undecided=tuple(change.pause), started=tuple(in_page))
+    return turn if change.pause is not None else replace(turn, undecided=())
+
+
+def _check_open(named: Sequence[str], open_ids: Sequence[str], field: str) -> None:
+    for id in named:
+        if id not in open_ids:
+            raise Unprocessable(
+                f"The turn has no call {id!r} without a result, so nothing was stored. Name only"
+                " the `calls` of the last response.",
+                field=field,
+            )
+
+
+def _last_step(old: Turn, turn: Turn, messages: list[NewMessage], change: Change) -> Step:
+    """Close all calls, and put the ending on a final message of the model."""
+
+    def outcome_of(id: str) -> Outcome:
+        is_earlier = id in old.calls or id in (old.started or ())
+        if change.is_rejected and not is_earlier:
+            return "rejected"
+        return "unknown" if turn.may_have_started(id) else "cancelled"
+
+    own = marks.marks_of(turn)
+    messages = [closed(message, outcome_of) for message in messages]
+    # The cancelled calls come last, so that a retry can leave them behind with the ending.
+    for id in sorted(turn.calls, key=lambda id: outcome_of(id) == "cancelled"):
+        result = calls.result_for(id, outcome_of(id))
+        token = {LEASE: turn.token} if result.open else {}
+        messages = [replace(each, open=False) if _has_calls(each) else each for each in messages]
+        messages.append(marks.with_marks(result, own | token))
+
+    last = messages.pop() if messages and messages[-1].role == "assistant" else marks.BLANK
+    # After a stop, only the writer has all the text that its user has seen.
+    awaits_text = change.ending == "stopped" and last.open
+    awaits_result = bool(calls.with_outcome(last.metadata, "unknown"))
+    token = {LEASE: turn.token} if awaits_text or awaits_result else {}
+    last = marks.with_marks(last, own | token | {ENDING: change.ending})
+    if change.error:
+        last = marks.with_fields(last, {ERROR: change.error})
+    last = replace(last, open=last.open or awaits_result)
+    return Step(replace(turn, calls=()), [*messages, last], keeps_draft=awaits_text)
+
+
+def _has_calls(message: NewMessage) -> bool:
+    return any(calls.is_call(part) for part in message.parts)

@@ -1,0 +1,10 @@
+"""Shows a chat to a web page, in the same shape whichever provider or framework has written it.
+
+That shape is the AI SDK's *UI message*: one message for each question, and one for each answer with
+all its steps. An app's server only passes these on. See docs/api/pages.md.
+
+- `rows.py` converts one stored message, and `ui_messages.py` joins those of an answer.
+- `page_reads.py` reads a page of them.
+- `page_events.py` keeps an open page current.
+- `answer_reads.py`, `answer_chunks.py` and `ui_chunks.py` stream one answer to `useChat`.
+"""

@@ -1,0 +1,146 @@
+"""Picks one answer from the frames of a chat's stream, and turns it into chunks for `useChat`. This
+module is pure."""
+
+from typing import Any
+
+import msgspec
+
+from context_node.service.answers.calls import OUTCOMES
+from context_node.service.pages.rows import Row
+from context_node.service.pages.tail import Growth, Tail
+from context_node.service.pages.ui_chunks import Chunk, ChunkWriter
+from context_node.service.pages.ui_messages import UiMessage, ui_message
+from context_node.state.api.answers import ENDING, LEASE
+from context_node.state.api.views import Frame, TurnView
+
+
+class _State(msgspec.Struct):
+    turn: TurnView | None = None
+
+
+_decode_state = msgspec.json.Decoder(_State).decode
+_decode_turn = msgspec.json.Decoder(TurnView).decode
+
+
+class AnswerChunks:
+    """Follows the answer that begins with the message `first_seq`, or else answers it. Give it the
+    frames from that message on.
+
+    If the turn goes on to answer a later question too, that stays in the same UI message, because a
+    response to `useChat` can hold only one.
+    """
+
+    def __init__(
+        self,
+        first_seq: int,
+        writer: ChunkWriter,
+        files_url: str | None,
+        siblings: dict[int, list[int]],
+    ) -> None:
+        self.tail, self.writer = Tail((), files_url), writer
+        self.is_over = False
+        self._first_seq, self._siblings = first_seq, siblings
+        self._questions: set[str] = set()
+        """The ids of the question and of those after it. A turn that answers any of them answers
+        the first."""
+        self._turn: TurnView | None = None
+        self._is_live = False
+
+    @property
+    def awaits_writer(self) -> bool:
+        """Whether the answer is stopped, and may still get the words that only its writer has."""
+        marks = self.tail.rows[-1].metadata if self.tail.rows else {}
+        return marks.get(ENDING) == "stopped" and LEASE in marks and OUTCOMES not in marks
+
+    def chunks(self, frame: Frame) -> list[Chunk]:
+        """Return the chunks for a frame. After the last ones, `is_over` is true."""
+        data: Any
+        match frame.event:
+            case "message" | "delta":
+                change = self.tail.read(frame)
+                if isinstance(change, Row):
+                    self._note_row(change)
+                elif chunk := self._more_text(change):
+                    return [chunk]
+            case "context":
+                self._turn, self._is_live = _decode_state(frame.data).turn, True
+            case "turn":
+                self._turn = _decode_turn(frame.data)
+            case "branch":
+                data = msgspec.json.decode(frame.data)
+                if data["keep_seq"] < self._last_seq:
+                    return self._leave()
+            case "erased":
+                data = msgspec.json.decode(frame.data)
+                if data["seq"] == self._first_seq or self.tail.has(data["seq"]):
+                    return self._leave()
+            case "metadata":  # A draft that takes no more content gets its ending so.
+                data = msgspec.json.decode(frame.data)
+                for row in self.tail.rows:
+                    row.metadata = data["metadata"] if row.seq == data["seq"] else row.metadata
+            case "tombstoned" | "purged" | "gap":
+                return self._leave()
+        if self._has_ended():
+            return self.end()
+        return self.so_far() if self._is_live else []
+
+    def so_far(self) -> list[Chunk]:
+        message = self._message()
+        return [] if message is None else list(self.writer.catch_up(message))
+
+    def end(self) -> list[Chunk]:
+        """Return the last chunks."""
+        self.is_over = True
+        return [*self.so_far(), *self.writer.finish(self._message())]
+
+    def _leave(self) -> list[Chunk]:
+        """End without the answer, because it is no longer on the page."""
+        self.is_over = True
+        return list(self.writer.finish(None))
+
+    @property
+    def _last_seq(self) -> int:
+        return self.tail.rows[-1].seq if self.tail.rows else self._first_seq
+
+    def _note_row(self, row: Row) -> None:
+        rows = self.tail.rows
+        if row.is_question:
+            self._questions.add(row.id)
+        elif rows:
+            if self.tail.has(row.seq) or _turn_of(row) == _turn_of(rows[0]):
+                self.tail.put(row)
+        elif row.seq == self._first_seq or self._answers_question(row):
+            self.tail.put(row)
+
+    def _answers_question(self, row: Row) -> bool:
+        if row.key is None:  # It was appended without a turn.
+            return row.role == "assistant" and not self._is_live
+        turn, joined, _ = row.key
+        return (joined or turn) in self._questions
+
+    def _more_text(self, growth: Growth) -> Chunk | None:
+        """Return the chunk for more of the newest text. Any other growth takes a comparison."""
+        texts = list(self.tail.rows[-1].texts.values())
+        if not (self._is_live and texts and texts[-1] is growth.part):
+            return None
+        has_begun = len(growth.part["text"]) > len(growth.text)
+        return self.writer.more_text(growth.part["type"], growth.text) if has_begun else None
+
+    def _has_ended(self) -> bool:
+        rows = self.tail.rows
+        if rows and (ENDING in rows[-1].metadata or rows[-1].is_unfinished):
+            return not (rows[-1].is_unfinished or self.awaits_writer)
+        if not self._is_live:
+            # Without a turn, only the next question shows that the answer is whole.
+            return bool(rows) and rows[0].key is None and len(self._questions) > 1
+        turn = self._turn
+        if turn is None or turn.state not in ("running", "waiting"):
+            return turn is None or not rows or turn.seq >= rows[-1].seq
+        return bool(rows) and turn.id != _turn_of(rows[0]) and turn.seq > rows[-1].seq
+
+    def _message(self) -> UiMessage | None:
+        return ui_message(self.tail.rows, self._turn, self._siblings) if self.tail.rows else None
+
+
+def _turn_of(row: Row) -> str | None:
+    return row.key and row.key[0]

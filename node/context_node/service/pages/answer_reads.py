@@ -1,0 +1,79 @@
+"""Finds the answer that a request of `useChat` is to get as chunks.
+
+A *position* says which answer a page is following, and what it has of it. It is the memory of a
+`ChunkWriter`, so any node can go on from it.
+"""
+
+from typing import Any, Final
+
+import msgspec
+
+from context_node.service.lookups import seq_named_by
+from context_node.service.pages.answer_chunks import AnswerChunks
+from context_node.service.pages.page_reads import Viewer, read_page
+from context_node.service.pages.rows import read_row
+from context_node.service.pages.ui_chunks import Chunk, ChunkWriter
+from context_node.service.pages.ui_messages import Group, UiMessage, is_answer, ui_message
+from context_node.service.reads.reads import Reads
+from context_node.state.api.answers import ENDING
+from context_node.state.api.errors import InvalidRequest, MessageNotFound
+from context_node.state.api.fields import Seq
+
+Position = dict[str, Any]
+
+RESUMED_MAX = 10
+"""Among how many of the newest messages an answer is looked for."""
+
+FIRST_SEQ: Final = "seq"
+"""The field of a position that has the answer's first message, or its question."""
+
+
+async def position_after(reads: Reads, context_id: str, shown: UiMessage) -> Position:
+    """Return the position of a page that has this copy of an answer. Raises `MessageNotFound`."""
+    seq = seq_named_by(shown["id"]) or await reads.find_seq(context_id, shown["id"])
+    metadata, writer = shown.get("metadata"), ChunkWriter({FIRST_SEQ: seq})
+    writer.assume(shown | {"metadata": metadata if isinstance(metadata, dict) else {}})
+    return writer.sent
+
+
+async def follow_answer(
+    reads: Reads, context_id: str, viewer: Viewer, position: Position
+) -> tuple[AnswerChunks, int] | None:
+    """Prepare the chunks from a position on. An empty one means the newest answer.
+
+    Returns the chunks with the seq after which their frames begin, or None if there is no answer to
+    resume. Raises `MessageNotFound` and `InvalidRequest`.
+    """
+    if not position:
+        if (group := await _newest_answer(reads, context_id, viewer)) is None:
+            return None
+        position = {FIRST_SEQ: group[0].seq}
+    try:
+        first_seq, writer = msgspec.convert(position.get(FIRST_SEQ), Seq), ChunkWriter(position)
+    except msgspec.ValidationError:
+        raise InvalidRequest("This position comes from no node.", field="position") from None
+    page = await reads.page(context_id, first_seq, 1, False, branch="all")
+    if not page.messages:
+        raise MessageNotFound(f"There is no message {first_seq}.", seq=first_seq)
+    first = read_row(msgspec.json.decode(page.messages[0]), 0, None)
+    return AnswerChunks(first_seq, writer, viewer.files_url, page.siblings), first.parent
+
+
+async def chunks_so_far(reads: Reads, context_id: str, last_seq: int) -> list[Chunk]:
+    """Return the chunks of the answer that ends with `last_seq`, with paths for its files."""
+    viewer = Viewer(f"/v1/contexts/{context_id}/files/")
+    page = await read_page(reads, context_id, viewer, 1, last_seq + 1)
+    groups = [each for each in page.groups if each[-1].seq == last_seq]
+    return list(ChunkWriter({}).catch_up(ui_message(groups[0], None))) if groups else []
+
+
+async def _newest_answer(reads: Reads, context_id: str, viewer: Viewer) -> Group | None:
+    """Return the answer that is being written, or else the one that ends the chat. A page may have
+    lost its connection at any time before."""
+    groups = (await read_page(reads, context_id, viewer, RESUMED_MAX)).groups
+    answers = [each for each in groups if is_answer(each) and (each[0].key or each[0].is_ui)]
+    if not answers:
+        return None
+    newest = max(answers, key=lambda each: each[-1].seq)
+    has_ended = ENDING in newest[-1].metadata or newest[0].key is None
+    return newest if newest is groups[-1] or not has_ended else None

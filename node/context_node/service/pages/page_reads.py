@@ -1,0 +1,158 @@
+"""Reads a chat's history as UI messages."""
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+
+import msgspec
+
+from context_node.admission.scheduler import in_thread, in_thread_if
+from context_node.service.lookups import shown_id
+from context_node.service.pages.rows import Row, read_row
+from context_node.service.pages.ui_messages import Group, UiMessage, grouped, ui_message
+from context_node.service.reads.reads import Reads
+from context_node.state.api.errors import TooLarge
+from context_node.state.api.views import Page, TurnView
+
+PAGE_BYTES_MAX, PAGE_ROWS_MAX = 4 << 20, 2_000
+"""A page ends after so many stored messages, even in the middle of an answer. The answer's earlier
+steps are then a message of the page before."""
+
+TREE_BYTES_MAX = 64 << 20
+
+LOOKED_BACK = 4
+"""How many more messages than wanted are read, to learn whether the oldest one is whole."""
+
+THREAD_ABOVE_BYTES = 64 << 10
+
+
+@dataclass(frozen=True, slots=True)
+class Viewer:
+    """How one page wants to see a chat."""
+
+    files_url: str | None = None
+    """See `read_row`."""
+    redact: Callable[[Page], Page] = lambda page: page
+    """Removes what the page's user may not see."""
+
+
+@dataclass(slots=True)
+class UiPage:
+    """The newest messages before some point of the active branch."""
+
+    groups: list[Group] = field(default_factory=list)
+    siblings: dict[int, list[int]] = field(default_factory=dict)
+    previous: int | None = None
+    """The `before` for the next older page, or None if there is none."""
+    head_seq: int = 0
+
+    @property
+    def file_keys(self) -> set[str]:
+        return {row.file_key for group in self.groups for row in group if row.file_key}
+
+    def messages(self, turn: TurnView | None) -> list[UiMessage]:
+        return [for_page(group, turn, self.siblings) for group in self.groups]
+
+
+def for_page(group: Group, turn: TurnView | None, siblings: dict[int, list[int]]) -> UiMessage:
+    """Return a group as a UI message, under the id that its page gave it."""
+    message = ui_message(group, turn, siblings)
+    message["id"] = shown_id(message["id"])
+    return message
+
+
+async def read_page(
+    reads: Reads, context_id: str, viewer: Viewer, limit: int, before: int | None = None
+) -> UiPage:
+    """Return the newest `limit` messages before the seq `before`. There may be a few more, so that
+    no answer is cut. Raises `ContextNotFound`."""
+    found, rows = UiPage(previous=before), list[Row]()
+    while True:
+        start = None if found.previous is None else found.previous - 1
+        count = min(PAGE_ROWS_MAX // 2, max(limit + LOOKED_BACK, len(rows)))
+        page = viewer.redact(await reads.page(context_id, start, count, descending=True))
+        rows[:0] = await _rows(page.messages[::-1], viewer)
+        found.siblings |= page.siblings
+        found.head_seq = found.head_seq or page.head_seq
+        found.groups, found.previous = grouped(rows), page.previous
+        cut = _cut(found.groups, limit)
+        if cut and (found.previous is None or cut >= LOOKED_BACK // 2):
+            found.groups, found.previous = found.groups[cut:], found.groups[cut][0].seq
+            return found
+        is_full = (
+            sum([row.size_bytes for row in rows]) > PAGE_BYTES_MAX or len(rows) > PAGE_ROWS_MAX
+        )
+        if found.previous is None or is_full:
+            return found
+
+
+def _cut(groups: Sequence[Group], limit: int) -> int:
+    """Return how many groups to leave out, so that `limit` stay, and none reaches across."""
+    cut = max(0, len(groups) - limit)
+    for index in reversed(range(cut)):
+        if groups[index][-1].seq >= groups[cut][0].seq:
+            cut = index
+    return cut
+
+
+@dataclass(frozen=True, slots=True)
+class UiTree:
+    """The messages of all branches, each with the id of the one before it."""
+
+    messages: list[tuple[str | None, UiMessage]]
+    head_id: str | None
+    file_keys: set[str]
+
+
+async def read_tree(reads: Reads, context_id: str, viewer: Viewer, turn: TurnView | None) -> UiTree:
+    """Return all branches of a chat. Raises `ContextNotFound`, and `TooLarge` for a chat that no
+    page could hold."""
+    rows, siblings, start = list[Row](), dict[int, list[int]](), 1
+    while True:
+        page = viewer.redact(await reads.page(context_id, start, 500, False, branch="all"))
+        rows += await _rows(page.messages, viewer)
+        siblings |= page.siblings
+        if sum([row.size_bytes for row in rows]) > TREE_BYTES_MAX:
+            raise TooLarge("This chat is too large to load whole. Read it in pages.")
+        if page.next is None:
+            return await in_thread(_tree, rows, page.head_seq, turn, siblings)
+        start = page.next + 1
+
+
+def _tree(
+    rows: Sequence[Row], head_seq: int, turn: TurnView | None, siblings: dict[int, list[int]]
+) -> UiTree:
+    """Group the active branch first. Each other branch adds the groups that begin on it, so what a
+    retry has left of an answer is no variant of it."""
+    by_seq = {row.seq: row for row in rows}
+    parents = {row.parent for row in rows}
+    leaves = [row.seq for row in reversed(rows) if row.seq not in parents]
+    messages: dict[int, tuple[str | None, UiMessage]] = {}
+    last_ids: dict[int, str | None] = {0: None}
+    """For each seq that is placed: the newest UI message that has begun up to there."""
+    for leaf in [head_seq, *leaves]:
+        branch = list(_up_to_known(by_seq, leaf, last_ids))[::-1]
+        if not branch:
+            continue
+        last_id, fork = last_ids.get(branch[0].parent), by_seq.get(branch[0].parent)
+        begun = {group[0].seq: group for group in grouped(branch)}
+        for row in branch:
+            is_leftover = fork is not None and row.key is not None and row.key == fork.key
+            if row.seq in begun and not is_leftover:
+                message = ui_message(begun[row.seq], turn, siblings)
+                messages[row.seq], last_id = (last_id, message), message["id"]
+            last_ids[row.seq] = last_id
+    ordered = [messages[seq] for seq in sorted(messages)]
+    return UiTree(ordered, last_ids.get(head_seq), {row.file_key for row in rows if row.file_key})
+
+
+def _up_to_known(by_seq: dict[int, Row], seq: int, known: dict[int, str | None]) -> Iterable[Row]:
+    while seq in by_seq and seq not in known:
+        yield by_seq[seq]
+        seq = by_seq[seq].parent
+
+
+async def _rows(bodies: Sequence[bytes], viewer: Viewer) -> list[Row]:
+    def convert() -> list[Row]:
+        return [read_row(msgspec.json.decode(each), len(each), viewer.files_url) for each in bodies]
+
+    return await in_thread_if(sum(map(len, bodies)) > THREAD_ABOVE_BYTES, convert)

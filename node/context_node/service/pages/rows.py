@@ -1,0 +1,214 @@
+"""Converts one stored message into the parts that a page shows. This module is pure.
+
+Source of the shapes: https://ai-sdk.dev/docs/reference/ai-sdk-core/ui-message
+"""
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+
+from context_node.service.answers import calls, marks
+from context_node.service.answers.marks import JOINED, REGENERATE, TURN
+from context_node.state.api.answers import UNFINISHED
+from context_windows.formats.writing.grouping import shown_pieces
+from context_windows.messages import parts as kinds
+from context_windows.messages.file_fields import stub_in
+from context_windows.messages.media import UNKNOWN_TYPE, Media
+from context_windows.messages.outputs import text_and_media
+from context_windows.messages.parts import Piece, read_part
+
+Part = dict[str, Any]
+Stored = dict[str, Any]
+AnswerKey = tuple[str, str, str]
+"""What the messages of one answer share: their marks `turn`, `joined` and `regenerate`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """The result of a tool call that is stored apart from its call."""
+
+    call_id: str
+    name: str
+    fields: Part
+    """What the call's part gains, such as its `state` and `output`."""
+    files: list[Part]
+
+
+@dataclass(slots=True)
+class Row:
+    """A stored message, ready to be shown."""
+
+    seq: int
+    parent: int
+    id: str
+    role: str
+    metadata: dict[str, Any]
+    time: str
+    is_hidden: bool
+    is_ui: bool
+    """Whether it was stored as a UI message, which marks its own steps."""
+    file_key: str
+    size_bytes: int
+    parts: list[Part] = field(default_factory=list)
+    results: list[Result] = field(default_factory=list)
+    texts: dict[int, Part] = field(default_factory=dict)
+    """The parts that streamed text can extend, by their index in the stored message."""
+
+    @property
+    def key(self) -> AnswerKey | None:
+        """The answer that it belongs to, if a turn has written it."""
+        if type(turn := self.metadata.get(TURN)) is not str:
+            return None
+        return turn, str(self.metadata.get(JOINED, "")), str(self.metadata.get(REGENERATE, ""))
+
+    @property
+    def is_unfinished(self) -> bool:
+        return self.metadata.get(UNFINISHED) is True
+
+    @property
+    def is_question(self) -> bool:
+        return self.role == "user" and bool(self.parts)
+
+
+def read_row(stored: Stored, size_bytes: int, files_url: str | None) -> Row:
+    """Convert a stored message. An erased one has no parts.
+
+    With `files_url`, each larger file gets that URL with its SHA-256 appended. Otherwise its
+    placeholder stays, for the caller to fill in.
+    """
+    seq, parts = stored["seq"], [] if stored.get("erased") else stored["parts"]
+    begins_step = bool(parts) and parts[0]["type"] == kinds.STEP_START
+    row = Row(
+        seq=seq,
+        parent=stored.get("parent", seq - 1),
+        id=marks.id_of(stored),
+        role=stored["role"],
+        metadata=stored["metadata"],
+        time=stored["inserted_at"],
+        is_hidden=bool(stored.get("hidden")),
+        is_ui=begins_step or stored.get("source", {}).get("format") == "ai-sdk",
+        file_key=stored.get("file_key", ""),
+        size_bytes=size_bytes,
+    )
+    # The id of a provider's output is known only at its end, but a page needs one from the start.
+    if row.key is not None and not row.is_ui:
+        row.id = f"seq-{seq}"
+    for position, part in enumerate(parts):
+        if row.is_ui or _is_for_pages(part):
+            row.parts.append(dict(part))
+        else:
+            for piece in read_part(part, stored, position):
+                _add_piece(row, piece)
+        if row.parts and row.parts[-1]["type"] == part["type"] and "text" in part:
+            row.texts[position] = row.parts[-1]
+    if parts and not row.is_ui:
+        for piece in shown_pieces(stored):
+            _add_piece(row, piece)
+    if row.role == "assistant" and not (row.is_ui or row.key is None):
+        _set_text_states(row)
+    if files_url is not None:
+        for part in [*row.parts, *[file for result in row.results for file in result.files]]:
+            _link_file(part, row.file_key, files_url)
+    return row
+
+
+def _is_for_pages(part: Part) -> bool:
+    """Whether a part has the AI SDK's shape already, although its message has not."""
+    kind = kinds.part_kind(part)
+    return kind in (kinds.UNSEEN, kinds.CALL_AND_RESULT)
+
+
+def _add_piece(row: Row, piece: Piece) -> None:
+    part = piece.part
+    if part["type"] in (kinds.APPROVAL_REQUEST, kinds.APPROVAL_RESPONSE):
+        return  # The call's result says how it was decided.
+    if piece.kind in (kinds.TEXT, kinds.REASONING):
+        if piece.text or row.is_unfinished:
+            kind = "text" if piece.kind == kinds.TEXT else "reasoning"
+            row.parts.append({"type": kind, "text": piece.text})
+    elif piece.kind == kinds.UNSEEN:
+        row.parts.append(part)
+    elif piece.kind == kinds.CALL:
+        row.parts.append(_call(piece.name, piece.call_id, piece.value, kinds.is_hosted(piece)))
+    elif piece.kind == kinds.RESULT:
+        row.results.append(_result(piece, calls.outcomes_in(row.metadata).get(piece.call_id)))
+    elif piece.media is not None and piece.media.data_url:
+        row.parts.append(_file(piece.media))
+    else:
+        _add_other(row, part)
+
+
+def _add_other(row: Row, part: Part) -> None:
+    """Add a tool that the provider has run, or else a sign that a page cannot show this part."""
+    kind = part["type"]
+    if kind.endswith("_tool_use"):  # Claude's
+        row.parts.append(_call(str(part.get("name")), str(part.get("id")), part.get("input"), True))
+    elif kind.endswith("_tool_result"):
+        output = {"state": "output-available", "output": _without_secrets(part.get("content"))}
+        row.results.append(Result(str(part.get("tool_use_id")), kind, output, []))
+    elif kind.endswith("_call"):  # Those of OpenAI's Responses
+        call = _call(kind.removesuffix("_call"), str(part.get("id")), part.get("action"), True)
+        row.parts.append(call | {"state": "output-available", "output": part.get("status")})
+    else:
+        row.parts.append({"type": "data-other", "data": {"type": kind}})
+
+
+def _call(name: str, id: str, arguments: Any, is_hosted: bool) -> Part:
+    part = {"type": f"tool-{name}", "toolCallId": id, "state": "input-available"}
+    part["input"] = {} if arguments is None else _parsed(arguments)
+    return {**part, "providerExecuted": True} if is_hosted else part
+
+
+def _result(piece: Piece, outcome: calls.Outcome | None) -> Result:
+    text, media = text_and_media(piece)
+    fields: Part
+    if outcome == "denied":
+        fields = {"state": "output-denied", "approval": {"id": piece.call_id, "approved": False}}
+    elif outcome is not None or piece.is_error:
+        fields = {"state": "output-error", "errorText": text}
+    else:
+        is_object = isinstance(piece.value, dict) and not media
+        fields = {
+            "state": "output-available",
+            "output": piece.value if is_object else _parsed(text),
+        }
+    files = [_file(each.media) for each in media if each.media and each.media.data_url]
+    return Result(piece.call_id, piece.name, fields, files)
+
+
+def _parsed(value: Any) -> Any:
+    """Most providers take a tool's JSON only as text, but a page needs its fields."""
+    if isinstance(value, str) and value.startswith(("{", "[")):
+        with suppress(msgspec.DecodeError, RecursionError):
+            return msgspec.json.decode(value)
+    return value
+
+
+def _without_secrets(value: Any) -> Any:
+    """Claude's search results have their whole text encrypted, which only Anthropic can read."""
+    if isinstance(value, list):
+        return [_without_secrets(each) for each in value]
+    if isinstance(value, dict):
+        return {name: each for name, each in value.items() if not name.startswith("encrypted_")}
+    return value
+
+
+def _file(media: Media) -> Part:
+    part = {"type": "file", "mediaType": media.mime or UNKNOWN_TYPE, "url": media.data_url}
+    return {**part, "filename": media.name} if media.name else part
+
+
+def _set_text_states(row: Row) -> None:
+    texts = [part for part in row.parts if part["type"] in ("text", "reasoning")]
+    for part in texts:
+        is_growing = row.is_unfinished and part is texts[-1]
+        part["state"] = "streaming" if is_growing else "done"
+
+
+def _link_file(part: Part, file_key: str, files_url: str) -> None:
+    url = part.get("url") if part["type"] in ("file", "reasoning-file") else None
+    stub = stub_in(url) if isinstance(url, str) else None
+    if stub is not None and stub.key == file_key:
+        part["url"] = files_url + stub.digest.hex()

@@ -1,0 +1,186 @@
+"""Joins the stored messages of each answer into one UI message. This module is pure."""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, Final
+
+from context_node.service.answers import marks
+from context_node.service.answers.calls import OUTCOMES
+from context_node.service.answers.responses import FINISH_REASON
+from context_node.service.pages.rows import AnswerKey, Part, Row
+from context_node.state.api.answers import ENDING, ERROR, LEASE, STORED, UNFINISHED
+from context_node.state.api.views import TurnView
+from context_windows.messages import parts as kinds
+
+UiMessage = dict[str, Any]
+Group = list[Row]
+"""The stored messages that a page shows as one."""
+
+_INTERNAL: Final = frozenset({*marks.OF_TURN, LEASE, OUTCOMES, UNFINISHED, ENDING, ERROR})
+
+
+def grouped(rows: Sequence[Row]) -> list[Group]:
+    """Sort the messages of one branch into groups, in the order of their first messages. A question
+    that came while a tool ran thus follows the whole answer."""
+    groups: list[Group] = []
+    answers: dict[AnswerKey, Group] = {}
+    callers: dict[str, Group] = {}
+
+    def new_group() -> Group:
+        groups.append([])
+        return groups[-1]
+
+    for row in rows:
+        if (key := row.key) is not None and not row.is_question:
+            group = answers.get(key) or answers.setdefault(key, new_group())
+        elif row.results and row.role != "assistant":
+            group = callers.get(row.results[0].call_id) or new_group()
+        elif not row.parts:
+            continue  # It is erased.
+        elif groups and _goes_on(groups[-1], row):
+            group = groups[-1]
+        else:
+            group = new_group()
+        group.append(row)
+        if row.results and row.is_question:  # Claude takes results and a question in one message.
+            new_group().append(row)
+        callers |= {part["toolCallId"]: group for part in row.parts if "toolCallId" in part}
+    return groups
+
+
+def _goes_on(group: Group, row: Row) -> bool:
+    """Whether a message that was appended without a turn is the next step of this answer."""
+    last = group[-1]
+    if row.role != "assistant" or row.is_ui or last.is_ui or last.key or last.is_question:
+        return False
+    if last.results:
+        return True
+    return last.role == "assistant" and _is_interim(last.parts)
+
+
+def _is_interim(parts: Sequence[Part]) -> bool:
+    """Whether a model has more to say after these parts."""
+    said = [part for part in parts if part["type"] in ("text", "reasoning") or "toolCallId" in part]
+    return bool(said) and said[-1]["type"] != "text"
+
+
+def is_answer(group: Group) -> bool:
+    first = group[0]
+    return first.role == "assistant" or (bool(first.results) and not first.is_question)
+
+
+def ui_message(
+    group: Group, turn: TurnView | None, siblings: Mapping[int, list[int]] | None = None
+) -> UiMessage:
+    """Return a group as a page shows it. `turn` is the context's newest turn. The message shares
+    its text parts with the rows, so it grows with them."""
+    first = group[0]
+    metadata = _metadata(group, turn)
+    metadata[STORED] = _position(group, siblings or {})
+    if not is_answer(group):
+        role = "user" if first.role == "user" else "system"
+        return {"id": first.id, "role": role, "metadata": metadata, "parts": first.parts}
+    undecided = turn.undecided or () if turn is not None and _is_of(group, turn) else ()
+    parts = _answer_parts(group, undecided, UNFINISHED in metadata)
+    return {"id": first.id, "role": "assistant", "metadata": metadata, "parts": parts}
+
+
+def _is_of(group: Group, turn: TurnView) -> bool:
+    """Whether the group is the part of its answer that this turn is at."""
+    last = group[-1]
+    is_same = last.key is not None and last.key[0] == turn.id
+    return is_same and last.seq >= turn.seq and ENDING not in last.metadata
+
+
+def _metadata(group: Group, turn: TurnView | None) -> dict[str, Any]:
+    merged = {name: value for row in group for name, value in row.metadata.items()}
+    metadata = {name: value for name, value in merged.items() if name not in _INTERNAL}
+    last = group[-1].metadata
+    is_running = turn is not None and turn.state == "running" and _is_of(group, turn)
+    if is_running or group[-1].is_unfinished:
+        metadata[UNFINISHED] = True
+    # A completed answer looks as it would without a store.
+    if (ending := last.get(ENDING, "completed")) != "completed":
+        metadata[ENDING] = ending
+    if error := last.get(ERROR) or _default_error(ending, last.get(FINISH_REASON)):
+        metadata[ERROR] = error
+    return metadata
+
+
+def _default_error(ending: object, finish_reason: object) -> str | None:
+    if ending == "abandoned":
+        return "The server that wrote this answer has stopped. Try again."
+    if ending != "failed":
+        return None
+    if finish_reason:
+        return f"The model's provider has ended the answer: {finish_reason}."
+    return "The answer has failed. Try again."
+
+
+def _position(group: Group, siblings: Mapping[int, list[int]]) -> dict[str, Any]:
+    first = group[0]
+    position: dict[str, Any] = {"seq": first.seq, "time": group[-1].time}
+    if len(group) > 1:
+        position["seqs"] = [row.seq for row in group]
+    if first.seq in siblings:
+        position["siblings"] = siblings[first.seq]
+    if first.is_hidden:
+        position["hidden"] = True
+    return position
+
+
+def _answer_parts(group: Group, undecided: Collection[str], is_unfinished: bool) -> list[Part]:
+    answer = _AnswerParts()
+    # A message that was appended alone is shown as it is.
+    has_steps = len(group) > 1 or group[0].key is not None
+    for row in group:
+        own = [] if row.is_question else row.parts
+        if has_steps and own and not row.is_ui and answer.is_between_steps:
+            answer.add({"type": kinds.STEP_START})
+        for part in own:
+            if is_unfinished or not part.get("transient"):
+                answer.add(part)
+        for result in row.results:
+            answer.add_result(result.call_id, result.name, result.fields)
+            answer.parts += result.files
+    for id, index in answer.waiting.items():
+        if id in undecided and answer.parts[index]["state"] == "input-available":
+            asking = {"state": "approval-requested", "approval": {"id": id}}
+            answer.parts[index] = answer.parts[index] | asking
+    return answer.parts
+
+
+class _AnswerParts:
+    """Collects an answer's parts."""
+
+    def __init__(self) -> None:
+        self.parts: list[Part] = []
+        self.waiting: dict[str, int] = {}
+        """The position of each call that has no result yet."""
+        self._data: dict[tuple[str, str], int] = {}
+        self._has_output = False
+        """Whether the newest step has a text or a call."""
+
+    @property
+    def is_between_steps(self) -> bool:
+        """Whether the next message is a new response of the model. Some frameworks hand over each
+        item of a response as a message of its own."""
+        return not self.parts or (self._has_output and not self.waiting)
+
+    def add(self, part: Part) -> None:
+        kind, index = part["type"], len(self.parts)
+        if kind.startswith("data-") and isinstance(part.get("id"), str):
+            index = self._data.setdefault((kind, part["id"]), index)  # A later one updates it.
+        if "toolCallId" in part and not str(part.get("state")).startswith("output-"):
+            self.waiting[part["toolCallId"]] = index
+        if kind == kinds.STEP_START:
+            self._has_output = False
+        elif kind == "text" or "toolCallId" in part:
+            self._has_output = True
+        self.parts[index : index + 1] = [part]
+
+    def add_result(self, call_id: str, name: str, fields: Part) -> None:
+        if (index := self.waiting.pop(call_id, None)) is not None:
+            self.parts[index] = self.parts[index] | fields
+        else:  # The call is erased, or on an earlier page.
+            call = {"type": f"tool-{name or 'unknown'}", "toolCallId": call_id, "input": {}}
+            self.add(call | fields)
