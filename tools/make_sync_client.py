@@ -20,7 +20,7 @@ REPLACED = (
     (r"import anyio\n", ""),
     (r"with anyio\.CancelScope.*\n +", ""),
     (r"AsyncGenerator\[(.+), None\]", r"Generator[\1, None, None]"),
-    (r"Awaitable, ", ""),
+    (r"Awaitable,\s", ""),
     (r"Awaitable\[(\w+)\]", r"\1"),
     (r"from contextstore\.core\.entering .*\n", ""),
     (r"Entering\[(.+)\]:", r"\1:"),

@@ -34,8 +34,7 @@ function = {"name": "track", "parameters": {"type": "object", "properties": {}}}
 instructions, tools = "Be brief.", [{"type": "function", "function": function}]
 
 
-def run_tools(response):
-    calls = response.choices[0].message.tool_calls or []
+def run_tools(calls):
     return [{"role": "tool", "tool_call_id": call.id, "content": "Shipped."} for call in calls]
 
 

@@ -1,27 +1,38 @@
 """`respond` answers in the background, in a thread of `Store` or a task of `AsyncStore`."""
 
 import asyncio
+import signal
 import threading
+import time
 from collections.abc import AsyncIterator, Iterator
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from context_node.base.security.api_keys import create_key, revoke_key
 from contextstore import (
+    AccessDenied,
     Answer,
     AsyncStore,
     Conflict,
     Context,
+    Decision,
     InvalidRequest,
     NotFound,
     Store,
+    Takeover,
     ToolCall,
+    ToolError,
+    Unavailable,
     Window,
 )
+from contextstore.core import live
 from contextstore.core.chunks import BrokenStream
+from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.processes import RunningNode
+from support.nodes.processes import RunningNode, running_node
 
 QUESTION = {"id": "q", "role": "user", "content": "Where is A-17?"}
 TRACK = ToolCall("c-1", "track", {"order": "A-17"})
@@ -87,8 +98,70 @@ async def test_an_async_answer_outlives_its_request(node: RunningNode, chat: Con
 
 
 def test_without_run_tool_the_turn_pauses_at_a_call(chat: Context) -> None:
-    assert chat.respond(QUESTION, model).result() == Answer("", None, is_new=True)
-    assert chat.respond("q", model, run_tool=lambda call: "here.").result().text == "It is here."
+    paused = chat.respond(QUESTION, model).result()
+    assert paused == Answer("", None, is_new=True, undecided=(TRACK,))
+    assert chat.info().turn.undecided == [TRACK.id]
+
+    approved = chat.respond(Decision(TRACK.id, True), model, run_tool=lambda call: "here.")
+
+    assert approved.result().text == "It is here."
+
+
+@pytest.mark.parametrize(
+    ("error", "told"),
+    [(KeyError("secret"), "The call has failed with an error."), (ToolError("No id."), "No id.")],
+)
+def test_h11_the_model_reads_that_a_tool_has_raised_and_goes_on(
+    chat: Context, error: Exception, told: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    def broken(call: ToolCall) -> str:
+        raise error
+
+    answer = chat.respond(QUESTION, model, run_tool=broken).result()
+
+    assert (answer.ending, answer.text) == ("completed", f"It is {told}")
+    assert "secret" not in str(chat.page().messages)
+    assert ("secret" in caplog.text) == isinstance(error, KeyError)
+
+
+def test_a_thread_that_hangs_in_a_tool_fails_its_answer_and_still_stores_the_result(
+    chat: Context,
+) -> None:
+    is_done = threading.Event()
+
+    reply = chat.respond(QUESTION, model, run_tool=lambda call: is_done.wait(60), answer_s=0.3)
+
+    assert (reply.result().ending, type(reply.result().error)) == ("failed", TimeoutError)
+    is_done.set()
+    wait_until(lambda: chat.message(3).parts[0]["output"] == "true", "the late result")
+
+
+@pytest.mark.slow
+def test_a_long_answer_that_makes_progress_goes_on(chat: Context) -> None:
+    def slow(window: Window[Any]) -> Iterator[str]:
+        for _ in range(20):
+            time.sleep(0.2)
+            yield "."
+
+    assert chat.respond(QUESTION, slow, answer_s=2).result().ending == "completed"
+
+
+@pytest.mark.slow
+def test_the_model_of_a_revoked_key_is_cancelled(tmp_path: Path) -> None:
+    keys = tmp_path / "keys"
+    create_key(keys, "other")
+    key = create_key(keys, "app")
+
+    async def silent(window: Window[Any]) -> str:
+        revoke_key(keys, key.stored.id)
+        return await asyncio.sleep(60, "Too late.")
+
+    async def answer(url: str) -> Answer:
+        async with AsyncStore(url, key.plain) as store:
+            return await (await store.context("c").respond(QUESTION, silent)).result()
+
+    with running_node(tmp_path / "data", "--shards", "1", "--api-keys-file", str(keys)) as node:
+        assert isinstance(asyncio.run(answer(node.url)).error, AccessDenied)
 
 
 def test_a_retry_goes_on_after_the_last_finished_step(chat: Context, caplog: Any) -> None:
@@ -107,12 +180,12 @@ def test_a_retry_goes_on_after_the_last_finished_step(chat: Context, caplog: Any
 
 
 async def test_an_async_failure_is_stored_and_can_be_retried(node: RunningNode, chat: Context):
-    async def broken(call: ToolCall) -> str:
-        raise KeyError(call.name)
+    async def broken(window: Window[Any]) -> str:
+        raise KeyError("choices")
 
     async with AsyncStore(node.url) as store:
         own = store.context(chat.id)
-        failed = await (await own.respond(QUESTION, async_model, run_tool=broken)).result()
+        failed = await (await own.respond(QUESTION, broken)).result()
         retry = await own.respond(QUESTION, async_model, run_tool=lambda call: "here.")
 
         assert (failed.ending, type(failed.error)) == ("failed", KeyError)
@@ -197,7 +270,7 @@ async def test_a_shutdown_abandons_a_question_that_waits(node: RunningNode, chat
 
 def test_closing_waits_for_a_running_answer(node: RunningNode, chat: Context) -> None:
     def slow(window: Window[Any]) -> str:
-        wait_until(lambda: store._responder._is_closed, "the shutdown")
+        wait_until(lambda: store._responder.is_closed, "the shutdown")
         return "Done."
 
     with Store(node.url) as store:
@@ -293,3 +366,71 @@ def test_a_blank_question_is_refused_and_claudes_refusal_is_a_failure(chat: Cont
     refusal = {"type": "message", "role": "assistant", "content": [], "stop_reason": "refusal"}
 
     assert chat.respond(QUESTION, lambda _: refusal).result().ending == "failed"
+
+
+def test_a_closing_client_hands_over_before_its_next_tool_and_a_bot_hears_of_the_answer(
+    node: RunningNode, chat: Context
+) -> None:
+    def closing_model(window: Window[Any]) -> Iterator[dict[str, Any]]:
+        closing.start()
+        wait_until(lambda: first._responder.is_closed, "the shutdown")
+        yield from model(window)
+
+    def resume(takeover: Takeover) -> None:
+        reply = takeover.chat.respond(takeover, model, run_tool=lambda _: f"with {takeover.user}")
+        sent.append((takeover.data, takeover.settings["instructions"], reply.result()))
+
+    sent: list[object] = []
+    first = Store(node.url, app=chat.id)
+    closing = threading.Thread(target=first.close)
+    own = first.open_chat(chat.id, "ann", "create", instructions="Serve Ann.")
+    left = own.respond(QUESTION, closing_model, run_tool=pytest.fail, data={"thread": 7})
+    assert not left.result().is_new
+    closing.join()
+
+    with Store(node.url, app=chat.id) as second:
+        wait_until(lambda: second.take_over(resume), "the offer", every_s=0.1)
+
+    assert sent == [({"thread": 7}, "Serve Ann.", Answer("It is with ann", "completed", True))]
+
+
+async def test_an_answer_that_is_declined_is_left_to_its_user(
+    node: RunningNode, chat: Context
+) -> None:
+    async def hang(_window: object) -> None:
+        await asyncio.Event().wait()
+
+    async def decline(takeover: Takeover) -> None:
+        offered.append(takeover.chat.id)
+
+    offered: list[str] = []
+    async with AsyncStore(node.url, app=chat.id) as second:
+        second.keep_taking_over(decline)
+        async with AsyncStore(node.url, app=chat.id, shutdown_s=0.01) as first:
+            await first.context(chat.id).respond(QUESTION, hang)
+        await asyncio.to_thread(wait_until, lambda: last_answer(chat)[1], "an ending")
+
+    assert offered == [chat.id] and last_answer(chat) == ("", "abandoned")
+
+
+@pytest.mark.parametrize("fits", [True, False])
+def test_a_finished_answer_waits_for_the_store_as_far_as_memory_allows(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, fits: bool
+) -> None:
+    def outlive_the_node(_window: object) -> str:
+        first.stop(signal.SIGKILL)
+        return "Whole."
+
+    def failures() -> int:
+        return len([each for each in caplog.messages if "Retrying" in each])
+
+    monkeypatch.setattr(live, "WAITING_BYTES_MAX", live.WAITING_BYTES_MAX if fits else 0)
+    port = "--port", str(free_port())
+    with running_node(tmp_path, *port) as first, Store(first.url, retry_s=0.2) as store:
+        reply = store.context("chat").respond(QUESTION, outlive_the_node)
+        if not fits:
+            assert isinstance(reply.result().error, Unavailable)
+            return
+        wait_until(lambda: failures() > 3, "several rounds of retries")
+        with running_node(tmp_path, *port):
+            assert reply.result() == Answer("Whole.", "completed", is_new=True)

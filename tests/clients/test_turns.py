@@ -12,7 +12,7 @@ import httpx
 import pytest
 
 import contextstore
-from contextstore import AsyncStore, Context, Store
+from contextstore import AsyncStore, Context, Decision, Store
 from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode
 
@@ -66,10 +66,12 @@ def test_a_turn_waits_for_a_person_without_holding_up_the_chat(chat: Context) ->
         turn.append(CALL)
     assert (turn.ending, chat.info().turn.state) == (None, "paused")
 
-    with chat.turn("m1") as approved:
+    assert chat.turn("m1").is_paused
+    with chat.turn(Decision(CALL["tool_calls"][0]["id"], approved=True)) as approved:
         assert len(approved.messages) == 1
         assert approved.step("openai", RESULT).messages[1:] == [CALL, RESULT]
         approved.append(CALL)
+        approved.pause()
     with chat.turn({**QUESTION, "id": "m2"}) as other:
         assert other.window("openai").messages[-2]["content"] == "It was cancelled."
         other.append(ANSWER)
@@ -78,15 +80,16 @@ def test_a_turn_waits_for_a_person_without_holding_up_the_chat(chat: Context) ->
 
 
 @pytest.mark.slow
-def test_a_turn_whose_worker_hangs_is_taken_over(chat: Context) -> None:
+def test_a_turn_whose_worker_hangs_is_given_up_and_can_be_retried(chat: Context) -> None:
     dead = chat.turn(QUESTION, answer_s=0.5)
     dead.append(CALL)
+    assert chat.turn(QUESTION).ending == "abandoned"  # A worker that has waited does not retry.
 
     second = chat.turn(QUESTION)
-    assert second.answer is None
-    second.append(RESULT)
+    assert (second.answer, second.calls) == (None, [])
     with pytest.raises(contextstore.TurnTaken):
-        dead.append({**RESULT, "content": "-4"})
+        dead.append(RESULT)
+    assert second.window("openai").messages[-1] == RESULT
     second.append(ANSWER)
 
     assert chat.turn(QUESTION).answer == "No."
@@ -95,9 +98,9 @@ def test_a_turn_whose_worker_hangs_is_taken_over(chat: Context) -> None:
 
 def test_a_turn_whose_worker_failed_goes_on_at_once(chat: Context) -> None:
     """The next worker does not wait for `answer_s`, nor for the end of the lease."""
-    for message in (CALL, RESULT, None):
+    for messages in ([CALL, RESULT], []):
         with pytest.raises(ZeroDivisionError), chat.turn(QUESTION) as turn:
-            if message is not None:
+            for message in messages:
                 turn.append(message)
             raise ZeroDivisionError
     with chat.turn(QUESTION) as turn:

@@ -34,6 +34,7 @@ FOR_CLAUDE = {
     "AsyncOpenAI": "AsyncAnthropic",
     "gpt-5.2": "claude-opus-5-5",
     "model.chat.completions.create(": "model.messages.create(max_tokens=4096, ",
+    ', "stream_options": {"include_usage": True}': "",
     'format="openai"': 'format="anthropic"',
 }
 

@@ -10,8 +10,10 @@
 """
 
 from contextstore.async_store import AsyncContext, AsyncStore, AsyncTurn
+from contextstore.core.answering import Answer
 from contextstore.core.errors import (
     AccessDenied,
+    AnswerError,
     Conflict,
     ContextStoreError,
     Deleted,
@@ -22,17 +24,21 @@ from contextstore.core.errors import (
     Stopped,
     StorageLimitExceeded,
     TooLarge,
+    ToolError,
     TurnTaken,
     Unavailable,
     WindowNotRead,
 )
 from contextstore.core.history_tools import history_tools
+from contextstore.core.items import Data, Reasoning, Usage
+from contextstore.core.pages import SSE_HEADERS, ChatRequest, Served
 from contextstore.core.privacy import AuditEvent, Receipt
 from contextstore.core.profiles import ProfileEntry
 from contextstore.core.responses import (
     Appended,
     ContextInfo,
     ContextList,
+    Decision,
     Erased,
     File,
     KeyInfo,
@@ -43,27 +49,32 @@ from contextstore.core.responses import (
     Window,
 )
 from contextstore.core.searches import SearchResult, SearchResults
+from contextstore.core.takeovers import Takeover
 from contextstore.core.windows import WindowCache
-from contextstore.events import SSE_HEADERS, Message
+from contextstore.events import Message
 from contextstore.policies import Policy
-from contextstore.responding import Answer, AsyncReply, Reply
+from contextstore.responding import AsyncReply, Reply
 from contextstore.store import Context, Store, Turn
 
 __all__ = [
     "SSE_HEADERS",
     "AccessDenied",
     "Answer",
+    "AnswerError",
     "Appended",
     "AsyncContext",
     "AsyncReply",
     "AsyncStore",
     "AsyncTurn",
     "AuditEvent",
+    "ChatRequest",
     "Conflict",
     "Context",
     "ContextInfo",
     "ContextList",
     "ContextStoreError",
+    "Data",
+    "Decision",
     "Deleted",
     "Erased",
     "File",
@@ -76,20 +87,25 @@ __all__ = [
     "PolicyPreview",
     "ProfileEntry",
     "RateLimited",
+    "Reasoning",
     "Receipt",
     "Reply",
     "SearchResult",
     "SearchResults",
+    "Served",
     "ServerError",
     "Stopped",
     "StorageLimitExceeded",
     "Store",
+    "Takeover",
     "TooLarge",
     "ToolCall",
+    "ToolError",
     "Turn",
     "TurnInfo",
     "TurnTaken",
     "Unavailable",
+    "Usage",
     "Window",
     "WindowCache",
     "WindowNotRead",

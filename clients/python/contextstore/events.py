@@ -1,16 +1,14 @@
-"""What a page needs in order to show a chat live: typed messages, and the events that change them.
+"""Typed messages, and the events that change them, for a bot or a terminal that follows a chat.
 
     async for event in chat.events():
         match event:
             case TextEvent(seq=seq, text=text): ...     # more words of an answer
             case MessageEvent(message=message): ...     # add it, or replace the one with its seq
 
-`chat.sse()` gives the same events as server-sent events. Each has the `type` of its class as its
-name, and its fields as JSON.
+A web page gets its events from `chat.serve`.
 """
 
 import dataclasses
-import json
 from collections.abc import Iterator, Mapping
 from copy import deepcopy
 from dataclasses import dataclass
@@ -22,13 +20,6 @@ from contextstore.core.responses import TurnInfo, parse_response, parse_time
 
 DRAFTS_MAX = 64
 """Of how many unfinished answers a stream remembers the text."""
-
-SSE_HEADERS = {
-    "Content-Type": "text/event-stream",
-    "Cache-Control": "no-store, no-transform",
-    "X-Accel-Buffering": "no",  # nginx would hold events back.
-}
-"""The headers for a response whose body is `chat.sse()`."""
 
 _INTERNAL_FIELDS = "lease", "unfinished", "ending"
 
@@ -159,14 +150,6 @@ def parse_message(stored: Mapping[str, Any]) -> Message:
     )
 
 
-def as_sse(event: Event, cursor: int) -> bytes:
-    """Return an event in the form of a server-sent event. `cursor` is where a browser resumes."""
-    # The SSE standard ends a field at a line break, and JSON escapes all of those.
-    data = json.dumps(event, default=_as_json, separators=(",", ":"))
-    position = f"id: {cursor}\n" if cursor >= 0 else ""
-    return f"{position}event: {event.type}\ndata: {data}\n\n".encode()
-
-
 class EventReader:
     """Turns the frames of a node's stream into events. This class does no I/O."""
 
@@ -226,7 +209,3 @@ def _text_of(stored: Mapping[str, Any]) -> str:
 
 def _public(metadata: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in metadata.items() if name not in _INTERNAL_FIELDS}
-
-
-def _as_json(value: Any) -> Any:
-    return value.isoformat() if isinstance(value, datetime) else vars(value)

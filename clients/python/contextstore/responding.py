@@ -8,82 +8,63 @@ import asyncio
 import atexit
 import contextvars
 import inspect
-import json
 import socket
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from concurrent.futures import Future
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Generator,
+    Iterable,
+    Iterator,
+)
+from concurrent.futures import Future, InvalidStateError
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
-from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
-from contextstore.core.chunks import Chunks
-from contextstore.core.contexts import WindowRead
-from contextstore.core.endings import Ending
+from contextstore.core.answering import Answer, AskModel, Job, RunTool, Work, take_steps
+from contextstore.core.contexts import current_answer
 from contextstore.core.errors import Stopped
 from contextstore.core.exchange import Steps, logger
-from contextstore.core.messages import JsonObject, json_value
-from contextstore.core.responses import ToolCall, Window
-from contextstore.core.turns import TurnCalls
+from contextstore.core.outputs import Output
+from contextstore.core.responses import ToolCall
+from contextstore.core.turns import HandOver, TurnCalls
 
 T = TypeVar("T")
 
 LEAVE_S = 2.0
 """How long a client that closes waits for the store to mark the answers that it gives up."""
 
+CANCELLED_ITEMS_MAX = 10_000
+
+NOT_TAKEN_OVER = "The function that takes over an answer has raised an error."
+
 CLOSED = "The store's client is closed. Create it once, and close it when your app shuts down."
-
-
-@dataclass(frozen=True)
-class Answer:
-    """How a question was answered."""
-
-    text: str
-    """The text after the last tool call. For a broken answer, the text so far."""
-    ending: Ending | None
-    """None if the turn is paused at a tool call, because there is no `run_tool`."""
-    is_new: bool
-    """Whether this call has written the answer. A repeated question gets the same answer, and so do
-    questions that were answered together. A bot should send only new ones."""
-    error: Exception | None = None
-    """Why the answer has failed in this call. It is logged too."""
-
-
-@dataclass(frozen=True)
-class Job:
-    """One call of `respond`."""
-
-    turn: TurnCalls
-    question: Any
-    options: Mapping[str, Any]
-    read: WindowRead
-    ask: Callable[[Window[Any]], Any]
-    run_tool: Callable[[ToolCall], Any] | None
-    steps_max: int
-
-    def answer(self, is_new: bool, error: BaseException | None) -> Answer:
-        turn = self.turn
-        if isinstance(error, Stopped) or not isinstance(error, Exception):
-            return Answer(turn.answer or turn.text, turn.ending, is_new)
-        logger.error("An answer has failed.", exc_info=error)
-        return Answer(turn.text, turn.ending or "failed", is_new, error)
-
-    def check_step(self, step: int) -> None:
-        """Raise unless the model may be called again, after this many calls."""
-        self.turn.check_running()
-        if step >= self.steps_max:
-            raise RuntimeError(f"The model was called {step} times in one turn; raise steps_max.")
 
 
 class AsyncReply:
     """An answer that is being written in the background. You need not keep or await it."""
 
-    def __init__(self, question_seq: int, task: "asyncio.Task[Answer]") -> None:
+    def __init__(
+        self,
+        question_seq: int,
+        task: "asyncio.Task[Answer]",
+        sse: Callable[[], AsyncIterator[bytes]],
+    ) -> None:
         self.question_seq = question_seq
         """The seq of the stored question."""
-        self._task = task
+        self._task, self._sse = task, sse
+
+    def sse(self) -> AsyncIterator[bytes]:
+        """Return the answer as the body of a response to the AI SDK's `useChat`, whichever worker
+        writes it. Closing it does not stop the answer.
+
+            StreamingResponse(reply.sse(), headers=contextstore.SSE_HEADERS)
+        """
+        return self._sse()
 
     async def result(self) -> Answer:
         """Wait until the answer has ended. Cancelling this wait does not stop the answer."""
@@ -93,10 +74,20 @@ class AsyncReply:
 class Reply:
     """An answer that is being written in the background. You need not keep it or wait for it."""
 
-    def __init__(self, question_seq: int, answer: "Future[Answer]") -> None:
+    def __init__(
+        self, question_seq: int, answer: "Future[Answer]", sse: Callable[[], Iterator[bytes]]
+    ) -> None:
         self.question_seq = question_seq
         """The seq of the stored question."""
-        self._answer = answer
+        self._answer, self._sse = answer, sse
+
+    def sse(self) -> Iterator[bytes]:
+        """Return the answer as the body of a response to the AI SDK's `useChat`, whichever worker
+        writes it. Closing it does not stop the answer.
+
+            Response(reply.sse(), headers=contextstore.SSE_HEADERS)
+        """
+        return self._sse()
 
     def result(self) -> Answer:
         """Wait until the answer has ended."""
@@ -116,23 +107,51 @@ class AsyncResponder:
 
     def __init__(self, shutdown_s: float) -> None:
         self._shutdown_s = shutdown_s
-        self._tasks: set[asyncio.Task[Answer]] = set()
-        self._is_closed = False
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._turns: weakref.WeakSet[TurnCalls] = weakref.WeakSet()
+        self._claiming: set[asyncio.Task[None]] = set()
+        self.is_closed = False
 
-    async def start(self, run: _AsyncRun, job: Job) -> AsyncReply:
+    async def start(
+        self, run: _AsyncRun, job: Job, sse: Callable[[], AsyncIterator[bytes]]
+    ) -> AsyncReply:
         """Return when the question is stored. Raises what the store has said against it."""
-        if self._is_closed:
+        if self.is_closed:
             raise RuntimeError(CLOSED)
         stored: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._tasks.add(task := asyncio.create_task(self._answer(run, job, stored)))
-        task.add_done_callback(self._tasks.discard)
+        self._turns.add(job.turn)
+        task = self._spawn(self._answer(run, job, stored))
         task.add_done_callback(lambda _: stored.cancel())
         await stored
-        return AsyncReply(job.turn.question_seq, task)
+        return AsyncReply(job.turn.question_seq, task, sse)
+
+    def keep_claiming(self, claim: Callable[[], Awaitable[object]]) -> None:
+        """Call `claim` again and again, until this is closed."""
+
+        async def repeat() -> None:
+            while True:
+                await claim()
+
+        self._claiming.add(asyncio.create_task(repeat()))
+
+    def start_takeover(self, work: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
+        """Run an app's function in the background. Returns a function that waits for its end."""
+        task = self._spawn(_logged(work))
+        return lambda: asyncio.shield(task)
+
+    def _spawn(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+        self._tasks.add(task := asyncio.create_task(work))
+        task.add_done_callback(self._tasks.discard)
+        return task
 
     async def close(self) -> None:
-        """Wait for the running answers, and give up those that take too long."""
-        self._is_closed = True
+        """Wait for the running answers, and give up those that take too long. Those that another
+        worker can take over are handed over after their present step."""
+        self.is_closed = True
+        while self._claiming:
+            self._claiming.pop().cancel()
+        for turn in self._turns:
+            turn.is_leaving = True
         for timeout_s in self._shutdown_s, LEAVE_S, LEAVE_S:
             if self._tasks:
                 for late in (await asyncio.wait(self._tasks, timeout=timeout_s))[1]:
@@ -149,51 +168,72 @@ class AsyncResponder:
             return Answer("", "failed", False, refusal)
         with suppress(asyncio.InvalidStateError):
             stored.set_result(None)
+        task = asyncio.current_task()
+        assert task is not None
+        turn.on_stall = task.cancel
         try:
             if is_new := await run(turn.wait()):
-                await self._take_steps(run, job)
-        except (Exception, asyncio.CancelledError) as interruption:
-            error = interruption
+                await self._do_all(run, job)
+        except (Exception, asyncio.CancelledError, HandOver) as interruption:
+            error = _stalled(job) if turn.has_stalled else interruption
+        turn.on_stall = lambda: None
         await run(turn.leave(error))
         return job.answer(is_new, error)
 
-    async def _take_steps(self, run: _AsyncRun, job: Job) -> None:
-        turn, step = job.turn, 0
-        while turn.answer is None:
-            for call in turn.calls:
-                if job.run_tool is None:
-                    return
-                job.turn.check_running()
-                output = await _awaited(await _started(job.run_tool, call))
-                await run(turn.append([_result(call, output)]))
-            job.check_step(step)
-            window, step = await run(turn.window(job.read)), step + 1
-            asking = asyncio.create_task(self._ask(run, job, window))
-            turn.on_stop = asking.cancel
+    async def _do_all(self, run: _AsyncRun, job: Job) -> None:
+        steps = take_steps(job)
+        work = _next_work(steps)
+        while work is not None:
             try:
-                job.turn.check_running()
-                response = await asking
-            except asyncio.CancelledError:
-                job.turn.check_running()
-                raise
-            finally:
-                asking.cancel()
-            await run(turn.append([response]))
+                result = await self._do(run, job, work)
+            except Exception as error:
+                work = _next_work(steps, error=error)
+            else:
+                work = _next_work(steps, result)
 
-    async def _ask(self, run: _AsyncRun, job: Job, window: Window[Any]) -> Any:
-        """Call the model, pass its text on, and return its whole response."""
+    async def _do(self, run: _AsyncRun, job: Job, work: Work) -> Any:
+        match work:
+            case AskModel():
+                return await self._ask_until_stopped(run, job, work)
+            case RunTool(call):
+                assert job.run_tool is not None
+                return await _awaited(await _started(job.run_tool, call))
+            case _:
+                return await run(work)
+
+    async def _ask_until_stopped(self, run: _AsyncRun, job: Job, work: AskModel) -> Any:
+        """A stop cancels only `ask`. A call of `run_tool` finishes, so that its result is known."""
+        asking = asyncio.create_task(self._ask(run, job, work))
+        job.turn.on_stop = asking.cancel
+        try:
+            job.turn.check_running()
+            return await asking
+        except asyncio.CancelledError:
+            job.turn.check_running()
+            raise
+        finally:
+            asking.cancel()
+
+    async def _ask(self, run: _AsyncRun, job: Job, work: AskModel) -> Any:
+        """Call `ask`, and pass on what it yields. Returns its response if it does not stream."""
+        current_answer.set(job.turn.path)
         async with AsyncExitStack() as stack:
-            given, chunks = await _awaited(job.ask(window)), Chunks()
+            given = await _awaited(job.ask(work.window))
             if hasattr(given, "__aenter__"):  # Leaving it closes the connection to the model.
                 given = await stack.enter_async_context(given)
             elif hasattr(given, "aclose"):
                 stack.push_async_callback(given.aclose)
             if not hasattr(given, "__aiter__"):
                 return _whole(given)
-            with _unless_cut(chunks):
-                async for chunk in given:
-                    await run(job.turn.write(chunks.add(chunk), None))
-            return chunks.response()
+            items = aiter(given)
+            with _unless_cut(work.output):
+                async for item in items:
+                    try:
+                        await run(work.output.add(item))
+                    except BaseException:
+                        await _cancel(items)
+                        raise
+            return None
 
 
 class Responder:
@@ -202,12 +242,13 @@ class Responder:
     def __init__(self, shutdown_s: float) -> None:
         self._shutdown_s = shutdown_s
         self._jobs: dict[threading.Thread, tuple[_Run, Job]] = {}
-        self._is_closed = False
+        self._takeovers: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
+        self.is_closed = False
         _responders.add(self)
 
-    def start(self, run: _Run, job: Job) -> Reply:
+    def start(self, run: _Run, job: Job, sse: Callable[[], Iterator[bytes]]) -> Reply:
         """Return when the question is stored. Raises what the store has said against it."""
-        if self._is_closed:
+        if self.is_closed:
             raise RuntimeError(CLOSED)
         run(job.turn.ask(job.question, job.read, job.options))
         answer: Future[Answer] = Future()
@@ -218,11 +259,41 @@ class Responder:
         )
         self._jobs[thread] = run, job
         thread.start()
-        return Reply(job.turn.question_seq, answer)
+        return Reply(job.turn.question_seq, answer, sse)
+
+    def keep_claiming(self, claim: Callable[[], object]) -> None:
+        """Call `claim` again and again, until this is closed."""
+
+        def repeat() -> None:
+            try:
+                while not self.is_closed:
+                    claim()
+            except Exception:
+                if not self.is_closed:  # Otherwise its connection was closed under it.
+                    raise
+
+        threading.Thread(target=repeat, name="contextstore", daemon=True).start()
+
+    def start_takeover(self, work: Callable[[], None]) -> Callable[[], None]:
+        """Run an app's function in the background. Returns a function that waits for its end."""
+
+        def logged() -> None:
+            try:
+                work()
+            except Exception:
+                logger.exception(NOT_TAKEN_OVER)
+
+        thread = threading.Thread(target=logged, name="contextstore", daemon=True)
+        thread.start()
+        self._takeovers.add(thread)
+        return thread.join
 
     def close(self) -> None:
-        """Wait for the running answers, and give up those that take too long."""
-        self._is_closed = True
+        """Wait for the running answers, and give up those that take too long. Those that another
+        worker can take over are handed over after their present step."""
+        self.is_closed = True
+        for _, job in list(self._jobs.values()):
+            job.turn.is_leaving = True
         self._join(self._shutdown_s)
         for run, job in list(self._jobs.values()):
             run(job.turn.leave(SystemExit(), LEAVE_S))
@@ -231,40 +302,66 @@ class Responder:
 
     def _join(self, timeout_s: float) -> None:
         until_s = time.monotonic() + timeout_s
-        for thread in list(self._jobs):
+        for thread in [*self._jobs, *self._takeovers]:
             if thread.is_alive() and thread is not threading.current_thread():
                 thread.join(max(0.0, until_s - time.monotonic()))
 
     def _answer(self, run: _Run, job: Job, answer: "Future[Answer]") -> None:
-        turn, is_new, error = job.turn, False, None
+        turn, is_new = job.turn, False
+        error: BaseException | None = None
+        # A thread cannot be cancelled, so another one ends the turn.
+        giving_up = threading.Thread(target=self._give_up, args=(run, job, answer), daemon=True)
+        turn.on_stall = lambda: None if giving_up.ident else giving_up.start()
         try:
             if is_new := run(turn.wait()):
-                self._take_steps(run, job)
+                self._do_all(run, job)
         except Exception as interruption:
-            # Ending the model's call from outside makes its SDK raise.
-            error = interruption if turn.ending is None else Stopped("The answer has ended.")
+            error = _cause(job, interruption)
+        except HandOver as handover:
+            error = handover
         try:
             run(turn.leave(error))
         finally:
-            answer.set_result(job.answer(is_new, error))
+            if not giving_up.ident:
+                with suppress(InvalidStateError):
+                    answer.set_result(job.answer(is_new, error))
             del self._jobs[threading.current_thread()]
 
-    def _take_steps(self, run: _Run, job: Job) -> None:
-        turn, step = job.turn, 0
-        while turn.answer is None:
-            for call in turn.calls:
-                if job.run_tool is None:
-                    return
-                job.turn.check_running()
-                run(turn.append([_result(call, _plain(job.run_tool(call)))]))
-            job.check_step(step)
-            window, step = run(turn.window(job.read)), step + 1
-            run(turn.append([self._ask(run, job, window)]))
+    def _give_up(self, run: _Run, job: Job, answer: "Future[Answer]") -> None:
+        error = _stalled(job)
+        try:
+            run(job.turn.leave(error))
+            job.turn.on_stop()
+        finally:
+            with suppress(InvalidStateError):
+                answer.set_result(job.answer(True, error))
 
-    def _ask(self, run: _Run, job: Job, window: Window[Any]) -> Any:
-        """Call the model, pass its text on, and return its whole response."""
+    def _do_all(self, run: _Run, job: Job) -> None:
+        steps = take_steps(job)
+        work = _next_work(steps)
+        while work is not None:
+            try:
+                result = self._do(run, job, work)
+            except Exception as error:
+                work = _next_work(steps, error=error)
+            else:
+                work = _next_work(steps, result)
+
+    def _do(self, run: _Run, job: Job, work: Work) -> Any:
+        match work:
+            case AskModel():
+                return contextvars.copy_context().run(self._ask, run, job, work)
+            case RunTool(call):
+                assert job.run_tool is not None
+                return _plain(job.run_tool(call))
+            case _:
+                return run(work)
+
+    def _ask(self, run: _Run, job: Job, work: AskModel) -> Any:
+        """Call `ask`, and pass on what it yields. Returns its response if it does not stream."""
+        current_answer.set(job.turn.path)
         with ExitStack() as stack:
-            given, chunks = _plain(job.ask(window)), Chunks()
+            given = _plain(job.ask(work.window))
             if hasattr(given, "__enter__"):  # Leaving it closes the connection to the model.
                 given = stack.enter_context(given)
             elif inspect.isgenerator(given):
@@ -274,10 +371,10 @@ class Responder:
             job.turn.on_stop = lambda: _hang_up(given)
             stack.callback(setattr, job.turn, "on_stop", lambda: None)
             job.turn.check_running()
-            with _unless_cut(chunks):
-                for chunk in given:
-                    run(job.turn.write(chunks.add(chunk), None))
-            return chunks.response()
+            with _unless_cut(work.output):
+                for item in given:
+                    run(work.output.add(item))
+            return None
 
 
 _responders: weakref.WeakSet[Responder] = weakref.WeakSet()
@@ -290,15 +387,65 @@ def _finish_answers() -> None:
         responder.close()
 
 
+def _next_work(
+    steps: Generator[Work, Any, None], result: Any = None, error: Exception | None = None
+) -> Work | None:
+    """Report how the last work went, and return the next, or None at the end."""
+    try:
+        return steps.send(result) if error is None else steps.throw(error)
+    except StopIteration:
+        return None
+
+
+def _stalled(job: Job) -> TimeoutError:
+    return TimeoutError(
+        f"Neither the model nor a tool has made progress for {job.turn.answer_s:g} seconds. If they"
+        " may take that long, raise answer_s."
+    )
+
+
+def _cause(job: Job, error: Exception) -> Exception:
+    """Return why an answer has ended. Ending the model's call from outside makes its SDK raise."""
+    try:
+        job.turn.check_running()
+    except Exception as cause:
+        return cause
+    return error if job.turn.ending is None else Stopped("The answer has ended.")
+
+
 @contextmanager
-def _unless_cut(chunks: Chunks) -> Iterator[None]:
+def _unless_cut(output: Output) -> Iterator[None]:
     """Treat the error with which OpenAI's stream helper reports the limit on output as an end."""
     try:
         yield
     except Exception as error:
         if type(error).__name__ != "LengthFinishReasonError":
             raise
-        chunks.cut()
+        output.cut()
+
+
+async def _logged(work: Callable[[], Awaitable[None]]) -> None:
+    try:
+        await work()
+    except Exception:
+        logger.exception(NOT_TAKEN_OVER)
+
+
+async def _cancel(items: AsyncIterator[Any]) -> None:
+    """End a framework's run while it waits at a `yield`.
+
+    Frameworks stop their tools when the task that reads them is cancelled. If their generator is
+    only closed, OpenAI's Agents SDK finishes its whole run. So this reads on, and cancels that.
+    """
+    task = asyncio.current_task()
+    if task is None or not inspect.isasyncgen(items):
+        return
+    task.cancel()
+    with suppress(Exception, asyncio.CancelledError):
+        for _ in range(CANCELLED_ITEMS_MAX):  # Some may be ready without a wait.
+            await anext(items)
+    with suppress(asyncio.CancelledError):
+        await asyncio.sleep(0)  # This takes the cancellation, if the generator has not.
 
 
 async def _started(run_tool: Callable[[ToolCall], Any], call: ToolCall) -> Any:
@@ -326,21 +473,6 @@ def _whole(response: Any) -> Any:
             " client of your SDK."
         )
     return {"role": "assistant", "content": response} if isinstance(response, str) else response
-
-
-def _result(call: ToolCall, output: Any) -> JsonObject:
-    """The tool has run, so a value that JSON lacks, such as a `Decimal`, must not fail the turn."""
-
-    def as_json(value: Any) -> Any:
-        try:
-            return json_value(value)
-        except TypeError:
-            return str(value)
-
-    text = output
-    if not isinstance(output, str):
-        text = json.dumps(output, default=as_json, ensure_ascii=False, separators=(",", ":"))
-    return {"role": "tool", "tool_call_id": call.id, "content": text}
 
 
 def _hang_up(stream: Iterable[Any]) -> None:

@@ -2,9 +2,15 @@
 
 # Do not edit: `make generate` writes this file from `async_store.py`.
 
-import math
 import time
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import (
+    Callable,
+    Collection,
+    Generator,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import closing
 from copy import deepcopy
 from functools import partial
@@ -12,7 +18,8 @@ from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from urllib.parse import urlencode
 
-from contextstore.core import history_tools, lists, searches
+from contextstore.core import history_tools, lists, searches, takeovers
+from contextstore.core.answering import Job
 from contextstore.core.background import Background
 from contextstore.core.contexts import (
     ContextCalls,
@@ -25,8 +32,9 @@ from contextstore.core.contexts import (
     warn_if_shadowed,
 )
 from contextstore.core.endings import Ending, TurnState
-from contextstore.core.errors import InvalidRequest, Stopped
+from contextstore.core.errors import Stopped
 from contextstore.core.exchange import (
+    Exchange,
     Lost,
     Probe,
     Request,
@@ -39,9 +47,10 @@ from contextstore.core.exchange import (
 from contextstore.core.following import Follower, Frame
 from contextstore.core.keywords import checked_methods
 from contextstore.core.live import LiveChannel
-from contextstore.core.messages import Branch, Media, encode, with_bytes
+from contextstore.core.messages import Branch, JsonObject, Media, encode, with_bytes
 from contextstore.core.options import shared, timeout_for
 from contextstore.core.overloads import ChatSettings, StepOptions, TurnStepOptions, WindowOptions
+from contextstore.core.pages import ChunkRelay, Relay, Served, serve
 from contextstore.core.privacy import (
     AuditEvent,
     Export,
@@ -64,10 +73,11 @@ from contextstore.core.responses import (
     Window,
 )
 from contextstore.core.searches import SearchResults
+from contextstore.core.takeovers import Takeover
 from contextstore.core.transports import HttpClient, transport
 from contextstore.core.turns import IfBusy, TurnCalls
 from contextstore.core.windows import CACHE_BYTES, WindowCache
-from contextstore.events import DeletedEvent, Event, EventReader, Message, as_sse, parse_message
+from contextstore.events import DeletedEvent, Event, EventReader, Message, parse_message
 from contextstore.formats import (
     AnthropicRequest,
     BedrockRequest,
@@ -77,7 +87,7 @@ from contextstore.formats import (
     OpenAIResponsesRequest,
 )
 from contextstore.policies import Policy
-from contextstore.responding import Job, Reply, Responder
+from contextstore.responding import Reply, Responder
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -109,6 +119,7 @@ class Store:
         api_key: str | None = None,
         *,
         prefix: str | None = None,
+        app: str | None = None,
         timeout_s: float = 10.0,
         retry_s: float = 60.0,
         shutdown_s: float = 20.0,
@@ -125,6 +136,8 @@ class Store:
             prefix: The id prefix to which a tenant's API key is restricted, such as `acme:`; by
                 default `CONTEXTSTORE_PREFIX`. The client adds it to every id that it sends, and
                 removes it from those that it returns.
+            app: A name that all workers of your app share, and no other app. With it, they can take
+                over each other's answers. See `keep_taking_over`.
             timeout_s: Seconds that a node has to respond, and one more for each MiB of a request.
             retry_s: Seconds for which a call is retried after its first failure.
             shutdown_s: Seconds for which `close` waits for the answers that `respond` has begun.
@@ -145,7 +158,7 @@ class Store:
         )
         self._background = Background()
         self._live = LiveChannel(self._shared.exchange, self._background.scope)
-        self._shutdown_s, self._http = shutdown_s, http
+        self._shutdown_s, self._http, self._app = shutdown_s, http, app
         self._open()
 
     def _open(self) -> None:
@@ -222,7 +235,7 @@ class Store:
         self,
         id: str,
         user: str | None,
-        access: Literal["read", "write", "create"] = "write",
+        access: Literal["read", "follow", "write", "create"] = "write",
         **settings: "Unpack[ChatSettings]",
     ) -> "Context":
         """Return a chat if this user may use it. The store does not know your users, so the owner
@@ -235,6 +248,7 @@ class Store:
             access: `read` is also granted to everybody if the metadata has `visibility: "public"`.
                 Such a visitor can only read the visible conversation, without its metadata.
                 `create` is like `write`, but also begins a missing chat, which the user then owns.
+                `follow` is like `read`, but only for `serve`, which then waits for a missing chat.
             settings: As for `context`.
 
         Raises:
@@ -245,6 +259,74 @@ class Store:
         chat = self.context(id, **settings)
         self._run(chat._calls.check_owner(user, access))
         return chat
+
+    def keep_taking_over(
+        self, resume: Callable[[Takeover], object], *, age_max_s: int = 900
+    ) -> None:
+        """Go on with the answers of this app's workers that die or shut down, in the background
+        until the store is closed. Call it once in each worker, when that starts.
+
+            def resume(takeover):
+                takeover.chat.respond(takeover, ask, run_tool=tools_of(takeover.user))
+
+        An answer is left to its user if a call has an unknown outcome, unless its tool is among the
+        `safe_tools` of `respond`. One whose worker dies for the third time fails.
+
+        Args:
+            resume: Gets each answer as a `Takeover`. If it raises, another worker may try.
+            age_max_s: Answers whose worker has been gone for longer stay as they are. At most 3600.
+
+        Raises:
+            ValueError: The store has no `app`, or `age_max_s` is out of range.
+        """
+        asked = self._claim_options(age_max_s)
+
+        def claim_once() -> None:
+            self._resume_all(self._run(takeovers.claim_patiently(*asked)), resume)
+
+        self._responder.keep_claiming(claim_once)
+
+    def take_over(self, resume: Callable[[Takeover], object], *, age_max_s: int = 900) -> int:
+        """As `keep_taking_over`, but only for the answers that need a worker now. This returns
+        their number when they have ended. Call it from a serverless app's scheduled route."""
+        asked = self._claim_options(age_max_s)
+        waits: list[Callable[[], None]] = []
+        while offers := self._run(takeovers.claim(*asked, wait_s=0)):
+            waits += self._resume_all(offers, resume)
+        for wait in waits:
+            wait()
+        return len(waits)
+
+    def _claim_options(self, age_max_s: int) -> tuple[Exchange, str, str, int]:
+        if not self._app:
+            raise ValueError(takeovers.NO_APP)
+        if not 1 <= age_max_s <= 3600:
+            raise ValueError("age_max_s must be from 1 to 3600.")
+        return self._shared.exchange, self._app, self._shared.prefix, int(age_max_s)
+
+    def _resume_all(
+        self, offers: Sequence[JsonObject], resume: Callable[[Takeover], object]
+    ) -> Sequence[Callable[[], None]]:
+        """Give each offer to the app. Returns functions that wait for the answers' ends."""
+        return [
+            self._responder.start_takeover(partial(self._resume, each, resume)) for each in offers
+        ]
+
+    def _resume(self, offer: JsonObject, resume: Callable[[Takeover], object]) -> None:
+        settings = offer["settings"]
+        chat = Context(self, offer["context_id"].removeprefix(self._shared.prefix), settings)
+        takeover = Takeover(chat, offer["user"], offer["data"], settings, offer["question_seq"])
+        responder = self._responder
+        try:
+            if not responder.is_closed:
+                resume(takeover)
+        except RuntimeError:
+            if not responder.is_closed:  # Otherwise `respond` has refused.
+                raise
+        if takeover.reply is None:
+            self._run(takeovers.decline(chat._calls, takeover, responder.is_closed))
+        else:
+            takeover.reply.result()
 
     def list(
         self,
@@ -526,7 +608,7 @@ class Store:
 
     def close(self) -> None:
         """Wait up to `shutdown_s` for running answers, mark the rest as `abandoned`, and close the
-        connections."""
+        connections. With `app`, each answer is handed to another worker after its present step."""
         self._responder.close()
         self._live.close()
         self._background.cancel()
@@ -847,41 +929,74 @@ class Context:
         *,
         format: Format = "openai",
         run_tool: Callable[[ToolCall], Any] | None = None,
+        needs_approval: Collection[str] | Callable[[ToolCall], bool] = (),
+        safe_tools: Collection[str] = (),
+        data: Any = None,
         replaces: MessageName | None = None,
         regenerate: str | None = None,
         if_busy: IfBusy = "wait",
         recall: bool | None = None,
         steps_max: int = 25,
+        answer_s: float = 600.0,
     ) -> Reply:
         """Store a question, and answer it in the background. This returns once the question is
-        stored. The answer goes on if the request ends, and pages get it from `sse` or `events`.
+        stored. The answer goes on if the request ends, and pages get it from `serve`.
 
             def ask(window):
                 return client.chat.completions.create(model=MODEL, stream=True, **window.request)
 
             chat.respond({"id": "m-1", "role": "user", "content": "Hello"}, ask)
 
-        A stop ends the model's call. If `ask` or `run_tool` raises, the error is logged, and the
-        answer is `failed`. Sending the question again then goes on after the last finished step.
+        `ask` may also run a whole agent. It then yields strings, which are shown, and whole
+        messages in any format, which are stored as they come. Or it yields the AI SDK's UI chunks.
+        The answer ends when the stream does, and pauses if a call has no result.
+
+        A stop cancels `ask`. If it raises, the error is logged, and the answer is `failed`. Sending
+        the question again then goes on after the last finished step.
+
+        `run_tool` never gets a call twice. If its worker dies, the model reads that the outcome is
+        unknown, and may then make a new call for the same thing.
 
         Args:
-            question: As for `turn`. So are `replaces`, `regenerate`, `if_busy` and `recall`.
-            ask: Calls the model with a window. It returns a stream of OpenAI's or Anthropic's SDK,
-                a stream of strings, or a whole response of any SDK.
+            question: As for `turn`, a `ChatRequest`, or a `Takeover`. `replaces`, `regenerate`,
+                `if_busy` and `recall` are as for `turn` too.
+            ask: Gets a window. It returns a whole response of any SDK, or a stream: of OpenAI's or
+                Anthropic's SDK, or of the items above, `Reasoning`, `Data` and `Usage`.
             format: The format of the window that `ask` gets.
             run_tool: Runs one of the model's tool calls, and returns its output as text or JSON.
-                Calls run one after the other. Without it, the turn pauses at a call.
+                Calls run one after the other. If it raises, the model reads that the call has
+                failed, or the text of a `ToolError`. Leave it out if `ask` runs the tools.
+            needs_approval: The names of the tools that a person has to approve, or a plain function
+                that says so for a call. The turn pauses there, until you pass a `Decision`.
+            safe_tools: The names of the tools that may run twice, such as a search. Another worker
+                takes the answer over even if such a call has an unknown outcome.
+            data: A small JSON value for that worker, such as where a bot has to send the answer.
             steps_max: How often the model may be called for one answer.
+            answer_s: The answer fails if a tool, or the model's next chunk, takes longer than this.
 
         Raises:
-            Conflict: The id was used for another message, or the question is erased or hidden.
+            Conflict: The id was used for another message, the question is erased or hidden, or the
+                call does not wait for a decision.
             NotFound: No message has this seq or id.
         """
-        turn = TurnCalls(self._calls, math.inf, self._store._live)
+        turn = TurnCalls(self._calls, answer_s, self._store._live)
         options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
         read = WindowRead(format, None, None, None)
-        job = Job(turn, question, {**options, "recall": recall}, read, ask, run_tool, steps_max)
-        return self._store._responder.start(self._store._run, job)
+        # Without `run_tool`, a framework may start each call as soon as the model has made it.
+        fields: JsonObject = {**options, "recall": recall, "hold_calls": run_tool is not None}
+        if isinstance(safe_tools, str):
+            raise TypeError("safe_tools takes a list of tool names.")
+        if app := self._store._app:
+            safe = [*safe_tools]
+            fields["recovery"] = takeovers.recovery_of(app, self._calls, question, data, safe)
+        job = Job(turn, question, fields, read, ask, run_tool, needs_approval, steps_max)
+        turn.is_patient = True
+        reply = self._store._responder.start(
+            self._store._run, job, lambda: self._relayed(ChunkRelay(self._calls, turn.position))
+        )
+        if isinstance(question, Takeover):
+            question.reply = reply
+        return reply
 
     def turn(
         self,
@@ -903,7 +1018,8 @@ class Context:
         Args:
             question: One message with an `id`. The id stays the same when the question is sent
                 again, for instance by a browser that got no response. For a stored question, its
-                seq or id is enough, or that of its answer.
+                seq or id is enough, or that of its answer. A paused turn goes on only with a
+                `Decision`, or a list of them, in place of the question.
             format: The format that you will pass to `Turn.window`. It saves that request.
             replaces: The seq or id of the question that the user has edited. The edited question
                 needs a new id.
@@ -927,7 +1043,8 @@ class Context:
 
     def stop(self, turn: str | None = None) -> int:
         """Stop the running turn and the questions that wait, as for a stop button. The text so far
-        is kept with the ending `stopped`, and nothing more is accepted from its writer.
+        is kept with the ending `stopped`. Its writer may then store only the text that its user
+        has seen, and the results of tools that were running.
 
         Args:
             turn: The id of a question, to stop only the turn that answers it.
@@ -1076,45 +1193,46 @@ class Context:
                         return
         yield DeletedEvent()
 
-    def sse(
-        self,
-        last_event_id: str | None = None,
-        *,
-        after_seq: int = 0,
-        duration_s: float = 60.0,
-        media: Media = "inline",
-    ) -> Generator[bytes, None, None]:
-        """Return `events` as the body of a response for a browser's `EventSource`, with heartbeats.
+    def serve(
+        self, url: object, headers: Mapping[str, str], *, limit: int = 50, duration_s: float = 60.0
+    ) -> Served:
+        """Respond to the `GET` of a page that shows this chat: our `useLiveChat`, or a browser's
+        `EventSource`. The same route serves its older messages and its files.
 
-            StreamingResponse(chat.sse(last_event_id), headers=contextstore.SSE_HEADERS)
+            chat = store.open_chat(chat_id, user, "follow")
+            return StreamingResponse(*chat.serve(request.url, request.headers))
 
         Args:
-            last_event_id: The request's header `Last-Event-ID`, with which a browser resumes.
-            after_seq: Where to begin without that header, as in `events`.
-            duration_s: The body ends at the first event or heartbeat after this time. The browser
-                then asks again, so that your app checks again whether its user may read.
-            media: How attached files are returned, as in `history`.
+            url: The request's URL, or its path with the query.
+            headers: The request's headers.
+            limit: How many messages a page has.
+            duration_s: The events end after this time. The browser then asks again, so that your
+                app checks again whether its user may read.
 
-        Raises:
-            InvalidRequest: `last_event_id` is not one of this stream's ids.
+        Returns:
+            The response's `body`, `status` and `headers`. docs/api/pages.md has the protocol.
         """
-        if last_event_id and not (last_event_id.isdecimal() and len(last_event_id) < 16):
-            raise InvalidRequest("Last-Event-ID must be the id of an event of this stream.")
-        follower = self._follower(int(last_event_id or after_seq), "parts", media)
-        return self._sse(follower, duration_s)
+        served = self._store._run(serve(self._calls, str(url), headers, limit, duration_s))
+        return Served(self._relayed(served.body), served.status, served.headers)
 
-    def _sse(self, follower: Follower, duration_s: float) -> Generator[bytes, None, None]:
-        reader, clock = EventReader(follower.cursor), self._store._shared.exchange.nodes.clock
-        ends_at = clock() + duration_s
-        yield b"retry: 250\n\n"  # Milliseconds until the browser asks again.
-        with closing(self._frames(follower)) as frames:
-            for frame in frames:
-                events = list(reader.events(frame.name, frame.data))
-                if events or frame.name == "heartbeat":
-                    yield b"".join([as_sse(each, follower.cursor) for each in events]) or b":\n\n"
-                if DeletedEvent() in events or clock() >= ends_at:
-                    return
-        yield as_sse(DeletedEvent(), follower.cursor)
+    def _relayed(self, relay: Relay | bytes) -> Generator[bytes, None, None]:
+        if isinstance(relay, bytes):
+            yield relay
+            return
+        transport, timeout = self._store._transport, self._store._shared.stream_timeout
+        while not relay.is_over:
+            outcome: Response | Lost = Lost("the stream ended")
+            try:
+                with transport.stream(relay.request(), timeout) as body:
+                    if isinstance(body, Response):
+                        outcome = body
+                    else:
+                        for piece in body:
+                            if passed := relay.pass_on(piece):
+                                yield passed
+            except transport.error as error:
+                outcome = Lost(str(error) or type(error).__name__)
+            time.sleep(relay.pause_s(outcome))
 
     def follow(
         self,
@@ -1125,7 +1243,7 @@ class Context:
     ) -> Generator[dict[str, Any], None, None]:
         """Yield the messages after `after_seq` as dicts, and then each new or changed one.
 
-        For a page, use `events`, which also reports edits, erasures and the state of the turn.
+        `events` also reports edits, erasures and the state of the turn. For a page, use `serve`.
         """
         with closing(self._frames(self._follower(after_seq, format, media))) as frames:
             for frame in frames:
@@ -1141,6 +1259,7 @@ class Context:
             format,
             media,
             self._calls.view,
+            self._calls.incarnation,
         )
 
     def _frames(self, follower: Follower) -> Generator[Frame, None, None]:
@@ -1451,8 +1570,14 @@ class Turn:
         return self._calls.ending
 
     @property
+    def is_paused(self) -> bool:
+        """Whether the turn waits for a person's `Decision`. No worker writes it meanwhile."""
+        return self._calls.state == "paused"
+
+    @property
     def calls(self) -> list[ToolCall]:
-        """The model's tool calls that have no result yet. Run them before you ask it again."""
+        """The model's tool calls that have no result yet. Run them before you ask it again.
+        They are handed to this worker only, and never again after it has died."""
         return self._calls.calls
 
     @property
@@ -1563,11 +1688,20 @@ class Turn:
         read = WindowRead(format, model, model_family, budget, cache_marks=cache_marks)
         return self._store._run(self._calls.step(messages, read))
 
-    def leave(self) -> None:
-        """Give up answering the user's message.
+    def pause(self, *calls: ToolCall) -> None:
+        """Leave the turn until a person has decided about these calls, by default about all that
+        are open. No open call may have run yet. Go on with `chat.turn(Decision(…))`.
 
-        After a tool call, the turn is `paused` until you begin it again, for example with a
-        person's approval. Text that was streamed stays in the history, marked as `stopped`.
+        Raises the errors of `append`.
+        """
+        self._store._run(self._calls.pause(calls or self.calls))
+
+    def leave(self) -> None:
+        """Give up answering the user's message. Text that was streamed stays in the history,
+        marked as `stopped`.
+
+        After a tool call, the turn is paused as by `pause`. But the store cannot tell whether you
+        have run the call, so if the user moves on, the model reads that its outcome is unknown.
         """
         self._leave(None)
 

@@ -1,154 +1,275 @@
 """Puts a model's response together from the chunks of its stream, without importing any SDK.
 
 The shapes are those of the providers' pages on streaming: OpenAI's Chat Completions and Responses,
-and Anthropic's Messages. The `stream()` helpers of their SDKs work too.
+and Anthropic's Messages. The `stream()` helpers of their SDKs work too. For any other SDK, the app
+yields the text as strings, and then the whole response.
+
+Invariant: text, reasoning and calls that have arrived are in the response, or `BrokenStream` is
+raised. A call that is cut stays as it is, because the node decides whether it may run.
 """
 
 import json
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from typing import Any
 
+from contextstore.core.endings import reasons_in
 from contextstore.core.messages import JsonObject, json_value
 
 _ANTHROPIC_EVENTS = frozenset(
     {"message_start", "content_block_start", "content_block_delta", "message_delta"}
 )
-_RESPONSE_ENDS = frozenset({"response.completed", "response.incomplete", "response.failed"})
 _ANTHROPIC_TEXTS = {
     "text_delta": "text",
     "thinking_delta": "thinking",
     "compaction_delta": "content",
 }
+_OF_RESPONSES = "choices", "candidates", "output"
+_OF_MESSAGES = "role", "response_metadata"
+"""A whole response has one of the first fields, and a whole message one of these."""
 
 
 class BrokenStream(Exception):
-    """The model's stream has ended before the model said that it was done."""
+    """The model's stream has reported an error or ended early, or its pieces do not fit."""
 
 
 class Chunks:
     """Collects one streamed response. Pass each chunk to `add`, and then call `response`."""
 
     def __init__(self) -> None:
-        self._texts: list[str] | None = None
-        """The chunks, if they are plain strings."""
+        self.reasoning = ""
+        """The readable reasoning so far, for display."""
+        self._texts: list[str] = []
+        """What `add` has returned."""
+        self._is_only_text = True
         self._completion: JsonObject | None = None
         self._message: JsonObject | None = None
         """Anthropic's message."""
-        self._inputs: dict[int, str] = {}
-        """The JSON text of each of its tool calls, by the index of the block."""
-        self._response: JsonObject | None = None
+        self._blocks: dict[int, JsonObject] = {}
+        """Its content, by the index that the events use."""
+        self._items: list[JsonObject] = []
+        """The finished items of the Responses API."""
+        self._begun_calls = 0
+        """How many calls of functions that API has announced."""
+        self._whole: Any = None
 
     def add(self, chunk: Any) -> str:
-        """Take a chunk, and return the text that it adds for the user. Raises `TypeError` for a
-        chunk of an unknown shape."""
-        if isinstance(chunk, str):
-            self._texts = self._texts or []
-            self._texts.append(chunk)
-            return chunk
-        kind = _field(chunk, "type")
-        if kind == "chunk":  # OpenAI's helper wraps each chunk.
-            return self.add(_field(chunk, "chunk"))
-        if kind in _ANTHROPIC_EVENTS:
-            return self._add_event(json_value(chunk))
-        if kind in _RESPONSE_ENDS:
-            self._response = json_value(_field(chunk, "response"))
-        elif kind in ("response.output_text.delta", "response.refusal.delta"):
-            return str(_field(chunk, "delta"))
-        elif kind == "error":
-            raise BrokenStream(f"The model has reported an error: {json_value(chunk)}")
-        elif _field(chunk, "choices") is not None:
-            return self._add_choice(json_value(chunk))
-        elif not (isinstance(kind, str) and self._repeats(kind)):
-            raise TypeError(
-                f"A {type(chunk).__name__} is no chunk of OpenAI's or Anthropic's SDK. Yield its"
-                " text instead, or return the whole response."
-            )
-        return ""
+        """Take a chunk, a string or the whole response, and return the text that it adds for the
+        user. Raises `TypeError` for anything else, and `BrokenStream`."""
+        self._is_only_text &= isinstance(chunk, str)
+        text = chunk if isinstance(chunk, str) else self._add_object(chunk)
+        self._texts.append(text)
+        return text
 
     def cut(self) -> None:
         """Note that the model has reached its limit on output."""
         if self._completion is not None:
             self._completion["choices"][0]["finish_reason"] = "length"
 
-    def response(self) -> JsonObject:
+    def response(self) -> Any:
         """Return the response as the SDK would have given it without streaming. Raises
-        `BrokenStream` if the last chunk is missing."""
-        if self._response is not None:
-            return self._response
+        `BrokenStream` if the last chunk is missing, or if the response lacks streamed text."""
+        text = "".join(self._texts)
+        if self._texts and self._is_only_text:
+            return {"role": "assistant", "content": text}
+        response = self._ended_response()
+        if response is None:
+            raise BrokenStream("The model's stream has ended before its answer did.")
+        if not _has_text(json_value(response), text):
+            raise BrokenStream(
+                "The whole response lacks text that was streamed before it. If you yield the"
+                " response yourself, put it together from all chunks."
+            )
+        return response
+
+    def _ended_response(self) -> Any:
+        if self._whole is not None:
+            # The first chunk of Gemini looks like a response, but it has no finish reason.
+            has_ended = _has_any(self._whole, _OF_MESSAGES) or reasons_in(self._whole)
+            return self._whole if has_ended else None
         if self._message is not None and self._message.get("stop_reason"):
-            return self._whole_message(self._message)
+            return _whole_message(self._message)
         if self._completion is not None and self._completion["choices"][0]["finish_reason"]:
             return _whole_completion(self._completion)
-        if self._texts is not None and self._completion is self._message is None:
-            return {"role": "assistant", "content": "".join(self._texts)}
-        raise BrokenStream("The model's stream has ended before its answer did.")
+        return None
+
+    def _add_object(self, chunk: Any) -> str:
+        kind = _field(chunk, "type")
+        if kind == "chunk":  # OpenAI's helper wraps each chunk.
+            return self._add_object(_field(chunk, "chunk"))
+        if error := _field(chunk, "error") or (kind == "error" and chunk):
+            raise BrokenStream(f"The model has reported an error: {json_value(error)}")
+        if kind in _ANTHROPIC_EVENTS:
+            return self._add_event(json_value(chunk))
+        if isinstance(kind, str) and kind.startswith("response."):
+            return self._add_response_event(kind, chunk)
+        if _has_any(chunk, ["choices"]) and not self._is_whole_completion(chunk):
+            return self._add_choice(json_value(chunk))
+        if self._whole is None and _has_any(chunk, _OF_RESPONSES + _OF_MESSAGES):
+            self._whole = chunk
+        elif not (isinstance(kind, str) and self._repeats(kind)):
+            raise TypeError(
+                f"A {type(chunk).__name__} is no chunk of OpenAI's or Anthropic's SDK. Yield the"
+                " text of each chunk instead, and then the whole response, once."
+            )
+        return ""
+
+    def _is_whole_completion(self, chunk: Any) -> bool:
+        """Perplexity's chunks and responses both have a message and a delta. A response is the one
+        that comes after strings."""
+        if self._completion is not None or not (choices := _field(chunk, "choices")):
+            return False
+        has_no_delta = _field(choices[0], "delta") is None
+        return bool(_field(choices[0], "message")) and (has_no_delta or bool(self._texts))
 
     def _repeats(self, kind: str) -> bool:
         """Whether an event says only what others say too, as those that the helpers add."""
         has_begun = self._completion is not None or self._message is not None
-        return has_begun or kind == "ping" or kind.startswith("response.") or kind == "keepalive"
+        return has_begun or kind in ("ping", "keepalive")
 
     def _add_choice(self, chunk: JsonObject) -> str:
         if self._completion is None:
             self._completion = {"choices": [{"message": {"content": None}, "finish_reason": None}]}
-        self._completion |= {name: chunk[name] for name in ("model", "usage") if chunk.get(name)}
+        _update(self._completion, chunk, "choices")
         (whole,) = self._completion["choices"]
         if chunk.get("usage") and not chunk["choices"] and "role" in whole["message"]:
             # Such a chunk is the last. Snowflake's endpoint sends no finish reason before it.
             whole["finish_reason"] = whole["finish_reason"] or "stop"
         # Azure's first chunk and the one with the usage have no choice.
-        for choice in (each for each in chunk["choices"] if not each.get("index")):
-            whole["finish_reason"] = choice.get("finish_reason") or whole["finish_reason"]
+        for choice in (each for each in chunk["choices"] or () if not each.get("index")):
             delta = choice.get("delta") or {}
+            if not isinstance(delta.get("content"), str | list | None):
+                # Cloudflare decodes text that is valid JSON, such as a number.
+                delta = {**delta, "content": json.dumps(delta["content"], ensure_ascii=False)}
+            _update(whole, choice, "delta", "message", "logprobs")
             _merge(whole["message"], delta)
-            text = delta.get("content") or delta.get("refusal")
-            return text if isinstance(text, str) else ""
+            self.reasoning += _reasoning_in(delta)
+            parts = _as_parts(delta.get("content") or delta.get("refusal"))
+            return "".join(part["text"] for part in parts if part.get("type") == "text")
         return ""
+
+    def _add_response_event(self, kind: str, event: Any) -> str:
+        match kind.removeprefix("response."):
+            case "output_text.delta" | "refusal.delta":
+                return str(_field(event, "delta"))
+            case "reasoning_text.delta" | "reasoning_summary_text.delta":
+                self.reasoning += _field(event, "delta")
+            case "reasoning_summary_part.added" if self.reasoning:
+                self.reasoning += "\n\n"
+            case "output_item.added":
+                self._begun_calls += _is_call(_field(event, "item"))
+            case "output_item.done":
+                self._items.append(json_value(_field(event, "item")))
+            case "completed" | "incomplete" | "failed":
+                self._whole = self._with_items(json_value(_field(event, "response")))
+        return ""
+
+    def _with_items(self, response: JsonObject) -> JsonObject:
+        if error := response.get("error"):
+            raise BrokenStream(f"The model has reported an error: {error}")
+        # ChatGPT's backend for Codex does not repeat the items in its last event.
+        output = max(response.get("output") or [], self._items, key=len)
+        if sum(map(_is_call, output)) < self._begun_calls and response["status"] == "completed":
+            raise BrokenStream("The model has begun a tool call that its response lacks.")
+        return {**response, "object": "response", "output": output}
 
     def _add_event(self, event: JsonObject) -> str:
         if event["type"] == "message_start":
+            if self._blocks:
+                raise BrokenStream("The model's stream has begun a second message in its first.")
             self._message = {**event["message"], "content": []}
-        elif self._message is None:
+            # The calls that Claude's own program makes arrive whole, in this event.
+            blocks = enumerate(event["message"].get("content") or ())
+            return "".join(self._begin_block(self._message, *each) for each in blocks)
+        if self._message is None:
             raise BrokenStream("The model's stream lacks its beginning.")
-        elif event["type"] == "content_block_start":
-            self._message["content"].append(dict(event["content_block"]))
-            return str(event["content_block"].get("text") or "")
-        elif event["type"] == "message_delta":
-            counted = {name: each for name, each in event["usage"].items() if each is not None}
-            self._message |= {**event["delta"], "usage": self._message["usage"] | counted}
-        else:
-            return self._add_to_block(self._message["content"][event["index"]], event)
+        if event["type"] == "content_block_start":
+            return self._begin_block(self._message, event["index"], event["content_block"])
+        if event["type"] == "content_block_delta":
+            return self._add_to_block(event["index"], event["delta"])
+        usage = dict(self._message.get("usage") or {})
+        _update(usage, event.get("usage") or {})
+        _update(self._message, {**event["delta"], "usage": usage})
         return ""
 
-    def _add_to_block(self, block: JsonObject, event: JsonObject) -> str:
-        delta, index = event["delta"], event["index"]
-        if name := _ANTHROPIC_TEXTS.get(delta["type"]):
-            block[name] = (block.get(name) or "") + (delta.get(name) or "")
-        elif delta["type"] == "input_json_delta":
-            self._inputs[index] = self._inputs.get(index, "") + delta["partial_json"]
+    def _begin_block(self, message: JsonObject, index: int, block: JsonObject) -> str:
+        self._blocks[index] = dict(block)
+        message["content"].append(self._blocks[index])
+        self.reasoning += block.get("thinking") or ""
+        return str(block.get("text") or "")
+
+    def _add_to_block(self, index: int, delta: JsonObject) -> str:
+        if (block := self._blocks.get(index)) is None:
+            raise BrokenStream(f"The model's stream lacks the beginning of its block {index}.")
+        if delta["type"] == "input_json_delta":
+            block["partial_json"] = block.get("partial_json", "") + delta["partial_json"]
         elif delta["type"] == "citations_delta":
             block["citations"] = [*(block.get("citations") or ()), delta["citation"]]
-        if delta["type"] not in ("text_delta", "input_json_delta", "citations_delta"):
-            block |= {
-                key: each for key, each in delta.items() if key not in ("type", name) and each
-            }
+        else:
+            if name := _ANTHROPIC_TEXTS.get(delta["type"]):
+                block[name] = (block.get(name) or "") + (delta.get(name) or "")
+            _update(block, delta, "type", name or "")
+        self.reasoning += delta.get("thinking") or ""
         return str(delta["text"]) if delta["type"] == "text_delta" else ""
-
-    def _whole_message(self, message: JsonObject) -> JsonObject:
-        blocks = []
-        for index, block in enumerate(message["content"]):
-            if text := self._inputs.get(index):
-                try:
-                    block = {**block, "input": json.loads(text)}
-                except ValueError:
-                    if message["stop_reason"] == "tool_use":
-                        raise BrokenStream("The model's tool call is not JSON.") from None
-                    continue  # The limit on output has cut the call, so it cannot be run.
-            blocks.append(block)
-        return {**message, "content": blocks or [{"type": "text", "text": ""}]}
 
 
 def _field(chunk: Any, name: str) -> Any:
     return chunk.get(name) if isinstance(chunk, dict) else getattr(chunk, name, None)
+
+
+def _has_any(chunk: Any, names: Iterable[str]) -> bool:
+    return any(name in chunk if isinstance(chunk, dict) else hasattr(chunk, name) for name in names)
+
+
+def _is_call(item: Any) -> bool:
+    return bool(_field(item, "type") == "function_call")
+
+
+def _has_text(response: Any, streamed: str) -> bool:
+    """Whether a response has each streamed character, in order. It may have more between them, such
+    as reasoning, and other white space."""
+    stored = iter("".join(_texts_in(response, "text", "content", "refusal")))
+    return all(character in stored for character in "".join(streamed.split()))
+
+
+def _texts_in(value: Any, *names: str) -> Iterator[str]:
+    """Yield the strings that fields with these names have, at any depth."""
+    if isinstance(value, list):
+        for each in value:
+            yield from _texts_in(each, *names)
+    elif isinstance(value, dict):
+        for name, each in value.items():
+            if name in names and isinstance(each, str):
+                yield each
+            else:
+                yield from _texts_in(each, *names)
+
+
+def _reasoning_in(delta: JsonObject) -> str:
+    """Return a delta's reasoning once. OpenRouter repeats it in `reasoning_details`."""
+    text = delta.get("reasoning_content") or delta.get("reasoning")
+    if isinstance(text, str) and text:
+        return text
+    thoughts = [part for part in _as_parts(delta.get("content")) if part.get("type") != "text"]
+    return "".join(_texts_in(thoughts or delta.get("reasoning_details"), "text", "summary"))
+
+
+def _as_parts(content: Any) -> list[JsonObject]:
+    if isinstance(content, list):
+        return content
+    return [{"type": "text", "text": content}] if content else []
+
+
+def _update(whole: JsonObject, chunk: JsonObject, *skipped: str) -> None:
+    """Take over the fields that come whole, such as the usage. The newest value counts, but a list
+    keeps its earlier items, because some providers send each source only once."""
+    for name, value in chunk.items():
+        old = whole.get(name)
+        if name in skipped or value == old or value in (None, "", {}):
+            continue
+        if isinstance(value, list) and isinstance(old, list):
+            value = [each for each in old if each not in value] + value
+        whole[name] = value
 
 
 _NAMES = frozenset({"role", "type", "id", "name", "format", "index"})
@@ -156,42 +277,92 @@ _NAMES = frozenset({"role", "type", "id", "name", "format", "index"})
 
 
 def _merge(whole: JsonObject, delta: JsonObject) -> None:
-    """Add a delta of Chat Completions to a message, or to one of its tool calls."""
+    """Add a delta of Chat Completions to a message, or to one of its parts or tool calls."""
     for name, value in delta.items():
         old = whole.get(name)
-        if value is None or (name in _NAMES and not value and old is not None):
+        if value is None or (value in ("", [], {}) and old is not None):
             continue
+        if name == "content" and isinstance(old, list) != isinstance(value, list):
+            # Mistral sends parts while it thinks, and then strings.
+            old, value = _as_parts(old), _as_parts(value)
+        if old and isinstance(old, str | list | dict) and type(old) is not type(value):
+            raise BrokenStream(f"The model's stream has changed the type of its field {name}.")
         if isinstance(value, dict):
-            _merge(whole.setdefault(name, {}), value)
+            whole[name] = old or {}
+            _merge(whole[name], value)
         elif isinstance(value, list):
-            whole[name] = items = old if isinstance(old, list) else []
+            whole[name] = old or []
             for item in value:
-                _merge_item(items, item)
-        elif isinstance(value, str) and isinstance(old, str) and name not in _NAMES:
-            whole[name] = old + value
+                _merge_item(whole[name], item)
+        elif isinstance(value, str) and isinstance(old, str):
+            whole[name] = _joined(name, old, value)
         else:
             whole[name] = value
 
 
+def _joined(name: str, old: str, new: str) -> str:
+    if name == "name" and not new.startswith(old):
+        raise BrokenStream(f"The model's stream has given one call the names {old} and {new}.")
+    # Groq repeats the arguments of its own tools with their result.
+    is_whole = name == "signature" or (name == "arguments" and _is_object(old))
+    return new if name in _NAMES or (is_whole and new.startswith(old)) else old + new
+
+
+def _is_object(text: Any) -> bool:
+    with suppress(ValueError, TypeError, AttributeError):
+        return text.endswith("}") and isinstance(json.loads(text), dict)
+    return False
+
+
 def _merge_item(items: list[Any], item: Any) -> None:
-    """Add a piece of a tool call to the call with its index. Gemini's endpoint gives all calls one
-    index, so a new id begins a new call."""
+    """Add an item of a delta's list to the earlier item that it continues, or else to the list."""
     if not isinstance(item, dict):
         return items.append(item)
-    for old in reversed(items):
-        is_same = item.get("id") in (None, "", old.get("id")) or not old.get("id")
-        is_same = is_same and item.get("type") in (None, "", old.get("type"))
-        if is_same and old.get("index") == item.get("index") and {"index", "function"} & {*item}:
-            return _merge(old, item)
-    items.append({})
-    return _merge(items[-1], item)
+    is_named = "index" in item or "function" in item
+    is_text = item.get("type") in ("text", "thinking")
+    candidates = reversed(items) if is_named else items[-1:] if is_text else ()
+    old = next((each for each in candidates if _is_same(each, item)), None)
+    if old is None or _is_finished(old, item):
+        items.append(old := {})
+    return _merge(old, item)
+
+
+def _is_same(old: JsonObject, item: JsonObject) -> bool:
+    """Gemini's endpoint gives all calls one index, so a new id begins a new call."""
+    has_same_id = not item.get("id") or not old.get("id") or item["id"] == old["id"]
+    has_same_type = not item.get("type") or not old.get("type") or item["type"] == old["type"]
+    return has_same_id and has_same_type and old.get("index") == item.get("index")
+
+
+def _is_finished(old: JsonObject, item: JsonObject) -> bool:
+    """Whether an item is the next one, although it has the index of `old` and no id of its own."""
+    if item.get("id"):
+        return False
+    if "function" in item:
+        function, earlier = item["function"] or {}, old.get("function") or {}
+        is_begun = function.get("name") and function.get("arguments")
+        return bool(is_begun) and _is_object(earlier.get("arguments"))
+    # A signature, or encrypted reasoning, is valid only for the text that came before it.
+    return bool(old.get("signature") or old.get("data")) and bool(
+        item.get("text") or item.get("data")
+    )
+
+
+def _whole_message(message: JsonObject) -> JsonObject:
+    blocks = [dict(block) for block in message["content"]]
+    for block in blocks:
+        if text := block.pop("partial_json", ""):
+            try:
+                block["input"] = json.loads(text)
+            except ValueError:
+                block["input"] = text
+    return {**message, "content": blocks or [{"type": "text", "text": ""}]}
 
 
 def _whole_completion(completion: JsonObject) -> JsonObject:
     (choice,) = completion["choices"]
     message = {**choice["message"], "role": "assistant"}
-    calls = message.pop("tool_calls", None)
-    if calls and choice["finish_reason"] != "length":  # A call that was cut cannot be run.
+    if calls := message.pop("tool_calls", None):
         message["tool_calls"] = [
             {"type": "function"} | {name: each for name, each in call.items() if name != "index"}
             for call in calls

@@ -4,6 +4,7 @@ import json
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import lru_cache, partial
 from hashlib import blake2b
 from types import EllipsisType
@@ -42,6 +43,9 @@ Tools = Sequence[Any] | Mapping[str, Any]
 
 MessageName = int | str
 """The seq or the id of a message."""
+
+current_answer: ContextVar[str] = ContextVar("current_answer", default="")
+"""While `respond` runs an app's `ask`: the path of that chat."""
 
 INLINE_BYTES_MAX = 2048
 """The size above which the client sends a hash of a context's settings, unless the node asks for
@@ -159,6 +163,8 @@ class ContextCalls:
         self._prefix = prefix
         self._id = context_id
         self._windows = windows
+        self.incarnation: str | None = None
+        """The context whose owner `check_owner` has checked. Its id may be reused after a purge."""
         self.view: dict[str, str] = {}
         """The query parameters of all requests. With a visitor's, the node refuses most calls."""
         self._has_read = False
@@ -253,6 +259,7 @@ class ContextCalls:
         read: WindowRead | None = None,
         query: Mapping[str, Any] | None = None,
         key: str | None = None,
+        timeout_s: float | None = None,
     ) -> Steps[tuple[JsonObject, Window | None]]:
         """Begin a turn or write to one. Returns the response, and the window for `read` if this
         worker is to call the model."""
@@ -261,7 +268,7 @@ class ContextCalls:
             read = self._for_model(read)
             held = self._windows.get(read.key(self.path))
             body = {**body, "window": _given({**read._asdict(), "base": held and held.base})}
-        send = partial(self.send, "POST", path, query=query, key=key)
+        send = partial(self.send, "POST", path, query=query, key=key, timeout_s=timeout_s)
         result = (yield from self._with_settings(send, _given(body), is_needed=bool(read))).json()
         if read is None or "token" not in result:
             return result, None
@@ -400,18 +407,23 @@ class ContextCalls:
 
     def check_owner(self, user: str | None, access: str) -> Steps[None]:
         """See `Store.open_chat`."""
-        if access not in ("read", "write", "create"):
-            raise ValueError('access must be "read", "write" or "create".')
+        if access not in ("read", "follow", "write", "create"):
+            raise ValueError('access must be "read", "follow", "write" or "create".')
         info = None
         with suppress(NotFound):
             info = yield from self.info()
         if info is None and user and access == "create":
             with suppress(Deleted):
                 info = yield from self.update({})
+        if info is None and access == "follow":
+            # Only the routes for pages take this, so the node refuses every other call.
+            self.incarnation, self.view = "none", {"incarnation": "none"}
+            return
         if info is not None and info.status == "active":
+            self.incarnation = info.incarnation
             if user and info.metadata.get("user") == user:
                 return
-            if access == "read" and info.metadata.get("visibility") == "public":
+            if access in ("read", "follow") and info.metadata.get("visibility") == "public":
                 self.view = {"visitor": "true"}
                 return
         raise NotFound("There is no such chat.", code="context_not_found", status=404)

@@ -1,5 +1,4 @@
-"""Determines from any SDK's response whether a model's answer is complete, was cut off or
-failed."""
+"""Finds in any SDK's response why the model has stopped. The node decides what that means."""
 
 from typing import Any, Literal
 
@@ -7,16 +6,17 @@ Ending = Literal["completed", "stopped", "length", "failed", "abandoned"]
 
 TurnState = Literal["waiting", "running", "paused", Ending]
 """Whether a turn waits for a worker, runs, waits for a person, or how it has ended."""
-"""The metadata field that records how an answer ended, such as `completed` or `stopped`."""
 
 _REASON_PATHS = (
     "choices.0.finish_reason",  # OpenAI's Chat Completions
+    "choices.0.native_finish_reason",  # OpenRouter
     "incomplete_details.reason",  # OpenAI's Responses
-    "status",
     "stop_reason",  # Anthropic
     "stopReason",  # Bedrock
     "candidates.0.finish_reason",  # Gemini
     "candidates.0.finishReason",
+    "prompt_feedback.block_reason",
+    "promptFeedback.blockReason",
     "response_metadata.finish_reason",  # LangChain
     "response_metadata.stop_reason",
     "response_metadata.stopReason",
@@ -24,9 +24,19 @@ _REASON_PATHS = (
 )
 
 
-def reason_in(response: Any) -> object:
-    """Return the finish reason of a response or a message; None if it has none."""
-    return next(filter(None, (_at(response, path) for path in _REASON_PATHS)), None)
+def reasons_in(response: Any) -> list[str]:
+    """Return the finish reasons of a response or a message."""
+    found = [_at(response, path) for path in _REASON_PATHS]
+    # The status of a single item says nothing about the rest of its response, unless it was cut.
+    status = _at(response, "status")
+    if _at(response, "output") is not None or status == "incomplete":
+        found.append(status)
+    return [word_of(each) for each in found if each]
+
+
+def word_of(reason: object) -> str:
+    """Return a finish reason as text. Some SDKs have an enum for it."""
+    return str(getattr(reason, "value", reason))
 
 
 def _at(value: Any, path: str) -> Any:

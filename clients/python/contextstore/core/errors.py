@@ -80,6 +80,16 @@ class Stopped(Conflict):
     chat.turn(...)` catches this error, and keeps the text so far."""
 
 
+class AnswerError(Exception):
+    """Raise this in `ask` to tell the user why the answer has failed. Pages show the text. The text
+    of any other exception is only logged."""
+
+
+class ToolError(Exception):
+    """Raise this in a tool to tell the model why its call has failed. The model reads the text, and
+    pages may show it. The text of any other exception is only logged."""
+
+
 class TurnTaken(Conflict):
     """Another process or task of your app has taken over answering the user's message. To wait for
     that answer, call `chat.turn` again."""

@@ -39,6 +39,7 @@ class Follower:
         format: str,
         media: str,
         view: Mapping[str, str],
+        incarnation: str | None = None,
     ) -> None:
         self.is_over = False
         """Whether the stream has ended for good, because its context was permanently deleted."""
@@ -66,6 +67,8 @@ class Follower:
         self._format = format
         self._media = media
         self._view = "".join(f"&{name}={value}" for name, value in view.items())
+        self._incarnation = incarnation
+        """The context that was followed so far. After its purge, another user may take its id."""
         self._lines = Lines()
 
     def request(self) -> Send:
@@ -75,6 +78,8 @@ class Follower:
         self._lines = Lines()
         self._node = self._exchange.nodes.current
         query = f"cursor={self.cursor}&format={quote(self._format)}&media={quote(self._media)}"
+        if self._incarnation is not None:
+            query += f"&incarnation={self._incarnation}"
         # The leader has live text first. If that connection fails, any node will do.
         leader = self._exchange.leader_url(self._path) if self._is_first else None
         self._is_first, self._is_direct = False, leader is not None
@@ -129,6 +134,7 @@ class Follower:
         return True
 
     def _note_state(self, state: dict[str, Any]) -> None:
+        self._incarnation = self._incarnation or state.get("incarnation")
         # Replace -1 by a real seq, so that a reconnection skips no messages.
         if self.cursor < 0:
             self.cursor = self._sealed_seq = head = state["head_seq"]

@@ -23,6 +23,8 @@ TIMEOUT_S = 3.0
 """A node gives a turn up after 12 seconds of silence, so this leaves time to try other nodes."""
 TURNS_MAX, CHARS_MAX = 100, 24_000
 """A request is full at this many turns, or this many characters of text."""
+WAITING_BYTES_MAX = 256 << 20
+"""How much of their answers a client's turns may hold while they wait for the store."""
 
 
 class Writer(Protocol):
@@ -44,6 +46,7 @@ class LiveChannel:
         self._exchange, self._scope = exchange, scope
         self._writers: dict[Hashable, set[Writer]] = {}
         self._sending: set[Writer] = set()
+        self._waiting_bytes = 0
         self._locks: dict[int, threading.Lock] = {}
 
     @property
@@ -59,6 +62,15 @@ class LiveChannel:
             writers.add(writer)
         if is_first:
             yield Spawn(self._keep_sending(scope, writers))
+
+    def reserve(self, size: int) -> bool:
+        """Count the memory of a turn that waits for the store, unless there is too much already. A
+        negative size gives it back."""
+        with self._lock:
+            if size > 0 and self._waiting_bytes + size > WAITING_BYTES_MAX:
+                return False
+            self._waiting_bytes += size
+            return True
 
     def close(self) -> None:
         """Send no more reports."""

@@ -19,6 +19,13 @@ Media = Literal["inline", "reference"]
 
 _REFERENCE = re.compile(r"/v1/contexts/[^/]+/files/[0-9a-f]{64}")
 
+_BLANK_ITEM = {"type": "message", "role": "assistant", "content": ""}
+_NOT_REST = re.compile(
+    "^(choices|message|candidates|content|output|parsed|instructions|tools)$"
+    "|^(automatic|sdk)|logprobs|token_ids"
+)
+"""The fields of a response that have its message, repeat its request, or may be very large."""
+
 
 def extract_messages(given: Iterable[Any]) -> list[JsonObject]:
     """Extract messages as JSON from SDK objects, dictionaries, lists of them, or whole responses.
@@ -56,14 +63,20 @@ def _in_response(value: JsonObject) -> list[JsonObject]:
     """Extract the messages from an LLM provider's response, using the first choice if there are
     several. Returns `[value]` if `value` is not a recognised response."""
     if "choices" in value and "role" not in value:  # OpenAI Chat Completions
+        choice = _first(value["choices"])
+        # Azure's filter leaves the message out.
+        blank = {"content": ""} if choice.get("finish_reason") == "content_filter" else None
+        if not isinstance(message := json_value(choice.get("message")) or blank, dict):
+            raise _no_message(value)
         # Some providers name the role in each chunk, and OpenAI's SDK joins these names.
-        message = {**_first(value, "choices", "message"), "role": "assistant"}
+        message = _with_rest({**message, "role": "assistant"}, {**value, **choice})
         return [with_usage(_with_model(message, value.get("model")), value.get("usage"))]
-    if "candidates" in value and "role" not in value:  # Gemini
-        model = value.get("model_version") or value.get("modelVersion")
-        message = _first(value, "candidates", "content")
-        # Gemini omits `parts` if the answer is empty.
-        message = _with_model({**message, "parts": message.get("parts") or [{"text": ""}]}, model)
+    if value.keys() & {"candidates", "promptFeedback", "prompt_feedback"} and "role" not in value:
+        candidate = _first(value.get("candidates"))
+        # Gemini. A blocked answer has no role or parts, and a blocked question has no candidate.
+        parts = (json_value(candidate.get("content")) or {}).get("parts") or [{"text": ""}]
+        message = _with_rest({"role": "model", "parts": parts}, {**value, **candidate})
+        message = _with_model(message, value.get("model_version") or value.get("modelVersion"))
         usage = value.get("usage_metadata") or value.get("usageMetadata")
         return [*_automatic_calls(value), with_usage(message, usage)]
     if "stopReason" in value and isinstance(value.get("output"), dict):  # Bedrock
@@ -72,18 +85,34 @@ def _in_response(value: JsonObject) -> list[JsonObject]:
         return [with_usage(message, value.get("usage"))]
     if value.get("object") == "response" and isinstance(value.get("output"), list):
         items = _messages_in(value["output"])
-        last = [with_usage(item, value.get("usage"), value.get("model")) for item in items[-1:]]
-        return items[:-1] + last
+        if not items and value.get("status") != "incomplete":
+            raise _no_message(value)
+        # The limit on output, or a filter, may end a response before its first item.
+        items = items or [_BLANK_ITEM]
+        # Most of the rest repeats the request, but xAI lists its sources there.
+        last = _with_rest(items[-1], value) if value.get("citations") else items[-1]
+        return [*items[:-1], with_usage(last, value.get("usage"), value.get("model"))]
     return [value]
 
 
-def _first(response: JsonObject, choices: str, message: str) -> JsonObject:
-    options = response[choices]
-    chosen = json_value(options[0]) if options else {}
-    found = json_value(chosen.get(message)) if isinstance(chosen, dict) else None
-    if not isinstance(found, dict):
-        raise TypeError(f"The response has no message in {choices}[0].{message}.")
-    return found
+def _first(choices: Any) -> JsonObject:
+    return json_value(choices[0]) if choices else {}
+
+
+def _no_message(response: JsonObject) -> TypeError:
+    if error := response.get("error"):
+        return TypeError(f"The response has no message, but an error: {error}")
+    return TypeError("The response has no message. If it was streamed, append what the stream had.")
+
+
+def _with_rest(message: JsonObject, response: JsonObject) -> JsonObject:
+    """Add the response's other lists and objects to its message. The node keeps their sources."""
+    rest = {
+        name: value
+        for name, value in response.items()
+        if isinstance(value, list | dict) and not _NOT_REST.search(name)
+    }
+    return {**message, "response_metadata": {"rest": rest}}
 
 
 def _automatic_calls(response: JsonObject) -> list[JsonObject]:

@@ -131,6 +131,8 @@ class ContextInfo:
     """
     turn: "TurnInfo | None" = None
     """The newest turn, or None if the chat has had none."""
+    incarnation: str | None = None
+    """Tells this context from others that have had, or will have, the same id."""
 
 
 @dataclass(frozen=True)
@@ -144,6 +146,8 @@ class TurnInfo:
     """Its newest message."""
     waiting: int
     """How many questions no turn has begun to answer yet."""
+    undecided: list[str] = dataclasses.field(default_factory=list)
+    """While it is paused: the ids of the tool calls that wait for a `Decision`."""
 
 
 @dataclass(frozen=True)
@@ -153,7 +157,20 @@ class ToolCall:
     id: str
     name: str
     arguments: Any
-    """Usually a dict. It is the model's own text if that was not JSON."""
+    """A dict. Only a custom tool of OpenAI gets free text instead."""
+    approved: bool = False
+    """Whether a person has approved this call."""
+
+
+@dataclass(frozen=True)
+class Decision:
+    """A person's decision about a tool call at which a turn is paused. Pass it to `respond` or
+    `turn` in place of a question."""
+
+    call_id: str
+    approved: bool
+    reason: str | None = None
+    """Why the call is denied. The model reads it."""
 
 
 @dataclass(frozen=True)

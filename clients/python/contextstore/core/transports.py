@@ -100,7 +100,7 @@ class AsyncHttpxTransport:
         self, step: Send, timeout: Timeout
     ) -> AsyncIterator[AsyncIterator[bytes] | Response]:
         async with self._http.stream(
-            step.method, step.url, headers=step.headers, timeout=timeout
+            step.method, step.url, content=step.body, headers=step.headers, timeout=timeout
         ) as response:
             if response.status_code == 200:
                 yield response.aiter_bytes()
@@ -141,7 +141,7 @@ class HttpxTransport:
     @contextmanager
     def stream(self, step: Send, timeout: Timeout) -> Iterator[Iterator[bytes] | Response]:
         request = self._http.build_request(
-            step.method, step.url, headers=step.headers, timeout=timeout
+            step.method, step.url, content=step.body, headers=step.headers, timeout=timeout
         )
         response = self._http.send(request, stream=True)
         # The garbage collector may close an app's generator in a thread that holds the lock of the

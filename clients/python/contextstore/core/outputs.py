@@ -1,0 +1,276 @@
+"""Stores what one call of `ask` yields, as it comes. This module does no I/O.
+
+There is one rule for all frameworks. Strings are shown, and whole messages are stored in their
+place. Or else the items are the AI SDK's UI chunks, which are stored as one message for each step.
+"""
+
+import dataclasses
+from typing import Any
+
+from contextstore.core.chunks import Chunks
+from contextstore.core.drafts import Draft
+from contextstore.core.endings import Ending, reasons_in
+from contextstore.core.errors import AnswerError, Stopped
+from contextstore.core.exchange import Steps
+from contextstore.core.items import (
+    Data,
+    Reasoning,
+    Usage,
+    is_by_model,
+    is_message,
+    is_response,
+    ui_chunks_in,
+)
+from contextstore.core.messages import JsonObject, encode, extract_messages, json_value
+from contextstore.core.turns import TurnCalls
+from contextstore.core.ui_parts import STEP_START, UiParts, is_waiting
+
+FREE_BYTES, BYTES_PER_S = 32 << 10, 2 << 10
+"""Each save has the whole draft. So the saves that can wait may add up only to `FREE_BYTES`, or
+half as much again as the draft has, plus so much for each second."""
+
+
+class Output:
+    """Takes the items of one call of `ask`. Call `finish` after the last."""
+
+    def __init__(self, turn: TurnCalls, runs_tools: bool) -> None:
+        self._turn, self._runs_tools, self._clock = turn, runs_tools, turn.clock
+        self._chunks: Chunks | None = None
+        """The model's response so far, since the last whole message."""
+        self._has_sdk_chunks = False
+        self._ui: UiParts | None = None
+        self._reasons: list[str] = []
+        """The finish reasons of the newest message."""
+        self._has_stored = False
+        self._error: AnswerError | None = None
+        self._asks_again = False
+        self._is_empty = True
+        self._has_news = False
+        """Whether the draft has changes that only a save can tell the node."""
+        self._saved_bytes, self._began_at = 0, self._clock()
+
+    def add(self, item: Any) -> Steps[None]:
+        """Raises `TypeError` for an item of an unknown kind, and `Stopped` after a stop."""
+        yield from self._turn.note_progress()
+        if item is None:
+            return
+        self._is_empty &= isinstance(item, Data | Usage)
+        if isinstance(item, Usage):
+            self._turn.unreported.add(dataclasses.asdict(item))
+        elif isinstance(item, Data):
+            part = {"type": f"data-{item.name}", "data": json_value(item.data)}
+            yield from self._add_part(part if item.id is None else {**part, "id": item.id})
+        elif (ui_chunks := ui_chunks_in(item)) is not None:
+            for chunk in ui_chunks:
+                yield from self._add_ui_chunk(chunk)
+        elif self._ui is not None:
+            self._check_keep_alive(item)
+        elif isinstance(item, Reasoning):
+            yield from self._add_text(self._turn.draft.last_text("reasoning"), item.text)
+        elif is_message(item):
+            yield from self._add_messages(item)
+        else:
+            yield from self._add_chunk(item)
+
+    def cut(self) -> None:
+        """Note that the model has reached its limit on output."""
+        if self._chunks is not None:
+            self._chunks.cut()
+
+    def finish(self, whole: Any = None) -> Steps[None]:
+        """Store the rest, or the `whole` response of an `ask` that does not stream. Afterwards the
+        turn has ended, is paused, has calls without results, or needs another call of the model."""
+        if self._error is not None:
+            raise self._error
+        if whole is None and self._is_empty:
+            raise TypeError("`ask` has yielded no text and no message.")
+        if whole is None and self._has_sdk_chunks and self._chunks is not None:
+            whole = self._chunks.response()
+        if whole is not None:
+            yield from self._store(whole, has_more=False)
+        elif self._ui is not None:
+            yield from self._finish_ui()
+        else:
+            yield from self._finish_messages()
+
+    # Strings and whole messages.
+
+    def _add_chunk(self, item: Any) -> Steps[None]:
+        draft = self._turn.draft
+        chunks = self._chunks = self._chunks or Chunks()
+        self._has_sdk_chunks |= not isinstance(item, str)
+        known = len(chunks.reasoning)
+        text = chunks.add(item)
+        if thought := chunks.reasoning[known:]:
+            yield from self._add_text(draft.last_text("reasoning"), thought)
+        if text:
+            yield from self._add_text(draft.last_text("text"), text)
+        if not isinstance(item, str) and is_response(item):
+            yield from self._store(chunks.response(), has_more=True)
+
+    def _add_messages(self, item: Any) -> Steps[None]:
+        if isinstance(item, list | tuple) and not item:
+            return
+        # An app with a loop of its own yields a model's chunks, and then its tools' results.
+        is_result = not is_by_model(extract_messages([item])[-1])
+        if self._has_sdk_chunks and self._chunks is not None and is_result:
+            yield from self._store(self._chunks.response(), has_more=True)
+        yield from self._store(item, has_more=True)
+
+    def _store(self, whole: Any, has_more: bool) -> Steps[None]:
+        """Store whole messages in place of the text that was shown for them."""
+        turn, messages = self._turn, extract_messages([whole])
+        self._reasons = reasons_in(whole[-1] if isinstance(whole, list | tuple) else whole)
+        data = [part for part in turn.draft.parts if "text" not in part]
+        earlier = [Draft(data).message()] if data else []
+        messages = [*turn.draft.held, *earlier, *messages]
+        self._chunks, self._has_sdk_chunks, self._has_stored = None, False, True
+        if has_more:
+            yield from turn.add_step(messages, self._reasons)
+        else:
+            yield from turn.end(turn.unreported.attached_to(messages), self._reasons, None)
+        self._begin_draft()
+        # A provider may end a response in order to be called again, as Claude does in a search.
+        self._asks_again = not turn.draft.held and turn.messages[-1]["role"] == "assistant"
+        if has_more and not (turn.calls or turn.draft.held):  # A framework is between two steps.
+            turn.check_not_leaving()
+
+    def _finish_messages(self) -> Steps[None]:
+        turn, draft = self._turn, self._turn.draft
+        messages = [*draft.held, draft.message()] if draft.parts else draft.held
+        if turn.state != "running":
+            return
+        if turn.calls or (self._asks_again and not messages):
+            if messages := turn.unreported.attached_to(messages):
+                yield from turn.add_step(messages, [])
+            return
+        reasons = [] if draft.text else self._reasons
+        ending: Ending | None = None if messages and not draft.parts else "completed"
+        yield from turn.end(turn.unreported.attached_to(messages), reasons, ending)
+
+    # UI chunks.
+
+    def _add_ui_chunk(self, chunk: JsonObject) -> Steps[None]:
+        ui, draft, kind = self._ui or self._begin_ui(), self._turn.draft, chunk["type"]
+        if kind.startswith(("text-", "reasoning-")) and kind != "reasoning-file":
+            yield from self._add_text(ui.text_part(chunk), chunk.get("delta", ""))
+        elif kind.startswith("tool-"):
+            ui.add_tool_chunk(chunk)
+            self._has_news |= kind != "tool-input-delta"
+            # Its tool may run now. A retry must know of that, even if this worker dies.
+            yield from self._save(is_urgent=kind == "tool-input-available")
+        elif kind == "start-step":
+            self._begin_step(ui)
+        elif kind == "finish-step":
+            ui.end_texts()
+        elif kind == "reset-step":
+            ui.reset_step()
+            yield from self._save(is_urgent=True)
+        elif kind == "error":
+            self._error = self._error or AnswerError(chunk["errorText"])
+        elif kind == "abort":
+            raise Stopped("The framework has aborted its run.")
+        elif kind in ("start", "finish", "message-metadata"):
+            _note_metadata(draft, chunk.get("messageMetadata"))
+            self._reasons = [chunk["finishReason"]] if "finishReason" in chunk else self._reasons
+        else:
+            yield from self._add_part(chunk)
+
+    def _begin_ui(self) -> UiParts:
+        """Go on in the step that the node has handed over, as after an approval."""
+        draft = self._turn.draft
+        if self._runs_tools:
+            raise TypeError("A stream of UI chunks runs its own tools, so leave `run_tool` out.")
+        if self._chunks is not None or self._has_stored:
+            raise TypeError("`ask` may yield strings and messages, or UI chunks, but not both.")
+        earlier: JsonObject = draft.held.pop() if draft.held else {"parts": [STEP_START]}
+        draft.parts = [*earlier["parts"], *draft.parts]
+        if "usage" in earlier:  # The message's next form replaces it.
+            self._turn.unreported.add(earlier["usage"])
+        _note_metadata(draft, earlier.get("metadata"))
+        draft.live = None
+        for part in draft.parts:
+            if part.get("approval", {}).get("approved") is False:
+                part["state"] = "output-denied"
+        self._ui = UiParts(draft.parts)
+        return self._ui
+
+    def _begin_step(self, ui: UiParts) -> None:
+        """Finish the draft, unless one of its calls still waits for a result."""
+        draft = self._turn.draft
+        ui.end_texts()
+        if not any(map(_is_output, draft.parts)):
+            return
+        if any(map(is_waiting, draft.parts)):
+            draft.parts.append(STEP_START)
+            return
+        self._turn.check_not_leaving()
+        draft.held.append(draft.message())
+        draft.parts = ui.parts = [STEP_START]
+        draft.fields, draft.live = {}, None
+        self._saved_bytes, self._began_at = 0, self._clock()
+
+    def _finish_ui(self) -> Steps[None]:
+        turn, draft = self._turn, self._turn.draft
+        assert self._ui is not None
+        self._ui.end_texts()
+        if draft.held and not any(map(_is_output, draft.parts)):  # The last step is empty.
+            last = draft.held.pop()
+            _note_metadata(draft, {**last.get("metadata", {}), **draft.fields.get("metadata", {})})
+            draft.fields = {**last, **draft.fields}
+            draft.parts = [*last["parts"], *draft.parts[1:]]
+        messages = turn.unreported.attached_to([*draft.held, draft.message()])
+        if not any(map(is_waiting, draft.parts)):
+            yield from turn.end(messages, self._reasons, "completed")
+            return
+        asking = [part for part in draft.parts if part.get("state") == "approval-requested"]
+        yield from turn.pause_at(messages, self._reasons, asking)
+
+    def _check_keep_alive(self, item: Any) -> None:
+        if not (isinstance(item, str | bytes) and item[:1] in (":", b":")):
+            raise TypeError("`ask` may yield strings and messages, or UI chunks, but not both.")
+
+    # The draft.
+
+    def _add_text(self, part: JsonObject, text: str) -> Steps[None]:
+        turn, draft = self._turn, self._turn.draft
+        part["text"] += text
+        is_live = draft.live is not None and draft.parts[draft.live] is part and bool(turn.seq)
+        if is_live and not self._saved_bytes:  # The node's own draft has only a text.
+            is_live = part["type"] == "text"
+        if text and not is_live:
+            draft.live, self._has_news = None, True
+            # Many short texts, as with citations, share their saves.
+            is_first = not any("text" in each for each in draft.parts[-2:-1])
+            yield from self._save(is_urgent=is_first and part["text"] == text)
+        elif self._has_news:
+            yield from self._save()
+
+    def _add_part(self, part: JsonObject) -> Steps[None]:
+        self._turn.draft.add_part(part)
+        self._has_news = True
+        yield from self._save()
+
+    def _save(self, is_urgent: bool = False) -> Steps[None]:
+        """Save the draft's news now, if they are urgent or cost little. Otherwise they go with a
+        later save."""
+        draft, now = self._turn.draft, self._clock()
+        if not (self._has_news or is_urgent):
+            return
+        size = len(encode(draft.parts))
+        allowed = max(FREE_BYTES, size * 3 // 2) + BYTES_PER_S * (now - self._began_at)
+        if is_urgent or self._saved_bytes + size <= allowed:
+            self._saved_bytes, self._has_news = self._saved_bytes + size, False
+            yield from self._turn.save_draft()
+
+    def _begin_draft(self) -> None:
+        self._saved_bytes, self._began_at, self._has_news = 0, self._clock(), False
+
+
+def _is_output(part: JsonObject) -> bool:
+    return "toolCallId" in part or bool(part.get("text"))
+
+
+def _note_metadata(draft: Draft, metadata: Any) -> None:
+    if isinstance(metadata, dict) and metadata:
+        draft.fields["metadata"] = draft.fields.get("metadata", {}) | metadata

@@ -1,0 +1,209 @@
+"""Passes a node's responses for web pages on to a browser. This module does no I/O.
+
+The node has the whole protocol (docs/api/pages.md). An app's server only checks who may read.
+"""
+
+import json
+import re
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Any, NamedTuple, Protocol
+from urllib.parse import parse_qsl, urlencode, urlsplit
+
+from contextstore.core.contexts import ContextCalls
+from contextstore.core.errors import ContextStoreError, InvalidRequest, NotFound
+from contextstore.core.exchange import Lost, Request, Response, RetryBudget, Send, Steps
+from contextstore.core.messages import JsonObject, encode
+
+SSE_HEADERS = {
+    "Content-Type": "text/event-stream",
+    "Cache-Control": "no-store, no-transform",
+    "X-Accel-Buffering": "no",  # nginx would hold events back.
+    "X-Vercel-AI-UI-Message-Stream": "v1",
+}
+"""The headers for a response whose body is `reply.sse()`."""
+
+_FILE_HEADERS = (
+    *("Content-Type", "Content-Disposition", "Content-Security-Policy", "Content-Range"),
+    *("Accept-Ranges", "ETag", "Cache-Control"),
+)
+_JSON_HEADERS = {"Content-Type": "application/json", "Cache-Control": "no-store"}
+
+
+class Served(NamedTuple):
+    """An HTTP response, in the order in which Starlette's and Flask's responses take it."""
+
+    body: Any
+    """An iterator of bytes. That of `AsyncStore` is asynchronous."""
+    status: int
+    headers: dict[str, str]
+
+
+@dataclass(frozen=True)
+class ChatRequest:
+    """What the AI SDK's `useChat` or assistant-ui has posted. Pass it to `respond` as the question.
+
+    It may be a question, an edit, a retry, a regeneration, an approval, or the result of a tool of
+    the page. Only what a page may say is stored, so the body needs no checks of your own.
+    """
+
+    body: Mapping[str, Any]
+    """The request's JSON, with `messages`, or only the last one as `message`."""
+    branches: bool = False
+    """Whether a question follows the page's messages and not the stored ones, as assistant-ui needs
+    for its edits. A tab that lacks the newest messages then starts a new branch."""
+    server_tools: Collection[str] = ()
+    """With UI chunks, a page may give the result of any call that has none when they end. Name the
+    tools here for which it must not."""
+
+    def fields(self) -> JsonObject:
+        """Return what the node needs of it. Raises `InvalidRequest`."""
+        posted: object = self.body
+        body = posted if isinstance(posted, Mapping) else {}
+        messages = body.get("messages") if isinstance(body.get("messages"), list) else []
+        if (message := body.get("message") or (messages and messages[-1])) in (None, []):
+            raise InvalidRequest("The request has no message.", code="invalid_request", status=400)
+        fields = {"trigger": body.get("trigger"), "message_id": body.get("messageId")}
+        if self.branches and messages:
+            fields["path"] = [
+                str(each.get("id")) for each in messages[:-1] if isinstance(each, dict)
+            ]
+        return {**fields, "message": message, "server_tools": list(self.server_tools)}
+
+
+class Relay(Protocol):
+    """Passes on one of a node's streams. Until `is_over`, the caller sends `request()`, gives each
+    piece of the body to `pass_on`, and sleeps for `pause_s` when the connection ends."""
+
+    is_over: bool
+
+    def request(self) -> Send: ...
+    def pass_on(self, piece: bytes) -> bytes: ...
+    def pause_s(self, outcome: Response | Lost) -> float: ...
+
+
+class _Stream:
+    """Finds a node that serves a stream."""
+
+    def __init__(self, context: ContextCalls, path: str, query: JsonObject) -> None:
+        self.is_over = False
+        self._exchange = exchange = context.exchange
+        self._path = f"{context.path}/ui/{path}?{urlencode(query | _view(context))}"
+        self._retries = RetryBudget(exchange.nodes, exchange.retry_s)
+        # The leader has live text first. If that connection fails, any node will do.
+        self._leader = exchange.leader_url(context.path)
+        self._node: int | None = None
+
+    def _send(self, method: str, headers: Mapping[str, str], body: bytes | None) -> Send:
+        leader, self._leader, nodes = self._leader, None, self._exchange.nodes
+        self._node = None if leader else nodes.current
+        url = (leader or nodes.urls[nodes.current]) + self._path
+        return Send(method, url, {**self._exchange.headers, **headers}, body)
+
+    def pause_s(self, outcome: Response | Lost) -> float:
+        """Raises a `ContextStoreError` if another attempt would not help."""
+        if self.is_over or self._node is None:
+            return 0.0
+        return self._retries.after_stream(self._node, outcome)
+
+
+class EventRelay(_Stream):
+    """Passes on a chat's events. Once they have begun, the browser itself connects again."""
+
+    def __init__(self, context: ContextCalls, query: JsonObject, last_event_id: str) -> None:
+        super().__init__(context, "events", query)
+        self._last_event_id = last_event_id if re.fullmatch(r"[\d-]{1,60}", last_event_id) else ""
+
+    def request(self) -> Send:
+        return self._send("GET", {"Last-Event-ID": self._last_event_id}, None)
+
+    def pass_on(self, piece: bytes) -> bytes:
+        self.is_over = True
+        return piece
+
+
+class ChunkRelay(_Stream):
+    """Passes on the chunks of one answer. If their node fails, another goes on where it was."""
+
+    def __init__(self, context: ContextCalls, position: JsonObject) -> None:
+        super().__init__(context, "chunks", {})
+        self._position = dict(position)
+        self._unsent = bytearray()
+        """The beginning of a batch. Only its `id`, which comes last, tells the new position."""
+
+    def request(self) -> Send:
+        self._unsent.clear()
+        body = encode({"position": self._position})
+        return self._send("POST", {"Content-Type": "application/json"}, body)
+
+    def pass_on(self, piece: bytes) -> bytes:
+        self._unsent += piece
+        if b"\n" not in piece:  # A line with a file has thousands of pieces.
+            return b""
+        *batches, rest = re.split(rb"\nid: (.*)\n\n", self._unsent)
+        for news in batches[1::2]:
+            self._position |= json.loads(news)
+        whole = b"".join([batch + b"\n\n" for batch in batches[::2]])
+        if heartbeats := re.match(rb"(:.*\n\n)+", rest):
+            whole, rest = whole + b":\n\n", rest[heartbeats.end() :]
+        self._unsent = bytearray(rest)
+        self.is_over |= b"data: [DONE]\n\n" in whole
+        if batches:
+            self._retries.renew()
+        return whole
+
+    def pause_s(self, outcome: Response | Lost) -> float:
+        self.is_over |= isinstance(outcome, Response) and outcome.status in (204, 404)  # Deleted.
+        return super().pause_s(outcome)
+
+
+def serve(
+    context: ContextCalls, url: str, headers: Mapping[str, str], limit: int, duration_s: float
+) -> Steps[Served]:
+    """See `Context.serve`. The body is still bytes, or a `Relay`."""
+    address = urlsplit(url)
+    asked = dict(parse_qsl(address.query, keep_blank_values=True))
+    given = {name.lower(): value for name, value in headers.items()}
+    files = asked.get("files", f"{address.path}?file=")[:2048]
+    query: JsonObject = {"files": files} if files else {}
+    try:
+        if "file" in asked:
+            return (yield from _file(context, asked["file"], given))
+        if "tree" in asked:
+            return (yield from _json(context, "tree", query))
+        if "before" in asked:
+            before = {"before": asked["before"]} if asked["before"] else {}
+            return (yield from _json(context, "messages", {**query, **before, "limit": limit}))
+    except (InvalidRequest, NotFound) as error:
+        return Served(encode({"error": error.code}), error.status, dict(_JSON_HEADERS))
+    query |= {"limit": limit, "duration_s": duration_s}
+    return Served(
+        EventRelay(context, query, given.get("last-event-id", "")), 200, dict(SSE_HEADERS)
+    )
+
+
+def _json(context: ContextCalls, path: str, query: JsonObject) -> Steps[Served]:
+    response = yield from context.send("GET", f"/ui/{path}", query=query | _view(context))
+    return Served(response.body, 200, dict(_JSON_HEADERS))
+
+
+def _file(context: ContextCalls, sha256: str, given: Mapping[str, str]) -> Steps[Served]:
+    """The node's headers keep a browser from running the file as a page of the app."""
+    if not re.fullmatch("[0-9a-f]{64}", sha256) or context.incarnation == "none":
+        raise NotFound("There is no such file.", code="file_not_found", status=404)
+    names = "if-none-match", "range", "if-range"
+    conditions = {name: given[name] for name in names if name in given and given[name].isascii()}
+    path = f"{context.path}/files/{sha256}?{urlencode(context.view)}"
+    try:
+        response = yield from context.exchange.send(Request("GET", path, headers=conditions))
+    except ContextStoreError as error:
+        if error.status not in (304, 416):
+            raise
+        return Served(b"", error.status, {})
+    kept = {name: response.headers[name] for name in _FILE_HEADERS if name in response.headers}
+    return Served(response.body, response.status, kept | {"X-Content-Type-Options": "nosniff"})
+
+
+def _view(context: ContextCalls) -> JsonObject:
+    """The app has checked the owner of one context. After its purge, another may take its id."""
+    return context.view | ({"incarnation": context.incarnation} if context.incarnation else {})
