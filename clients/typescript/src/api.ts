@@ -566,6 +566,8 @@ export interface components {
              * @default 0
              */
             waiting: number;
+            /** @description While it is paused: the ids of the tool calls that wait for a decision. */
+            undecided?: string[];
         };
         /**
          * ContextsResponse
@@ -895,6 +897,12 @@ export interface components {
             question_seq?: number;
             /** @description The draft: the message that the model is writing. */
             seq?: number;
+            /** @description The draft, if it has content that your next write must keep: after a begin, such as the calls that were approved, and after a write with `more`. */
+            draft?: components["schemas"]["Message"];
+            /** @description After a retry with `request` and `answer`: the chunks of the earlier steps, which you send to the page before your own. */
+            chunks?: Record<string, unknown>[];
+            /** @description After a begin with `request`: what to pass to `POST /ui/chunks`. */
+            position?: Record<string, unknown>;
             /** @description The text of the answer, once the turn has ended. */
             answer?: string;
             /** @description The size of the messages that were written. */
@@ -912,6 +920,8 @@ export interface components {
             id: string;
             name: string;
             arguments: unknown;
+            /** @default false */
+            approved: boolean;
         };
         /**
          * LiveStatus

@@ -317,12 +317,15 @@ export class Context {
     const context = new Context(this.shared, this.id, call);
     const { model = call.model } = this.settings;
     context.view = this.view;
+    context.incarnation = this.incarnation;
     context.settings = { ...this.settings, ...context.settings, ...(model ? { model } : {}) };
     return context;
   }
 
   /** @internal The query of all requests. With a visitor's, the node refuses most calls. */
   view: Record<string, string> = {};
+  /** @internal The context whose owner `openChat` has checked. */
+  incarnation: string | undefined;
 
   /** @internal Return a copy whose requests time out after `ms`, including retries. */
   within(ms: number): Context {
@@ -531,7 +534,14 @@ export class Context {
   ): AsyncGenerator<Formatted<F>, void, undefined> {
     checkOptions(options, FOLLOW_OPTIONS);
     const { exchange, ticket } = this.shared;
-    yield* follow(exchange, this.path, ticket && (() => ticket(this.id)), options, this.view);
+    yield* follow(
+      exchange,
+      this.path,
+      ticket && (() => ticket(this.id)),
+      options,
+      this.view,
+      this.incarnation,
+    );
   }
 
   /**

@@ -71,6 +71,8 @@ export async function* follow<F extends Format>(
   ticket: (() => Promise<string>) | undefined,
   options: FollowOptions<F>,
   view: Record<string, string> = {},
+  /** The context that is meant. After its purge, another user may take its id. */
+  incarnation?: string,
 ): AsyncGenerator<Formatted<F>, void, undefined> {
   const { format, media, signal, onDelta, onBranch, onMetadata, onErased, onHidden } = options;
   /** The highest seq that the app has. */
@@ -106,6 +108,7 @@ export async function* follow<F extends Format>(
         format: format ?? "parts",
         ...view,
       });
+      if (incarnation) query.set("incarnation", incarnation);
       if (media) query.set("media", media);
       if (ticket) query.set("ticket", await ticket());
       const response = await within(
@@ -155,8 +158,9 @@ export async function* follow<F extends Format>(
             sealedSeq = Math.min(sealedSeq, cursor);
             report(onBranch, data);
           } else if (event === "context" || event === "compaction") {
-            const { head_seq, open_seqs, open_revision, hidden, cleared_seq, turn } =
-              JSON.parse(text);
+            const state = JSON.parse(text);
+            const { head_seq, open_seqs, open_revision, hidden, cleared_seq, turn } = state;
+            incarnation ??= state.incarnation;
             if (cursor < 0) {
               cursor = sealedSeq = head_seq;
               for (const seq of open_seqs) revisions.set(seq, seq === head_seq ? open_revision : 0);

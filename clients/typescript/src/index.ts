@@ -43,5 +43,5 @@ export type { Settings } from "./settings.js";
 export { createClient, type ListOptions, Store, type StoreOptions } from "./store.js";
 export type { Tools } from "./tools.js";
 export type { TurnState } from "./turn-calls.js";
-export type { Turn, TurnOptions } from "./turn.js";
+export type { Decision, Turn, TurnOptions } from "./turn.js";
 export type { Format, Window } from "./window.js";

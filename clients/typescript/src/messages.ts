@@ -6,6 +6,12 @@
 
 type JsonObject = Record<string, any>;
 
+const BLANK_ITEM = { type: "message", role: "assistant", content: "" };
+
+/** The fields of a response that have its message, repeat its request, or may be very large. */
+const NOT_REST =
+  /^(choices|message|candidates|content|output|(output_)?parsed|instructions|tools)$|^(automatic|sdk)|logprobs|token_ids/;
+
 /**
  * The messages in this object: a message or an item of any SDK, a list of them, or a whole
  * response. Throws `TypeError` for anything else.
@@ -34,12 +40,21 @@ function open(given: any): JsonObject[] {
   if (!("role" in given)) {
     // If a response has several choices, only the first is stored.
     const { usage, model } = given;
-    if (given.choices) return charged([signed(given.choices[0]?.message, model)], usage); // OpenAI
-    if (given.candidates) {
-      // Gemini leaves out `parts` in an empty answer.
-      const content = given.candidates[0]?.content;
-      const parts = content?.parts ?? [{ text: "" }];
-      const message = signed(content && { ...content, parts }, given.modelVersion);
+    if (given.choices) {
+      const [choice] = given.choices; // OpenAI
+      // Azure's filter leaves the message out.
+      const blank = choice?.finish_reason === "content_filter" && { content: "" };
+      const said = choice?.message ?? blank;
+      if (!said) throw noMessage(given);
+      const message = withRest({ ...said, role: "assistant" }, { ...given, ...choice });
+      return charged([signed(message, model)], usage);
+    }
+    if (given.candidates || given.promptFeedback) {
+      // Gemini. A blocked answer has no role and no parts, and a blocked question has no candidate.
+      const candidate = given.candidates?.[0];
+      const parts = candidate?.content?.parts?.length ? candidate.content.parts : [{ text: "" }];
+      const content = withRest({ role: "model", parts }, { ...given, ...candidate });
+      const message = signed(content, given.modelVersion);
       // The calls that the SDK has run itself. Its list of them begins with the request.
       const turns = given.automaticFunctionCallingHistory ?? [];
       let start = turns.length;
@@ -51,12 +66,35 @@ function open(given: any): JsonObject[] {
       const content = message.content?.length ? message.content : [{ text: "" }];
       return charged([{ ...message, content }], usage);
     }
-    if (given.object === "response") return charged(open(given.output), usage, model); // OpenAI
+    if (given.object === "response") {
+      const items = open(given.output); // OpenAI
+      // The limit on output, or a filter, may end a response before its first item.
+      const last = items.pop() ?? (given.status === "incomplete" ? BLANK_ITEM : undefined);
+      if (!last) throw noMessage(given);
+      // Most of the rest repeats the request, but xAI lists its sources there.
+      return charged([...items, given.citations ? withRest(last, given) : last], usage, model);
+    }
+    if (given.error && !given.type) throw noMessage(given);
     // The AI SDK. Up to version 6, it has `response.messages`.
     const messages = given.responseMessages ?? given.response?.messages;
     if (messages) return ofSteps(open(messages), given);
   }
   return [given];
+}
+
+function noMessage({ error }: JsonObject): TypeError {
+  return new TypeError(
+    error
+      ? `The response has no message, but an error: ${JSON.stringify(error)}`
+      : "The response has no message. If it was streamed, append what the stream had.",
+  );
+}
+
+/** Add the response's other lists and objects to its message. The node keeps their sources. */
+function withRest(message: JsonObject, response: JsonObject): JsonObject {
+  const fields = Object.entries(response);
+  const rest = fields.filter(([name, each]) => typeof each === "object" && !NOT_REST.test(name));
+  return { ...message, response_metadata: { rest: Object.fromEntries(rest) } };
 }
 
 /** Attach a response's token usage to its last message that is not a tool result. */
@@ -81,8 +119,7 @@ function ofSteps(messages: JsonObject[], result: JsonObject): JsonObject[] {
 /**
  * Record which model wrote a message, because thinking signatures are valid only for that model.
  */
-function signed(message: JsonObject | undefined, model: unknown): JsonObject {
-  if (!message) throw new TypeError("The response has no message.");
+function signed(message: JsonObject, model: unknown): JsonObject {
   return typeof model === "string" ? withMetadata(message, { model }) : message;
 }
 

@@ -6,7 +6,7 @@
  */
 
 import type { LiveStatus, Progress, TurnResponse, TurnView } from "./api.js";
-import { InvalidRequest, NotFound, parseError, Stopped } from "./errors.js";
+import { AccessDenied, InvalidRequest, NotFound, parseError, Stopped } from "./errors.js";
 import { contextInPath, newKey, type RequestOptions } from "./exchange.js";
 import type { LiveChannel } from "./live.js";
 import type { Format, Window, WindowOptions } from "./window.js";
@@ -17,7 +17,7 @@ const WAIT_S = 2;
 const REFUSALS: Record<string, number> = { too_large: 413, storage_limit_exceeded: 429 };
 const BATCH_CHARS_MAX = 8192;
 const OLD_NODE =
-  "The node has no turns yet. Upgrade the nodes and finalize, before you upgrade the app.";
+  "The node is older than this client. Upgrade the nodes and finalize, and then the app.";
 
 export type TurnState = TurnView["state"];
 
@@ -42,7 +42,9 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   seq = 0;
   /** Why the node has refused streamed text. */
   error: Error | undefined;
-  /** Aborted when the turn was stopped, or has gone to another worker. */
+  /** Why this worker cannot go on, although its turn is running. */
+  failure: Error | undefined;
+  /** Aborted when the model must not go on: after a stop, a `failure`, or the loss of the turn. */
   readonly stopping = new AbortController();
   /** Called after each heartbeat. */
   onReport = () => {};
@@ -59,22 +61,28 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   private hasNews = false;
   private readonly live: LiveChannel;
 
-  /** The turn is given up after `idleMs` without a write, so that a hung app blocks no question. */
+  /**
+   * @param idleMs - The turn is given up after this time without progress, so that a hung app
+   *   blocks no question.
+   * @param isBackground - Whether the client runs the answer, and not the app's own code.
+   */
   constructor(
     public context: Context,
-    private readonly idleMs = Infinity,
+    private readonly idleMs: number,
+    private readonly isBackground = false,
   ) {
+    if (!(idleMs > 0)) throw new TypeError("answerMs must be positive.");
     this.live = context.shared.live.forTurn();
   }
 
   /** Store a question, and begin its turn unless another worker is busy. */
   async begin(body: object, query: RequestOptions["query"], window?: WindowRead): Promise<Step> {
     const timeoutMs = "wait_s" in body ? 1000 * (WAIT_S + 10) : undefined;
-    const request = { body: { ...body, token: this.token }, query, timeoutMs };
+    const request = { body: { retry: true, ...body, token: this.token }, query, timeoutMs };
     try {
       return await this.post("/turns", request, window);
     } catch (error: any) {
-      if (error.code !== "route_not_found") throw error;
+      if (error.code !== "route_not_found" && !/unknown field/.test(error.message)) throw error;
       throw new InvalidRequest(OLD_NODE, error.code, error.status, {}, error.requestId);
     }
   }
@@ -86,7 +94,8 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   async wait(step: Step, body: Record<string, unknown>, window?: WindowRead): Promise<Step> {
     const isBusy = () => step.state === "running" && !step.token && !(body.follow && step.seq);
     while (step.state === "waiting" || isBusy()) {
-      const again = { ...body, follow: body.follow && !isBusy(), wait_s: WAIT_S };
+      // A worker that waits may begin the next turn, but it never retries one.
+      const again = { ...body, follow: body.follow && !isBusy(), retry: false, wait_s: WAIT_S };
       step = await this.begin(again, {}, window).catch((error) => {
         if (!(error instanceof NotFound)) throw error; // The chat was purged during the wait.
         return { state: (this.state = "stopped"), messages: [] };
@@ -110,6 +119,12 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
     }
   }
 
+  /** Store the result of a tool that was still running when the turn ended. */
+  async writeResult(result: object): Promise<void> {
+    const body = { messages: [{ role: "tool", parts: [result] }] };
+    await this.context.postTurn(`/turns/${this.token}/messages`, { body, key: newKey() });
+  }
+
   /** Let the heartbeats carry `text`, the whole text so far of a part of the draft. */
   show(text = this.shown.text, part = this.shown.part): void {
     [this.shown, this.hasNews] = [{ part, text }, true];
@@ -121,10 +136,17 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
     this.isOwn = false;
   }
 
+  /** End the model's call because of an error. The caller still has to store the ending. */
+  fail(error: Error): void {
+    this.failure ??= error;
+    this.stopping.abort(error);
+  }
+
   private async post(path: string, request: RequestOptions, read?: WindowRead): Promise<Step> {
     const step = await this.context.postTurn(path, request, read);
     // A stop may be reported before the response to an earlier write arrives.
     if (step.state === "stopped" || this.state === "stopped") this.interrupt("stopped");
+    else if (step.state === "abandoned" && path !== "/turns") this.interrupt("abandoned");
     else [this.state, this.seq, this.isOwn] = [step.state, step.seq ?? 0, Boolean(step.token)];
     this.keepAlive();
     return step;
@@ -138,17 +160,14 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   private keepAlive(): void {
     this.idleAt = performance.now() + this.idleMs;
     // A turn that the app has forgotten must not keep Node.js running.
-    if (this.isOwn) this.live.add(this, this.idleMs === Infinity);
+    if (this.isOwn) this.live.add(this, this.isBackground);
   }
 
   /** Return the turn's next report, unless that can wait. */
   progress(isHeartbeat: boolean): Progress | undefined {
-    const { seq, shown, sent, token, idleMs } = this;
-    if (!this.isOwn || performance.now() > this.idleAt) {
-      const warning = `contextstore: Giving up a turn that was idle for ${idleMs} ms (answerMs).`;
-      if (this.isOwn) console.warn(warning);
-      return void this.live.remove(this);
-    }
+    const { seq, shown, sent, token } = this;
+    if (this.isOwn && performance.now() > this.idleAt) this.giveUp();
+    if (!this.isOwn || performance.now() > this.idleAt) return void this.live.remove(this);
     const isHeld = this.isWriting || this.error || !seq;
     if (!isHeartbeat && (isHeld || !this.hasNews || !this.isFollowed)) return undefined;
     const offset = sent.seq === seq && sent.part === shown.part ? sent.length : 0;
@@ -160,6 +179,12 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
     return { context_id, token, text, offset, part: shown.part, seq: seq || null };
   }
 
+  private giveUp(): void {
+    const text = `A turn has made no progress for ${this.idleMs} ms (answerMs), and is given up.`;
+    if (this.isBackground) this.fail(new Error(text));
+    else console.warn(`contextstore: ${text}`);
+  }
+
   /** Take the node's response to the report `sent`. */
   noteStatus({ state, seq, length, followed, error }: Partial<LiveStatus>, sent?: Progress): void {
     this.isFollowed = state === "running" && (followed || !length);
@@ -168,7 +193,10 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
       if (this.seq === (sent!.seq ?? 0)) this.seq = Math.max(this.seq, seq!);
     } else if (error && error.error in REFUSALS) {
       this.error ??= parseError(REFUSALS[error.error]!, JSON.stringify(error), "");
-    } else if (state === "stopped" && this.isOwn && !this.isWriting) this.interrupt("stopped");
+    } else if (state === "stopped" || state === "abandoned") {
+      // During a write, its response tells.
+      if (this.isOwn && !this.isWriting) this.interrupt(state);
+    }
     this.onReport();
   }
 
@@ -182,6 +210,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   async renew(): Promise<void> {
     await this.context.postTurn(`/turns/${this.token}/messages`, { body: {} }).catch((error) => {
       if (error instanceof Stopped) this.noteStatus({ state: "stopped" });
+      if (error instanceof AccessDenied) this.fail(error); // The key was revoked.
     });
   }
 }

@@ -1,8 +1,8 @@
 /** `Turn`, with which an app answers a question once, however often it is sent. */
 
-import type { Message } from "./api.js";
-import { type Ending, reasonIn } from "./endings.js";
-import { Conflict, Stopped, Unavailable } from "./errors.js";
+import type { Message, ToolCall } from "./api.js";
+import { type Ending, reasonsIn } from "./endings.js";
+import { Conflict, Stopped, TurnTaken, Unavailable } from "./errors.js";
 import { extractMessages } from "./messages.js";
 import { checkOptions } from "./options.js";
 import { type Step, TurnCalls, type TurnContext, type WindowRead } from "./turn-calls.js";
@@ -21,6 +21,14 @@ export interface TurnOptions {
   recall?: boolean;
   /** Maximum time between two writes, by default 600,000. Then another worker may take over. */
   answerMs?: number;
+}
+
+/** A person's decision about a tool call at which a turn is paused. */
+export interface Decision {
+  callId: string;
+  approved: boolean;
+  /** Why the call is denied. The model reads it. */
+  reason?: string;
 }
 
 export interface TurnAppendOptions {
@@ -57,6 +65,11 @@ export class Turn {
   answer: string | undefined;
   /** The stored messages that follow the question in this turn. */
   messages: Message[] = [];
+  /**
+   * The model's tool calls that have no result yet. They are handed to this worker only, and never
+   * again after it has died.
+   */
+  calls: ToolCall[] = [];
 
   /** What was streamed since the last append. */
   private text = "";
@@ -65,40 +78,44 @@ export class Turn {
   private early: { format?: Format; window?: Window<any> } = {};
   private leaving: Promise<void> | undefined;
 
-  private constructor(private readonly calls: TurnCalls) {}
+  private constructor(private readonly node: TurnCalls) {}
 
   /** @internal See `Context.turn`. */
   static async begin(context: TurnContext, given: unknown, options: TurnOptions): Promise<Turn> {
     const { format, replaces, regenerate, ifBusy, recall, answerMs = 600_000 } = options;
-    if (!(answerMs > 0)) throw new TypeError("answerMs must be positive.");
-    const isStored = typeof given === "string" || typeof given === "number";
-    const [message, ...others] = isStored ? [] : extractMessages(given);
-    if (message && (typeof message.id !== "string" || !message.id || others.length)) {
-      throw new TypeError("The question needs an id, the same one when it is sent again.");
-    }
-    const calls = new TurnCalls(context, answerMs);
-    const [turn, read] = [new Turn(calls), format && { format }];
-    const named = { question: message?.id ?? given, regenerate };
-    const body = message ? { message, regenerate, replaces, if_busy: ifBusy } : named;
-    const first = await calls.begin(body, { create: true, recall }, read);
-    const step = turn.note(await calls.wait(first, named, read));
+    const node = new TurnCalls(context, answerMs);
+    const [turn, read] = [new Turn(node), format && { format }];
+    const named = namedIn(given);
+    const placed = "message" in named ? { replaces, if_busy: ifBusy } : {};
+    const first = await node.begin(
+      { ...named, ...placed, regenerate },
+      { create: true, recall },
+      read,
+    );
+    const question = "question" in named ? named.question : first.question_seq;
+    const step = turn.note(await node.wait(first, { question, regenerate }, read));
     turn.early = { format, window: step.window };
     if (!step.token) turn.leaving = Promise.resolve();
     // The app may be waiting for a silent model, and only this worker has all that its user saw.
-    calls.onReport = () => void (calls.state === "stopped" && turn.text && turn.leave());
+    node.onReport = () => void (node.state === "stopped" && turn.text && turn.leave());
     return turn;
   }
 
   /** How the answer has ended. The stored answer has the same in its metadata. */
   get ending(): Ending | undefined {
-    const { state } = this.calls;
+    const { state } = this.node;
     return state === "waiting" || state === "running" || state === "paused" ? undefined : state;
+  }
+
+  /** Whether the turn waits for a person's decision. No worker writes it meanwhile. */
+  get isPaused(): boolean {
+    return this.node.state === "paused";
   }
 
   /** An abort signal for the model's call, so that a stop works even while the model is silent. */
   get signal(): AbortSignal {
-    this.calls.show();
-    return this.calls.stopping.signal;
+    this.node.show();
+    return this.node.stopping.signal;
   }
 
   /**
@@ -125,10 +142,15 @@ export class Turn {
    */
   write(text: string | null | undefined, options: TurnWriteOptions = {}): void {
     checkOptions(options, ["window", "finishReason"]);
+    // Mistral's `delta.content` is a list while it thinks, whatever the SDK's types say.
+    if (typeof (text ?? "") !== "string") {
+      throw new TypeError("write takes a string. From a list of parts, pass on only their text.");
+    }
     this.throwIfStopped();
-    if (this.calls.error) throw this.calls.error;
+    const error = this.node.error ?? this.node.failure;
+    if (error) throw error;
     this.finishReason = options.finishReason ?? this.finishReason;
-    this.calls.show((this.text += text ?? ""));
+    this.node.show((this.text += text ?? ""));
   }
 
   /** Store the text from `write` as the answer. The errors are those of `append`. */
@@ -169,14 +191,25 @@ export class Turn {
     // Each SDK has its own error for an aborted signal.
     const isStopped = error instanceof Stopped || this.ending === "stopped";
     // After `Unavailable`, a request would only wait again. The node ends the turn by itself.
-    if (error instanceof Unavailable) this.leaving ??= Promise.resolve(this.calls.leave());
+    if (error instanceof Unavailable) this.leaving ??= Promise.resolve(this.node.leave());
     await (this.leaving ??= this.end(isStopped ? "stopped" : "failed"));
     if (!isStopped) throw error;
   }
 
   /**
-   * Give the turn up, unless it has ended. After a tool call it is `paused` until you begin it
-   * again, as with a person's approval. Text from `write` stays, with the ending `stopped`.
+   * Leave the turn until a person has decided about these calls, by default about all that are
+   * open. No open call may have run yet. Go on with `chat.turn({ callId, approved })`.
+   */
+  async pause(calls: { id: string }[] = this.calls): Promise<void> {
+    await this.store({ pause: calls.map(({ id }) => id) });
+    this.leaving = Promise.resolve();
+  }
+
+  /**
+   * Give the turn up, unless it has ended. Text from `write` stays, with the ending `stopped`.
+   *
+   * After a tool call, the turn is paused as by `pause`. But the store cannot tell whether you have
+   * run the call, so if the user moves on, the model reads that its outcome is unknown.
    */
   leave(): Promise<void> {
     const isCut = this.text || this.ending === "stopped";
@@ -187,46 +220,74 @@ export class Turn {
   }
 
   private get context(): TurnContext {
-    return this.calls.context;
+    return this.node.context;
   }
 
   private output(given: object): object {
     const messages = extractMessages(given);
-    return { messages, finish_reason: reasonIn([given].flat().at(-1)) ?? this.finishReason };
+    const reasons = reasonsIn([given].flat().at(-1));
+    return { messages, finish_reason: reasons.length ? reasons : this.finishReason };
   }
 
   private async store(body: object, format?: Format, read?: WindowRead) {
+    if (this.isPaused)
+      throw new Conflict("The turn is paused at a tool call. Begin it with a decision to go on.");
     this.early = {};
-    const { window } = this.note(await this.calls.write(body, format, read));
+    const { window } = this.note(await this.node.write(body, format, read));
     if ("messages" in body) [this.text, this.finishReason] = ["", undefined];
-    this.calls.show(this.text);
+    this.node.show(this.text);
     this.throwIfStopped(); // A tool's result was kept, but the model must not go on.
     return window;
   }
 
   private async end(ending: Ending | undefined): Promise<void> {
-    const { calls, text } = this;
+    const { node, text } = this;
     if (this.ending && this.ending !== "stopped") return;
     // Text that the node has refused would take the ending with it.
-    const messages = text && !calls.error ? [{ role: "assistant", content: text }] : undefined;
+    const messages = text && !node.error ? [{ role: "assistant", content: text }] : undefined;
     try {
-      const step = await calls.write(ending ? { ending, messages } : { pause: true });
-      this.messages.push(...step.messages);
+      const step = await node.write(ending ? { ending, messages } : { pause: true });
+      if (node.state !== "stopped") this.messages.push(...step.messages);
     } catch (error) {
       if (!(error instanceof Conflict))
         console.warn(`contextstore: The end of an answer was not stored. ${error}`);
     }
-    calls.leave();
-    if (calls.state === "stopped") this.answer = text;
+    node.leave();
+    if (node.state === "stopped") this.answer = text;
   }
 
   private note(step: Step): Step {
     this.messages.push(...step.messages);
+    this.calls = step.calls ?? [];
     this.answer = this.ending && (step.answer ?? "");
     return step;
   }
 
   private throwIfStopped(): void {
     if (this.ending === "stopped") throw new Stopped("The answer was stopped.");
+    if (this.ending === "abandoned") {
+      throw new TurnTaken("This worker was silent for too long, and the chat has gone on.");
+    }
   }
+}
+
+/** Return the field of a request that gives a new question, a stored one, or decisions. */
+function namedIn(
+  given: any,
+): { question: unknown } | { decisions: object[] } | { message: object } {
+  if (typeof given === "string" || typeof given === "number") return { question: given };
+  const list = [given].flat();
+  if (list.length && list.every((each) => each?.callId && "approved" in each)) {
+    const decisions = list.map(({ callId, approved, reason }: Decision) => ({
+      call_id: callId,
+      approved,
+      reason,
+    }));
+    return { decisions };
+  }
+  const [message, ...others] = extractMessages(given);
+  if (typeof message?.id !== "string" || !message.id || others.length) {
+    throw new TypeError("The question needs an id, the same one when it is sent again.");
+  }
+  return { message };
 }

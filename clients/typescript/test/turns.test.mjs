@@ -54,11 +54,14 @@ test("a question waits for the running turn, whose model does not see it", async
 
 test("a turn whose worker failed goes on at once", async () => {
   const chat = newChat();
-  for (const message of [CALL, RESULT]) {
-    const turn = await chat.turn(QUESTION); // does not wait for `answerMs`, which is ten minutes
-    await turn.append(message);
-    await turn.leave();
-  }
+  const first = await chat.turn(QUESTION);
+  await first.append(CALL);
+  const [{ id: callId }] = first.calls;
+  await first.pause();
+  await assert.rejects((await chat.turn(QUESTION)).window("openai"), /with a decision/);
+  const second = await chat.turn({ callId, approved: true });
+  await second.append(RESULT);
+  await second.leave(); // The next does not wait for `answerMs`, which is ten minutes.
   await (await chat.turn(QUESTION)).leave();
   const last = await chat.turn(QUESTION);
   assert.equal(last.messages.length, 2);
@@ -71,15 +74,15 @@ test("an answer without a word ends a turn", async () => {
   assert.equal(turn.answer, "");
 });
 
-test("a turn whose worker hangs is taken over", async () => {
+test("a turn whose worker hangs is given up, and can be retried", async () => {
   const chat = newChat();
   const dead = await chat.turn(QUESTION, { answerMs: 500 });
   await dead.append(CALL);
+  assert.equal((await chat.turn(QUESTION)).ending, "abandoned"); // A waiting worker does not retry.
 
   const second = await chat.turn(QUESTION);
-  assert.equal(second.answer, undefined);
-  await second.append(RESULT);
-  await assert.rejects(dead.append({ ...RESULT, content: "-4" }), TurnTaken);
+  assert.deepEqual([second.answer, second.calls], [undefined, []]);
+  await assert.rejects(dead.append(RESULT), TurnTaken);
   await second.append(ANSWER);
 
   assert.equal((await chat.turn(QUESTION)).answer, "No.");

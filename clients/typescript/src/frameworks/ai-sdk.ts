@@ -40,10 +40,10 @@ import {
   without,
 } from "./forms.js";
 import { findChat } from "./history.js";
-import { LateResults } from "./late-results.js";
 import { placeQuestion } from "./questions.js";
 import { replayed } from "./resume.js";
 import { definitionsOf, type Step, type StepInput } from "./steps.js";
+import { ToolRuns } from "./tool-runs.js";
 import { AnswerWriter, type Begun } from "./writer.js";
 
 export { type ChatPage, follow, type FollowRouteOptions, loadPage } from "./follow.js";
@@ -74,7 +74,7 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
 > & {
   /**
    * The model's tools. They count against the budget, and their `toModelOutput` also applies to the
-   * results of earlier turns. For tools that write data parts, give a function of the writer.
+   * results of earlier turns. Each asks the node before it runs, so that no call starts twice. For tools that write data parts, give a function of the writer.
    */
   tools?: TOOLS | ((writer: Writer) => TOOLS);
   /**
@@ -89,6 +89,8 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   branches?: boolean;
   /** With `stop`, a new question stops the answer that is being written instead of waiting. */
   ifBusy?: "wait" | "stop";
+  /** The answer fails if a tool, or the next chunk, takes longer than this. By default 600,000. */
+  answerMs?: number;
 };
 
 /** Adds data parts and other chunks to the answer, as in the SDK's `createUIMessageStream`. */
@@ -98,6 +100,7 @@ const OWN_OPTIONS = [
   "tools",
   "branches",
   "ifBusy",
+  "answerMs",
   "waitUntil",
   "generateMessageId",
   "onError",
@@ -155,7 +158,8 @@ export async function respond<TOOLS extends ToolSet = {}>(
   checkOptions(options, [...OWN_OPTIONS, ...STREAM_OPTIONS]);
   const own = openStream(options.onError);
   const tools = typeof options.tools === "function" ? options.tools(own.writer) : options.tools;
-  const turn = new TurnCalls(withCall(chat, { tools: await definitionsOf(tools) }));
+  const context = withCall(chat, { tools: await definitionsOf(tools) });
+  const turn = new TurnCalls(context, options.answerMs ?? 600_000, true);
   const answer = async (begun: Begun | Chunks): Promise<Answering> =>
     "answer" in begun ? callModel(turn, begun, ask, own, { ...options, tools }) : { stream: begun };
   let begun: Begun | Chunks | Waiting;
@@ -209,18 +213,22 @@ async function callModel<TOOLS extends ToolSet>(
   { chunks, writer: parts, close }: ReturnType<typeof openStream>,
   options: AnswerOptions<TOOLS> & { tools?: TOOLS },
 ): Promise<Answering> {
-  const [{ answer, window }, { tools }, late] = [begun, options, new LateResults()];
-  const writer = new AnswerWriter(turn, begun, tools, late);
+  const { answer, window } = begun;
+  const { tools } = options;
+  const runs = new ToolRuns();
+  const writer = new AnswerWriter(turn, begun, tools, runs);
+  const hooks = { start: (id: string) => writer.startCall(id), write: parts.write };
   try {
     const input: ModelInput<TOOLS> = {
       messages: await convertToModelMessages(window.messages, { tools }),
-      ...(tools && { tools: late.watch(tools, turn) }),
+      ...(tools && { tools: runs.guarded(tools, hooks) }),
       allowSystemInMessages: true,
       abortSignal: writer.signal,
       prepareStep: (step) => writer.stepInput(step),
     };
     // A callback that has merged a stream may go on, for example to wait for a title.
     await new Promise<void>((started, failed) => {
+      writer.signal.addEventListener("abort", () => started()); // `ask` may hang.
       let hasMerged = false;
       const merge: Writer["merge"] = (stream) => (
         (hasMerged = true),
@@ -316,11 +324,17 @@ async function begin(
   });
 
   const answer: UIMessage = { id: generateMessageId(), role: "assistant", parts: [] };
-  const body = { answer: storable(answer), follow: true };
+  const body = { answer: storable(answer), follow: true, hold_calls: true };
   const query = { create: true, ...WINDOW };
   const first = await turn.begin({ ...placed, ...body, if_busy: ifBusy }, query, WINDOW);
-  const outcome = async (step: TurnStep) =>
-    step.token ? { answer, window: await windowOf(turn, step) } : replayOf(chat, step);
+  const outcome = async (step: TurnStep) => {
+    if (!step.token) return replayOf(chat, step);
+    // A retry goes on after the steps that have finished.
+    const parts = (step.draft?.parts ?? []) as UIMessage["parts"];
+    const window = await windowOf(turn, step);
+    const tokens = step.draft?.token_count;
+    return { answer: { ...answer, parts }, window, tokens, isRetry: parts.length > 0 };
+  };
   if (first.state !== "waiting" && (first.state !== "running" || first.seq)) return outcome(first);
   const again = { question: "message" in placed ? placed.message.id : placed.question, ...body };
   return () =>
@@ -373,7 +387,13 @@ async function beginAgain(
   if (next || (!isWritten && needsNextStep(stored, sent))) {
     const answer = without(next ?? stored, ENDING, ...OF_TURN);
     const { usage, token_count: tokens } = (await chat.page(options)).messages[0] ?? {};
-    const body = { question: answer.id, answer, if_version: before.version, follow: true };
+    const body = {
+      question: answer.id,
+      answer,
+      if_version: before.version,
+      follow: true,
+      hold_calls: true,
+    };
     const step = await turn.begin(body, WINDOW, WINDOW).catch((error) => {
       if (error.code !== "version_conflict") throw error;
       if (attempt === ATTEMPTS_MAX) throw new Conflict("The chat is busy. Try again.");

@@ -36,7 +36,7 @@ export class Draft {
   constructor(
     private readonly turn: TurnCalls,
     private form: UIMessage,
-    private readonly save: (message: object, read?: WindowRead) => Promise<Step>,
+    private readonly save: (message: object, fields: object, read?: WindowRead) => Promise<Step>,
   ) {
     this.saved = { outline: outlineOf(form), seq: turn.seq };
     // A turn that the node had wrongly given up comes back with an empty draft.
@@ -61,11 +61,11 @@ export class Draft {
     this.timer = setTimeout(() => this.flush(), Math.max(0, at - performance.now()));
   }
 
-  /** Save a snapshot now, if the node needs one or a window is asked for. Never throws. */
-  flush(read?: WindowRead): Promise<Step | undefined> {
+  /** Save a snapshot now, if the node needs one or `fields` are to go with it. Never throws. */
+  flush(fields?: object, read?: WindowRead): Promise<Step | undefined> {
     clearTimeout(this.timer);
     this.saveAt = -Infinity; // This snapshot will have the changes until it starts.
-    return (this.work = this.work.then(() => this.saveNewest(read)));
+    return (this.work = this.work.then(() => this.saveNewest(fields, read)));
   }
 
   /** Whether the last snapshot has all of `form` except its newest text. */
@@ -80,17 +80,17 @@ export class Draft {
     await this.work;
   }
 
-  private async saveNewest(read: WindowRead | undefined): Promise<Step | undefined> {
+  private async saveNewest(fields?: object, read?: WindowRead): Promise<Step | undefined> {
     const { form, turn, urgent } = this;
     const [made, outline] = [urgent.made, outlineOf(form)];
     [this.savedAt, this.saveAt] = [performance.now(), Infinity];
     const hasNews = urgent.saved < made || outline !== this.saved.outline;
-    if (this.isClosed || turn.state !== "running" || !(read || hasNews)) return undefined;
+    if (this.isClosed || turn.state !== "running" || !(fields || hasNews)) return undefined;
     const parts = storable(form).parts.map((part: any) =>
       typeof part.text === "string" ? { ...part, text: withoutHalf(part.text) } : part,
     );
     try {
-      const step = await this.save({ ...form, parts, open: true }, read);
+      const step = await this.save({ ...form, parts, open: true }, fields ?? {}, read);
       [this.saved, this.tokens] = [{ outline, seq: turn.seq }, step.token_estimate ?? 0];
       urgent.saved = made;
       this.update(this.form);

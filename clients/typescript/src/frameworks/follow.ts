@@ -88,10 +88,19 @@ async function relay(
   const info = await findChat(chat.within(timeoutMs)); // It also finds a node that responds.
   const { exchange } = chat.shared;
   const url = exchange.leaderUrl(chat.path) ?? exchange.urls[exchange.current];
-  const { ok, body, status } = await exchange.runtime.fetch(
-    `${url}${chat.path}/stream?${new URLSearchParams({ cursor, media, ...chat.view })}`,
-    { headers: { ...exchange.headers, Accept: "text/event-stream" }, signal, cache: "no-store" },
-  );
+  // The chat may be purged at any moment, and another user may take its id.
+  const incarnation = chat.incarnation ?? info?.incarnation;
+  const query = new URLSearchParams({
+    cursor,
+    media,
+    ...chat.view,
+    ...(incarnation && { incarnation }),
+  });
+  const { ok, body, status } = await exchange.runtime.fetch(`${url}${chat.path}/stream?${query}`, {
+    headers: { ...exchange.headers, Accept: "text/event-stream" },
+    signal,
+    cache: "no-store",
+  });
   if (!ok) return new Response(body, { status });
   const events = body!.pipeThrough(info?.status === "active" ? forSomeTime() : untilFirstEvent());
   return new Response(events, { headers: EVENT_HEADERS });

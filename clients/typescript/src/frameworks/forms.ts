@@ -11,11 +11,9 @@ export const ENDING = "ending";
 /** The field with the token of the request that may still write an answer. */
 export const LEASE = "lease";
 /** The metadata fields by which the node ties an answer to its turn. */
-export const OF_TURN = [LEASE, "turn", "joined", "regenerate"];
+export const OF_TURN = [LEASE, "turn", "joined", "regenerate", "outcomes"];
 /** The field with the seq and the siblings of a loaded message. It is never stored. */
 export const STORED = "stored";
-/** The result of a tool call whose answer was stopped. */
-export const CANCELLED = "It was cancelled.";
 
 /** Return a copy of the message with `marks` added to its metadata. */
 export function marked(message: UIMessage, marks: object): UIMessage {
@@ -60,5 +58,7 @@ export function lastCalls({ parts }: UIMessage) {
 
 /** Whether a part is a tool call without a result. */
 export function isWaiting(part: Part): boolean {
-  return isToolUIPart(part) && !part.state?.startsWith("output-");
+  return (
+    isToolUIPart(part) && (!part.state?.startsWith("output-") || Boolean((part as any).preliminary))
+  );
 }

@@ -26,6 +26,7 @@ export async function openChat(
   const chat = store.context(id, { ...settings, metadata: { ...settings.metadata, user } });
   const info = (await loadInfo(chat)) ?? (user && access === "create" && (await chat.update()));
   if (!info || info.status !== "active") return undefined;
+  chat.incarnation = info.incarnation;
   if (user && info.metadata.user === user) return chat;
   if (access !== "read" || info.metadata.visibility !== "public") return undefined;
   chat.view = { visitor: "true" };

@@ -131,7 +131,7 @@ function isSaid({ role }: Message): boolean {
 }
 
 function firstId(id: string): string {
-  return id.split(EDIT)[0]!;
+  return id.split(/~(?:edit|copy)~/)[0]!; // The node makes copies, at a regeneration.
 }
 
 /** Whether a stored message and a question have the same text, files and data. */

@@ -91,7 +91,7 @@ const converted = new WeakMap<Message, UIMessage>();
 function toUIMessage({ siblings }: ChatPage, message: Message): UIMessage {
   if (!converted.has(message)) {
     const { seq, role, parts, metadata, inserted_at, hidden } = message;
-    const id = message.id?.replace(/~edit~\d+$/, "") ?? `seq-${seq}`; // An app may insist on its own ids.
+    const id = message.id?.replace(/(~(edit|copy)~\d+)+$/, "") ?? `seq-${seq}`; // An app may insist on its own ids.
     const stored = storedField(
       { siblings, times: { [seq]: inserted_at }, hidden: hidden ? [seq] : [] },
       seq,

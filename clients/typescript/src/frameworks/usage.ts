@@ -7,6 +7,8 @@ import type { MessageUsage } from "../api.js";
 export interface FinishedStep {
   usage: LanguageModelUsage;
   response: { modelId: string };
+  finishReason?: string;
+  rawFinishReason?: string;
 }
 
 /** Add a finished step's token usage to `usage`. The result names that step's model. */

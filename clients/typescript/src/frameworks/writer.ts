@@ -10,7 +10,7 @@ import {
   type UIMessage,
   type UIMessageChunk,
 } from "ai";
-import type { MessageUsage } from "../api.js";
+import type { Message, MessageUsage } from "../api.js";
 import type { Context } from "../context.js";
 import type { Ending } from "../endings.js";
 import { Conflict, Unavailable } from "../errors.js";
@@ -19,9 +19,9 @@ import type { TurnCalls, WindowRead } from "../turn-calls.js";
 import type { Window } from "../window.js";
 import { withCall } from "./calls.js";
 import { Draft } from "./draft.js";
-import { CANCELLED, ENDING, isWaiting, lastCalls, storable, without } from "./forms.js";
-import type { LateResults } from "./late-results.js";
-import { lastChunk } from "./replay.js";
+import { ENDING, isWaiting, lastCalls, storable, without } from "./forms.js";
+import type { ToolRuns } from "./tool-runs.js";
+import { chunksBetween, lastChunk } from "./replay.js";
 import type { Step, StepInput } from "./steps.js";
 import { type FinishedStep, withStep } from "./usage.js";
 
@@ -31,13 +31,6 @@ const STEP_WAIT_MS = 5_000;
 const ERROR_CHARACTERS_MAX = 2_000;
 /** A temporary metadata field that passes the number of finished steps to `AnswerWriter`. */
 const STEPS = "finishedSteps";
-
-/** The endings of the SDK's finish reasons, other than `completed`. */
-const ENDINGS: Record<string, Ending> = {
-  length: "length",
-  error: "failed",
-  "content-filter": "failed",
-};
 
 /** A started answer: its first form is the draft of a turn that this request holds. */
 export interface Begun {
@@ -49,6 +42,8 @@ export interface Begun {
    * The token usage of earlier steps, if the answer continues after an approval or a tool result.
    */
   usage?: MessageUsage;
+  /** Whether `answer` has finished steps that the page lacks, as after a retry. */
+  isRetry?: boolean;
   /** Whether the browser's copy already has an `ending`, which must then be overwritten. */
   hadEnding?: boolean;
 }
@@ -77,21 +72,25 @@ export class AnswerWriter {
   private dropped = 0;
   /** Whether the SDK has refused a chunk, and reads no further ones. */
   private isInvalid = false;
-  /** Whether the answer was stopped, and its place is kept for the results of running tools. */
-  private awaitsTools = false;
+  /** The finish reason of the whole stream of UI messages. */
+  private finishReason: string | undefined;
+  /** The answer as the node has stored it at its end. */
+  private stored: Message | undefined;
   /** Called when `newest` has changed. */
-  private onForm = () => {};
+  private readonly watchers = new Set<() => void>();
+  /** The calls that want to start, and the request that they share. */
+  private starting: { ids: string[]; saved: Promise<unknown> } | undefined;
 
   constructor(
     private readonly turn: TurnCalls<Context>,
     private readonly begun: Begun,
     private readonly tools: ToolSet | undefined,
-    private readonly late: LateResults,
+    private readonly runs: ToolRuns,
   ) {
     const { answer, tokens = 0, window } = begun;
     [this.newest, this.window] = [answer, window];
     [this.sizes, this.lengths] = [[tokens], [answer.parts.length]];
-    this.draft = new Draft(turn, answer, (form, read) => this.store(form, {}, read));
+    this.draft = new Draft(turn, answer, (form, fields, read) => this.store(form, fields, read));
   }
 
   /** Aborted when the answer is stopped, replaced, erased or deleted. */
@@ -105,7 +104,8 @@ export class AnswerWriter {
       new TransformStream({
         transform: (part, controller) => {
           if (part.type === "finish-step") this.streamed.push(part);
-          controller.enqueue(part);
+          const own = this.runs.withOwnId(part);
+          if (own) controller.enqueue(own);
         },
       }),
     );
@@ -118,6 +118,11 @@ export class AnswerWriter {
   async write(chunks: ReadableStream<UIMessageChunk>, show: Send): Promise<void> {
     let kept!: ReadableStreamDefaultController<UIMessageChunk>;
     const reading = this.readForms(new ReadableStream({ start: (each) => void (kept = each) }));
+    const messageId = this.newest.id;
+    show({ type: "start", messageId }); // A data part before it would be a message of its own.
+    if (this.begun.isRetry) {
+      for (const chunk of chunksBetween({ ...this.newest, parts: [] }, this.newest)) show(chunk);
+    }
     let { ending, error } = await this.forward(chunks, (chunk) => {
       show(chunk);
       // The SDK keeps a data chunk as a part, and changes it later.
@@ -136,12 +141,17 @@ export class AnswerWriter {
     if (ending !== "completed" || this.begun.hadEnding) {
       show({ type: "message-metadata", messageMetadata: { [ENDING]: ending } });
     }
-    if (ending === "abandoned") return show(lastChunk(ending));
-    if (ending !== "stopped") return error && show(error);
-    for (const { toolCallId } of this.newest.parts.filter(isToolUIPart).filter(isWaiting)) {
-      show({ type: "tool-output-error", toolCallId, errorText: CANCELLED });
+    // The node has given a result to each call that was still waiting.
+    const waiting =
+      ending === "completed" ? [] : this.newest.parts.filter(isToolUIPart).filter(isWaiting);
+    for (const { toolCallId } of waiting) {
+      const stored: any = this.stored?.parts.find((part) => part.toolCallId === toolCallId);
+      const errorText = stored?.errorText ?? "The answer has ended before this call did.";
+      show({ type: "tool-output-error", toolCallId, errorText });
     }
-    show(lastChunk(ending));
+    if (error && ending === "failed") show(error);
+    else if (ending !== "completed" && (this.signal.aborted || ending !== "length"))
+      show(lastChunk(ending));
   }
 
   /** Pass on the chunks until they end or the answer is stopped. An error is held back. */
@@ -159,22 +169,22 @@ export class AnswerWriter {
         if (chunk.type === "text-start" && !hasSpoken) await this.turn.confirm();
         hasSpoken ||= chunk.type === "text-start";
         if (signal.aborted) continue;
-        if (chunk.type === "finish")
-          outcome.ending = ENDINGS[`${chunk.finishReason}`] ?? "completed";
+        if (chunk.type === "finish") this.finishReason = chunk.finishReason;
         if (chunk.type === "abort") outcome.ending = "stopped";
         if (chunk.type === "error") outcome.error ??= chunk;
         else send(chunk.type === "start" ? { ...chunk, messageId } : chunk);
         noteText(ends, chunk);
       }
     };
-    send({ type: "start", messageId }); // A data part before it would be a message of its own.
     await new Promise<unknown>((done) => {
       pump().then(done, () => done((outcome.error ??= lastChunk("failed"))));
       if (signal.aborted) done(undefined);
       signal.addEventListener("abort", done);
     });
-    const ending = signal.aborted ? "stopped" : outcome.error ? "failed" : outcome.ending;
-    if (ending === "stopped") ends.forEach((chunk) => send(chunk));
+    let ending: Ending = outcome.error ? "failed" : outcome.ending;
+    if (signal.aborted) ending = this.turn.failure ? "failed" : "stopped";
+    if (this.turn.failure) console.error("contextstore: an answer has failed.", this.turn.failure);
+    if (signal.aborted || ending === "stopped") ends.forEach((chunk) => send(chunk));
     return { ...outcome, ending };
   }
 
@@ -188,7 +198,7 @@ export class AnswerWriter {
       this.newest = without(form, STEPS);
       this.readSteps = (form.metadata as any)?.[STEPS] ?? 0;
       this.draft.update(this.newest);
-      this.onForm();
+      this.watchers.forEach((watch) => watch());
     }
   }
 
@@ -201,11 +211,8 @@ export class AnswerWriter {
         // After tool calls, the browser may ask for the next step of the same message.
         const calls = ending === "failed" ? [] : lastCalls(newest);
         const pause = ending === "completed" && calls.some(isWaiting);
-        await this.store(
-          { ...storable(newest), open: calls.length > 0 },
-          pause ? { pause } : { ending },
-        );
-        return ending;
+        const fields = { ...(pause ? { pause } : { ending }), finish_reason: this.reasons() };
+        await this.store({ ...storable(newest), open: calls.length > 0 }, fields);
       }
     } catch (error) {
       if (turn.state === "running") {
@@ -216,57 +223,115 @@ export class AnswerWriter {
     } finally {
       turn.leave();
     }
-    if (turn.state === "abandoned") return "abandoned";
-    this.awaitsTools = await this.handIn(newest, this.late.areDue(newest));
+    if (turn.state === "paused") return "completed";
+    if (turn.state !== "running" && turn.state !== "stopped") return turn.state as Ending;
+    await this.storeStopped(newest);
     return "stopped";
   }
 
-  /** After a stop, wait for the tools that were running, and store their results. Never throws. */
+  /** Wait for the tools that were running when the answer ended, and store their results. */
   async storeLateResults(): Promise<void> {
-    if (this.awaitsTools) await this.handIn(await this.late.added(this.newest), false);
+    const storing = this.runs.due(this.newest).map(async (due) => {
+      const result = await due;
+      if (result) await this.turn.writeResult(result);
+    });
+    for (const each of await Promise.allSettled(storing)) {
+      if (each.status === "rejected")
+        console.warn(`contextstore: A tool's result was not stored. ${each.reason}`);
+    }
   }
 
-  /** Store a stopped answer as its page shows it. Returns whether its place stays `open`. */
-  private async handIn(form: UIMessage, open: boolean): Promise<boolean> {
+  /** Store a stopped answer as its page shows it. */
+  private async storeStopped(form: UIMessage): Promise<void> {
+    // It stays open for the results of tools that are still running.
+    const open = this.runs.due(form).length > 0;
     // Without a page, nobody has seen more text than the node has.
-    const hasNews = this.hasPage || open || this.awaitsTools || !this.draft.lacksOnlyText(form);
+    const hasNews = this.hasPage || open || !this.draft.lacksOnlyText(form);
     try {
       if (hasNews) await this.store({ ...storable(form), open }, { ending: "stopped" });
       else await this.turn.write({ ending: "stopped" });
-      return open;
     } catch (error) {
       // After a clear or an erasure, the node takes nothing more.
       if (!(error instanceof Conflict))
         console.warn(`contextstore: The end of an answer was not stored. ${error}`);
-      return false;
     }
   }
 
-  private store(message: object, fields: object, read?: WindowRead) {
+  /** Get the node's word that a call may run. Throws if it must not. */
+  async startCall(id: string): Promise<void> {
+    const isReady = (part: any) =>
+      part.toolCallId === id && part.state !== "input-streaming" && isWaiting(part);
+    if (await this.until(() => this.newest.parts.some(isReady))) {
+      // The calls of a step start together, so they share one save.
+      const shared = (this.starting ??= { ids: [], saved: this.saveStarting() });
+      shared.ids.push(id);
+      if (!(await shared.saved) && !this.signal.aborted) {
+        this.turn.fail(new Error("A tool was not run, because its call could not be stored."));
+      }
+    } else if (!this.signal.aborted) {
+      warnOnce("A tool runs unrecorded, because respond does not get the model's stream.");
+      await this.turn.confirm();
+    }
+    this.signal.throwIfAborted();
+  }
+
+  private async saveStarting(): Promise<unknown> {
+    await new Promise((resolve) => setTimeout(resolve));
+    const start = this.starting!.ids;
+    this.starting = undefined;
+    // The SDK runs tools only after a response that has ended well.
+    return this.draft.flush({ start, finish_reason: "tool_calls" });
+  }
+
+  private async store(message: any, fields: Record<string, any>, read?: WindowRead) {
     const steps = this.streamed.length ? this.streamed : this.listed;
     const messages = [{ ...message, usage: steps.reduce(withStep, this.begun.usage) }];
-    const body = { messages, window_version: this.window.version, ...fields };
-    return this.turn.write(body, "ai-sdk", read);
+    const start = [...(fields.start ?? []), ...this.runs.unguarded(message)];
+    const body = { messages, window_version: this.window.version, ...fields, start };
+    const step = await this.turn.write(body, "ai-sdk", read);
+    this.stored = step.messages.at(-1) ?? this.stored;
+    // The node has found that the model's response was cut, or has failed.
+    if (message.open && !fields.ending && !fields.pause && step.state !== "running")
+      this.turn.stopping.abort();
+    return step;
+  }
+
+  /** The finish reasons of the model's last response: the provider's own, and the SDK's. */
+  private reasons(): string[] {
+    const last = (this.streamed.length ? this.streamed : this.listed).at(-1);
+    const reasons = [last?.rawFinishReason, this.finishReason ?? last?.finishReason];
+    return reasons.filter((each) => each !== undefined).map((each) => each.slice(0, 100));
+  }
+
+  /** Wait until `newest` meets a condition. Returns false on timeout, or if the answer has ended. */
+  private until(condition: () => boolean): Promise<boolean> {
+    return new Promise((resolve) => {
+      const end = (isMet: boolean) => {
+        clearTimeout(timer);
+        this.watchers.delete(watch);
+        this.signal.removeEventListener("abort", watch);
+        resolve(isMet);
+      };
+      const watch = () => {
+        if (this.signal.aborted) end(false);
+        else if (condition()) end(true);
+      };
+      const timer = setTimeout(() => end(false), STEP_WAIT_MS);
+      this.watchers.add(watch);
+      this.signal.addEventListener("abort", watch);
+      watch();
+    });
   }
 
   /** Wait until all output before this step has arrived in `newest`. Returns false on timeout. */
-  private hasRead({ stepNumber, responseMessages }: Step): Promise<boolean> {
-    return new Promise((resolve) => {
-      const timer = setTimeout(() => {
-        if (!this.signal.aborted)
-          warnOnce("A step gets no window, because respond does not get the model's stream.");
-        resolve(false);
-      }, STEP_WAIT_MS);
-      this.onForm = () => {
-        // Before the first step, the SDK runs the tools that were approved.
-        const lacksResults = !stepNumber && responseMessages.some(hasResultNotIn(this.newest));
-        if (this.readSteps < stepNumber || lacksResults) return;
-        clearTimeout(timer);
-        this.onForm = () => {};
-        resolve(true);
-      };
-      this.onForm();
-    });
+  private async hasRead({ stepNumber, responseMessages }: Step): Promise<boolean> {
+    // Before the first step, the SDK runs the tools that were approved.
+    const lacksResults = () => !stepNumber && responseMessages.some(hasResultNotIn(this.newest));
+    const hasRead = await this.until(() => this.readSteps >= stepNumber && !lacksResults());
+    if (!hasRead && !this.signal.aborted) {
+      warnOnce("A step gets no window, because respond does not get the model's stream.");
+    }
+    return hasRead;
   }
 
   /** Save the answer so far, and return the window as the input of the next step. */
@@ -274,10 +339,14 @@ export class AnswerWriter {
     const { stepNumber, initialInstructions: instructions, responseMessages } = step;
     this.listed = step.steps;
     const hasNews = stepNumber || instructions || responseMessages.length;
-    if (!hasNews || !(await this.hasRead(step))) return {};
+    if (!hasNews) return {};
+    const hasRead = await this.hasRead(step);
+    this.signal.throwIfAborted();
+    if (!hasRead) return {};
     // Later saves need the same settings, or each of them would rewrite the window.
     const chat = (this.turn.context = withCall(this.turn.context, { instructions }));
-    const saved = await this.draft.flush({ format: "ai-sdk" });
+    const saved = await this.draft.flush({ finish_reason: this.reasons() }, { format: "ai-sdk" });
+    this.signal.throwIfAborted();
     if (!saved) return {};
     this.sizes[stepNumber] ??= this.draft.tokens;
     this.lengths[stepNumber] ??= this.newest.parts.length;

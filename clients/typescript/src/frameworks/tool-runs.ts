@@ -1,0 +1,125 @@
+/**
+ * Runs an answer's tools under the node's control.
+ *
+ * A call starts only after the node has stored that it does, so no retry and no other worker starts
+ * it again. A result that comes after the answer has ended is still stored.
+ */
+
+import { getToolName, isToolUIPart, type ToolSet, type UIMessage, type UIMessageChunk } from "ai";
+import { isWaiting } from "./forms.js";
+
+/** The part of a tool message, in the store's own format. */
+export interface ToolResult {
+  type: "tool_result";
+  tool_call_id: string;
+  output: unknown;
+  is_error?: true;
+}
+
+/** What the runs need of the answer that they belong to. */
+export interface RunHooks {
+  /** Resolves when the node has handed the call out, and rejects if it must not run. */
+  start(id: string): Promise<void>;
+  /** Adds a chunk to the answer. */
+  write(chunk: UIMessageChunk): void;
+}
+
+export class ToolRuns {
+  /** By call id, the result of each call that has started. None if its tool was aborted. */
+  private readonly results = new Map<string, Promise<ToolResult | undefined>>();
+  /** The ids of the present step's calls. */
+  private ids = new Set<string>();
+  /** The new id of each call that came with the id of another, by its input. */
+  private readonly renamed = new WeakMap<object, string>();
+  private tools: ToolSet = {};
+
+  /** Return the same tools, each of which asks the node before it runs. */
+  guarded<TOOLS extends ToolSet>(tools: TOOLS, hooks: RunHooks): TOOLS {
+    this.tools = tools;
+    const guard = (tool: any) => async (input: any, options: any) => {
+      const id = await this.idOf(input, options.toolCallId);
+      await hooks.start(id);
+      const running = outputOf(id, () => tool.execute(input, options), hooks);
+      this.results.set(id, resultOf(id, running, options.abortSignal));
+      return running;
+    };
+    const entries = Object.entries(tools).map(([name, tool]) => [
+      name,
+      tool.execute ? { ...tool, execute: guard(tool) } : tool,
+    ]);
+    return Object.fromEntries(entries);
+  }
+
+  /**
+   * Return a part of the model's stream in which each call of a step has its own id. A message has
+   * one part for each id, so the second call would otherwise overwrite the first. Returns undefined
+   * for a part that has to be left out.
+   */
+  withOwnId(part: any): any {
+    if (part.type === "start-step") this.ids = new Set();
+    if (part.type.startsWith("tool-input-")) return this.ids.has(part.id) ? undefined : part;
+    if (part.type === "tool-call") this.noteCall(part);
+    const call = part.toolCall ?? part;
+    const toolCallId = this.renamed.get(call.input);
+    if (!toolCallId) return part;
+    return part.toolCall ? { ...part, toolCall: { ...call, toolCallId } } : { ...part, toolCallId };
+  }
+
+  /** The waiting calls of an answer that run without asking: in a browser, or by a framework. */
+  unguarded({ parts }: UIMessage): string[] {
+    return parts
+      .filter(isToolUIPart)
+      .filter((part) => isWaiting(part) && !this.tools[getToolName(part)]?.execute)
+      .filter(({ state }) => state === "input-available" || state === "approval-responded")
+      .filter(({ approval }) => approval?.approved !== false)
+      .map(({ toolCallId }) => toolCallId);
+  }
+
+  /** The results of the calls that have started, and that this answer lacks. */
+  due({ parts }: UIMessage): Promise<ToolResult | undefined>[] {
+    const waiting = parts.filter(isToolUIPart).filter(isWaiting);
+    return waiting.flatMap(({ toolCallId }) => this.results.get(toolCallId) ?? []);
+  }
+
+  private noteCall({ toolCallId, input }: { toolCallId: string; input: unknown }): void {
+    let id = toolCallId;
+    for (let number = 2; this.ids.has(id); number++) id = `${toolCallId}-${number}`;
+    this.ids.add(id);
+    if (id !== toolCallId && typeof input === "object" && input) this.renamed.set(input, id);
+  }
+
+  private async idOf(input: object, id: string): Promise<string> {
+    // The SDK runs a tool while the parts of its step are still on their way to `withOwnId`.
+    await new Promise((resolve) => setTimeout(resolve));
+    return this.renamed.get(input) ?? id;
+  }
+}
+
+/**
+ * Run a tool. The SDK shows each value of a generator as a preliminary result, but a guarded tool
+ * returns a promise, so that is done here.
+ */
+async function outputOf(toolCallId: string, run: () => any, hooks: RunHooks): Promise<unknown> {
+  const result = run();
+  if (!result?.[Symbol.asyncIterator]) return result;
+  let output: unknown;
+  for await (output of result) {
+    hooks.write({ type: "tool-output-available", toolCallId, output, preliminary: true });
+  }
+  return output;
+}
+
+async function resultOf(
+  id: string,
+  running: Promise<unknown>,
+  signal: AbortSignal | undefined,
+): Promise<ToolResult | undefined> {
+  const call = { type: "tool_result", tool_call_id: id } as const;
+  try {
+    return { ...call, output: (await running) ?? null };
+  } catch {
+    // A tool that was aborted halfway may or may not have had its effect.
+    if (signal?.aborted) return undefined;
+    return { ...call, output: "The call has failed with an error.", is_error: true };
+  }
+}
