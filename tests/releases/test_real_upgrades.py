@@ -114,6 +114,31 @@ def test_b5_b6_older_data_is_refused_untouched_and_works_after_the_previous_rele
         assert_reads(node.url, {path: before[path] for path in release.restored_reads()})
 
 
+APPROVING_APP = """
+import sys
+from contextstore import Store
+
+CALL = {"id": "c", "type": "function", "function": {"name": "pay", "arguments": "{}"}}
+
+def ask(window):
+    last = window.messages[-1]
+    if last["role"] == "tool":
+        return last["content"]
+    return {"role": "assistant", "tool_calls": [CALL]}
+
+chat = Store(sys.argv[1]).context("chat")
+paused = chat.respond({"id": "q", "role": "user", "content": "Pay."}, ask).result()
+approved = chat.respond("q", ask, run_tool=lambda call: "Paid.").result()
+print(paused.ending, approved.text, end="")
+"""
+
+
+def test_h11_an_approval_by_the_previous_releases_client_keeps_working(tmp_path: Path) -> None:
+    with running_node(tmp_path) as node:
+        said = subprocess.check_output([python_of(PREVIOUS), "-c", APPROVING_APP, node.url])
+    assert said == b"None Paid."
+
+
 def assert_refused(words: list[str], data: Path) -> None:
     before = files_in(data)
     with running_process(words, ready=False) as refusing:

@@ -1,5 +1,8 @@
-"""Random users and workers break no rule of turns (H10); see `support.turns.reference`."""
+"""Random users and workers break no rule of turns (H10, H11); see `reference` and
+`call_reference` in `support.turns`."""
 
+import json
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -7,6 +10,7 @@ import pytest
 from context_node.service.answers import drafts
 from support.machine.effort import seeds
 from support.nodes.in_process import run
+from support.releases.builds import python_of
 from support.turns.sites import play_on_one_node, play_on_three_nodes
 
 pytestmark = pytest.mark.generated
@@ -14,23 +18,47 @@ pytestmark = pytest.mark.generated
 ROUNDS = 150
 
 
-def test_h10_a_short_random_chat_keeps_the_rules(tmp_path: Path) -> None:
-    seen = play_on_one_node(tmp_path, 1, 50)
+def test_h10_h11_a_short_random_chat_keeps_the_rules(tmp_path: Path) -> None:
+    seen = play_on_one_node(tmp_path, 9, 60)
 
-    assert {"begin: waiting", "write: completed", "write: stopped", "run_tools"} <= seen.keys()
+    assert {"begin: waiting", "write: completed", "write: stopped"} <= seen.keys()
+    assert {"start_tools", "decision: running", "result: unknown", "late result"} <= seen.keys()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(40))
-def test_h10_random_chats_keep_the_rules_in_every_format(tmp_path: Path, seed: int) -> None:
+def test_h10_h11_random_chats_keep_the_rules_in_every_format(tmp_path: Path, seed: int) -> None:
     play_on_one_node(tmp_path, seed, ROUNDS)
+
+
+@pytest.mark.slow
+@pytest.mark.full
+@pytest.mark.parametrize("seed", seeds(20))
+def test_h10_h11_random_chats_keep_the_rules_with_the_fields_of_0_4(
+    tmp_path: Path, seed: int
+) -> None:
+    play_on_one_node(tmp_path, seed, ROUNDS, speaks_0_4=True)
+
+
+@pytest.mark.slow
+@pytest.mark.full
+def test_the_same_chats_make_release_0_4_start_calls_twice_and_without_approval() -> None:
+    # The release lacks pytest, which the helpers import. Its own packages must come first.
+    folders = [str(Path(each).parents[1]) for each in (__file__, pytest.__file__)]
+    program = f"import sys; sys.path += {folders}; import support.turns.wrong_starts as p; p.main()"
+
+    found = json.loads(subprocess.check_output([python_of("0.4"), "-c", program]))
+
+    print(json.dumps(found, indent=2))
+    assert found.keys() >= {"TWICE", "UNAPPROVED", "INCOMPLETE"}
+    assert "STATUS" not in found
 
 
 @pytest.mark.slow
 @pytest.mark.full
 @pytest.mark.crash
 @pytest.mark.parametrize("seed", seeds(12))
-def test_h10_random_chats_keep_the_rules_while_leaders_change(
+def test_h10_h11_random_chats_keep_the_rules_while_leaders_change(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(drafts, "TICK_S", 0.04)

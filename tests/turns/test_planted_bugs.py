@@ -34,21 +34,63 @@ class Bug(NamedTuple):
 BUGS = {
     "a retry ignores the messages after the broken answer": Bug(
         "PAGE",
-        5,
+        1,
         "return seq == meta.head_seq or (request.regenerate",
         "return seq in meta.branch or (request.regenerate",
     ),
     "a writer whose turn was stopped may write to the next": Bug(
         "FENCE",
         0,
-        'return turn is not None and (turn.token, turn.state) == (token, "running")',
-        'return turn is not None and turn.state == "running"',
+        'return self.state == "running" and self.turn.token == token',
+        'return self.state == "running"',
     ),
     "an answer is placed after a question that its model has not read": Bug(
         "WINDOW",
         2,
         "return min([*later, *[each.seq for each in turn.waiting]], default=0)",
         "return 0",
+    ),
+    "a retry trusts the cancelled calls of an older turn": Bug(
+        "TWICE",
+        4,
+        'answer.calls_from(cut_seq, "cancelled") if _is_newest(ref, answer) else set()',
+        'answer.calls_from(cut_seq, "cancelled")',
+    ),
+    "a start is not recorded": Bug(
+        "CANCELLED",
+        0,
+        "if id in turn.started or id in start]",
+        "if id in turn.started]",
+    ),
+    "a retry takes its calls for approved": Bug(
+        "UNAPPROVED",
+        4,
+        "approved=tuple(id for id in approved if id in runnable),",
+        "approved=runnable,",
+    ),
+    "a request that only waits retries": Bug(
+        "WAITING",
+        0,
+        "if standing.ends_chat and not only_waits:",
+        "if standing.ends_chat:",
+    ),
+    "arguments that break off do not cut the response": Bug(
+        "INCOMPLETE",
+        4,
+        "self.is_cut |= _is_cut(text)",
+        "pass",
+    ),
+    "an unknown outcome keeps no place for the real result": Bug(
+        "LATE",
+        0,
+        'open=outcome == "unknown")',
+        "open=False)",
+    ),
+    "a regeneration copies nothing": Bug(
+        "PAGE",
+        22,
+        "added = await history.added_behind(answer)",
+        "added = []",
     ),
 }
 

@@ -13,10 +13,9 @@ import pytest
 from support.machine.waiting import wait_until
 from support.nodes.processes import running_node
 from support.turns.apps import APPS
-from support.turns.chats import Chat
+from support.turns.chats import UNKNOWN, Chat
 from support.turns.puppet import Json, running_puppet
 
-CANCELLED = "tool: It was cancelled."
 WAYS = [pytest.param(way, marks=[] if way == "python" else pytest.mark.slow) for way in APPS]
 
 
@@ -169,7 +168,7 @@ def test_h10_a_stop_closes_a_call_and_a_late_result_takes_its_place(chat: Chat):
     tool = chat.tool()
     wait_until(lambda: "call" in chat.page(), "the call", every_s=0.01)
     chat.ask("POST", "/stop")
-    assert chat.talk("Rome?", "Warm.") == ["user: Book it", "call", CANCELLED, "user: Rome?"]
+    assert chat.talk("Rome?", "Warm.") == ["user: Book it", "call", UNKNOWN, "user: Rome?"]
 
     tool.finish("Booked")
 

@@ -6,7 +6,7 @@ import { json } from "node:stream/consumers";
 
 const client = new URL("../../../clients/typescript", import.meta.url);
 const { Conflict, Store } = await import(`${client}/dist/esm/index.js`);
-const { respond } = await import(`${client}/dist/esm/frameworks/ai-sdk.js`);
+const { load, respond } = await import(`${client}/dist/esm/frameworks/ai-sdk.js`);
 const ai = await import(`${client}/node_modules/ai/dist/index.js`);
 const { createOpenAI } = await import(`${client}/node_modules/@ai-sdk/openai/dist/index.js`);
 const { OpenAI } = await import(`${client}/node_modules/openai/index.mjs`);
@@ -16,8 +16,10 @@ const store = new Store({ baseUrl: storeUrl });
 const [baseURL, apiKey, model] = [`${modelUrl}/v1`, "none", "gpt-5.2"];
 
 /** It ignores a stop, as a tool does that has gone too far to turn back. */
-async function work(headers) {
-  const response = await fetch(`${modelUrl}/tool`, { method: "POST", headers, body: "{}" });
+async function work(input, headers) {
+  const body = JSON.stringify(input);
+  const response = await fetch(`${modelUrl}/tool`, { method: "POST", headers, body });
+  if (!response.ok) throw new Error("The tool is broken.");
   return (await response.json()).choices[0].message.content;
 }
 
@@ -25,7 +27,8 @@ async function withTurn(chat, request, headers) {
   const { question, message, replaces, regenerate, if_busy: ifBusy } = request;
   const { completions } = new OpenAI({ baseURL, apiKey, maxRetries: 0 }).chat;
   const options = { format: "openai", replaces, regenerate, ifBusy };
-  const turn = await chat.turn(question ?? message, options);
+  const decision = request.decision && { ...request.decision, callId: request.decision.call_id };
+  const turn = await chat.turn(decision ?? question ?? message, options);
   const ask = async () => {
     const body = { model, ...(await turn.window("openai")).request };
     const sending = { headers, signal: turn.signal };
@@ -35,15 +38,21 @@ async function withTurn(chat, request, headers) {
     return stream.finalChatCompletion();
   };
   try {
-    while (turn.answer === undefined) {
-      const { type, tool_call_id } = turn.messages.at(-1)?.parts.at(-1) ?? {};
-      if (type !== "tool_call") await turn.append(await ask());
-      else await turn.append({ role: "tool", tool_call_id, content: await work(headers) });
+    while (turn.answer === undefined && !turn.isPaused) {
+      const [call] = turn.calls;
+      const undecided = turn.calls.filter(({ name, approved }) => name === "pay" && !approved);
+      if (!call) await turn.append(await ask());
+      else if (undecided.includes(call)) await turn.pause(undecided);
+      else {
+        const running = work(call.arguments, headers);
+        const content = await running.catch(() => "The call has failed with an error.");
+        await turn.append({ role: "tool", tool_call_id: call.id, content });
+      }
     }
   } catch (error) {
     await turn.fail(error).catch(() => {});
   }
-  return { ending: turn.ending, answer: turn.answer ?? "" };
+  return { ending: turn.ending ?? null, answer: turn.answer ?? "" };
 }
 
 /** Sends what `useChat` would send, and reads the response as it does. It always streams. */
@@ -51,22 +60,40 @@ async function withRespond(chat, request, headers) {
   const { message: given, replaces, regenerate, if_busy: ifBusy } = request;
   const parts = [{ type: "text", text: given.content }];
   const message = { id: replaces ?? given.id, role: "user", parts, metadata: given.metadata };
-  const body = { message, messageId: replaces, trigger: regenerate && "regenerate-message" };
+  let body = { message, messageId: replaces, trigger: regenerate && "regenerate-message" };
+  if (request.decision) body = { message: await decided(chat, request.decision) };
   const inputSchema = ai.jsonSchema({ type: "object" });
-  const tools = { work: { inputSchema, execute: () => work(headers) } };
+  const execute = (input) => work(input, headers);
+  const tools = {
+    work: { inputSchema, execute },
+    pay: { inputSchema, execute, needsApproval: true },
+  };
   const options = { headers, maxRetries: 0, stopWhen: ai.isStepCount(9), onError() {} };
   const chatModel = createOpenAI({ baseURL, apiKey }).chat(model);
   const ask = (window) => ai.streamText({ model: chatModel, ...options, ...window });
-  const response = await respond(chat, body, ask, { tools, ifBusy });
+  const answerMs = request.answer_s && 1000 * request.answer_s;
+  const response = await respond(chat, body, ask, { tools, ifBusy, answerMs });
   if (!response.ok) return { status: response.status };
 
   const transport = new ai.DefaultChatTransport({ fetch: async () => response });
   const stream = await transport.reconnectToStream({ chatId: chat.id });
   let shown = { parts: [], metadata: { ending: "stopped" } };
-  for await (shown of ai.readUIMessageStream({ stream }));
+  const continued = request.decision && body.message;
+  for await (shown of ai.readUIMessageStream({ stream, message: continued }));
+  const isPaused = shown.parts.some(({ state }) => state === "approval-requested");
   const said = shown.parts.slice(shown.parts.findLastIndex(ai.isToolUIPart) + 1);
   const answer = said.map(({ text }) => text ?? "").join("");
-  return { ending: shown.metadata?.ending ?? "completed", answer };
+  return { ending: shown.metadata?.ending ?? (isPaused ? null : "completed"), answer };
+}
+
+/** The answer with a call, as a page sends it after its user's click. */
+async function decided(chat, { call_id, approved, reason }) {
+  const isCall = (part) => part.toolCallId === call_id;
+  const answer = (await load(chat)).findLast(({ parts }) => parts.some(isCall));
+  const part = answer.parts.find(isCall);
+  const approval = { id: part.approval?.id, approved, reason };
+  if (part.state === "approval-requested") Object.assign(part, { state: "approval-responded", approval });
+  return answer;
 }
 
 const server = createServer(async (incoming, outgoing) => {

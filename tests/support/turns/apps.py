@@ -2,7 +2,10 @@
 
 An app gets a request such as `{"chat": "c", "message": {…}, "stream": true}`, with any of the
 options `question`, `replaces`, `regenerate` and `if_busy`. It asks the puppet's model, runs its
-tool, and returns `{"ending": …, "answer": …}`, or `{"status": 409}` if the store refuses.
+tools, and returns `{"ending": …, "answer": …}`, or `{"status": 409}` if the store refuses.
+
+The tool `pay` needs an approval. The ending is None while the turn waits for that, and a request
+with `"decision": {"call_id": …, "approved": …}` gives it.
 """
 
 import json
@@ -12,6 +15,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import httpx
 
@@ -19,7 +23,7 @@ from contextstore import Conflict, Store
 from support.clients.typescript_client import build_client
 from support.machine.missing import skip_outside_ci
 from support.turns.puppet import Json
-from support.turns.respond_app import respond_app
+from support.turns.respond_app import asked_in, respond_app
 
 App = Callable[[Json], Json]
 OPTIONS = "replaces", "regenerate", "if_busy"
@@ -45,21 +49,17 @@ class Model:
                     (choice,) = json.loads(line[6:])["choices"]
                     for call in choice["delta"].get("tool_calls", ()):
                         del call["index"]
-                        message["tool_calls"] = [call]
+                        message.setdefault("tool_calls", []).append(call)
                     if text := choice["delta"].get("content"):
                         on_text(text)
                         message["content"] += text
             return {"choices": [{"message": message, "finish_reason": choice["finish_reason"]}]}
 
-    def run_tool(self, call_id: str) -> Json:
-        response = self._http.post(f"{self._url}/tool", headers=self._headers).raise_for_status()
+    def run_tool(self, call_id: str, arguments: Any) -> Json:
+        response = self._http.post(f"{self._url}/tool", json=arguments, headers=self._headers)
         output = response.json()["choices"][0]["message"]["content"]
-        return {"role": "tool", "tool_call_id": call_id, "content": output}
-
-
-def _open_call(messages: list[Json]) -> str | None:
-    last = messages[-1]["parts"][-1] if messages else {}
-    return last["tool_call_id"] if last.get("type") == "tool_call" else None
+        content = output if response.is_success else "The call has failed with an error."
+        return {"role": "tool", "tool_call_id": call_id, "content": content}
 
 
 @contextmanager
@@ -68,15 +68,18 @@ def python_app(store_url: str, model_url: str) -> Iterator[App]:
         chat, model = store.context(request["chat"]), Model(http, model_url, request)
         options = {name: request[name] for name in OPTIONS if name in request}
         try:
-            turn = chat.turn(request.get("question") or request["message"], **options)
+            turn = chat.turn(asked_in(request), **options)
         except Conflict as error:
             return {"status": error.status}
-        with suppress(httpx.HTTPError), turn:
-            while turn.answer is None:
-                if call_id := _open_call(turn.messages):
-                    turn.append(model.run_tool(call_id))
-                else:
+        with suppress(httpx.HTTPError, Conflict), turn:
+            while turn.answer is None and not turn.is_paused:
+                undecided = [at for at in turn.calls if at.name == "pay" and not at.approved]
+                if not turn.calls:
                     turn.append(model.ask(turn.window("openai").messages, turn.write))
+                elif turn.calls[0] in undecided:
+                    turn.pause(*undecided)
+                else:
+                    turn.append(model.run_tool(turn.calls[0].id, turn.calls[0].arguments))
         return {"ending": turn.ending, "answer": turn.answer or ""}
 
     with Store(store_url) as store, httpx.Client(timeout=60, verify=False) as http:
@@ -90,17 +93,23 @@ def http_app(store_url: str, model_url: str) -> Iterator[App]:
     def answer(request: Json) -> Json:
         url = f"{store_url}/v1/contexts/{request['chat']}/turns"
         fields = "message", "question", *OPTIONS
-        body = {name: request[name] for name in fields if name in request} | {"wait_s": 5}
+        body = {name: request[name] for name in fields if name in request}
+        if "decision" in request:
+            body = {"decisions": [request["decision"]]}
+        always = {"token": uuid4().hex, "hold_calls": True, "window": {"format": "openai"}}
+        body |= {"retry": True}
         turn: Json = {"state": "waiting"}
         while "token" not in turn and turn["state"] in ("waiting", "running"):
-            response = http.post(url + "?create=true", json=body | {"window": {"format": "openai"}})
+            response = http.post(url + "?create=true", json=body | always)
             if response.is_error:
                 return {"status": response.status_code}
             turn = response.json()
+            body = {"question": turn["question_seq"], "wait_s": 5}
         if "token" in turn:
             turn = write(request["chat"], turn, Model(http, model_url, request))
         has_answer = turn["state"] not in ("failed", "abandoned") or "token" not in turn
-        return {"ending": turn["state"], "answer": turn.get("answer", "") * has_answer}
+        ending = None if turn["state"] == "paused" else turn["state"]
+        return {"ending": ending, "answer": turn.get("answer", "") * has_answer}
 
     def write(chat: str, turn: Json, model: Model) -> Json:
         url = f"{store_url}/v1/contexts/{chat}/turns/{turn['token']}"
@@ -110,26 +119,31 @@ def http_app(store_url: str, model_url: str) -> Iterator[App]:
             body = {"turns": [{"context_id": chat, "token": turn["token"], "text": text}]}
             (status,) = http.post(f"{store_url}/v1/live", json=body).json()["turns"]
             if status["state"] != "running":
-                raise InterruptedError
+                raise InterruptedError(status["state"])
             shown.append(text)
 
         def send(**body: Any) -> Json:
             response = http.post(f"{url}/messages", json={"window": {"format": "openai"}, **body})
             if response.status_code == 409:
-                raise InterruptedError
+                raise InterruptedError(response.json()["details"]["state"])
             shown.clear()
             return dict(response.raise_for_status().json())
 
         try:
             while turn["state"] == "running":
-                if call_id := _open_call(turn["messages"]):
-                    turn = send(messages=[model.run_tool(call_id)])
-                else:
+                calls = turn.get("calls", [])
+                undecided = [at["id"] for at in calls if at["name"] == "pay" and not at["approved"]]
+                if not calls:
                     (choice,) = model.ask(turn["window"]["messages"], show)["choices"]
                     turn = send(messages=[choice["message"]], finish_reason=choice["finish_reason"])
-        except InterruptedError:
+                elif calls[0]["id"] in undecided:
+                    turn = send(pause=undecided)
+                else:
+                    send(start=[calls[0]["id"]])
+                    turn = send(messages=[model.run_tool(calls[0]["id"], calls[0]["arguments"])])
+        except InterruptedError as ended:
             http.post(f"{url}/messages", json={"ending": "stopped"})
-            return {"state": "stopped", "answer": "".join(shown)}
+            return {"state": str(ended), "answer": "".join(shown)}
         except httpx.HTTPError:
             return send(ending="failed") | {"answer": ""}
         return turn

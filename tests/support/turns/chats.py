@@ -10,6 +10,9 @@ from support.machine.waiting import wait_until
 from support.turns.apps import App
 from support.turns.puppet import Call, Json, Puppet
 
+CANCELLED = "tool: It was cancelled."
+UNKNOWN = "tool: The outcome of this call is unknown. It may or may not have taken effect."
+
 
 @dataclass
 class Chat:
@@ -22,13 +25,19 @@ class Chat:
     sent: "list[Future[Json]]" = field(default_factory=list)
 
     def send(self, text: str, stream: bool = True, **options: Any) -> "Future[Json]":
-        """Send a question to a worker of the app. Its text is its id, unless `id` is given."""
+        """Send a question to a worker of the app. Its text is its id, unless `id` is given.
+        `app` names another instance of the app."""
         message = {"id": options.pop("id", text), "role": "user", "content": text}
         if "metadata" in options:
             message["metadata"] = options.pop("metadata")
         request = {"chat": self.id, "message": message, "stream": stream, **options}
-        self.sent.append(self.workers.submit(self.app, request))
+        app = request.pop("app", self.app)
+        self.sent.append(self.workers.submit(app, request))
         return self.sent[-1]
+
+    def decide(self, call_id: str, approved: bool, **more: Any) -> "Future[Json]":
+        """Send a person's decision about a call to a worker of the app."""
+        return self.send("", decision={"call_id": call_id, "approved": approved}, **more)
 
     def send_waiting(self, text: str, **options: Any) -> "Future[Json]":
         """Send a question while a turn runs, and return when it is stored."""
@@ -78,7 +87,7 @@ class Chat:
         for message in self.messages():
             for part in message["parts"]:
                 lines += [f"{message['role']}: {part['text']}"] if part.get("text") else []
-                lines += ["call"] if part["type"] in ("tool_call", "tool-work") else []
+                lines += ["call"] if part["type"] in ("tool_call", "tool-work", "tool-pay") else []
                 if output := part.get("output") or part.get("errorText"):
                     lines.append(f"tool: {output}")
             if (ending := message["metadata"].get("ending", "completed")) != "completed":

@@ -6,7 +6,7 @@
     call.finish(".")
 
 The model speaks OpenAI's Chat Completions, with and without `stream`. An app names its chat in the
-header `X-Chat`, and runs the tool with `POST /tool`. Without the header, the chat is "".
+header `X-Chat`, and posts a call's arguments to `/tool`. Without the header, the chat is "".
 """
 
 import json
@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import count
 from queue import Empty, Queue
 from typing import Any
 from uuid import uuid4
@@ -29,7 +30,7 @@ class Call:
     """A request that an app has sent to the model or to the tool."""
 
     body: Json
-    steps: "Queue[tuple[str, str]]" = field(default_factory=Queue)
+    steps: "Queue[tuple[str, Any]]" = field(default_factory=Queue)
     cancelled: threading.Event = field(default_factory=threading.Event)
     """Set when the app closes the connection before the response has ended."""
 
@@ -45,9 +46,20 @@ class Call:
         self.say(text)
         self.steps.put(("end", reason))
 
-    def call_tool(self) -> None:
-        self.steps.put(("call", f"call_{uuid4().hex[:8]}"))
-        self.steps.put(("end", "tool_calls"))
+    def call_tool(
+        self, name: str = "work", arguments: str = "{}", reason: str = "tool_calls"
+    ) -> str:
+        """End the model's response with one call, and return the call's id."""
+        id = self.add_call(name, arguments)
+        self.steps.put(("end", reason))
+        return id
+
+    def add_call(self, name: str = "work", arguments: str = "{}", id: str = "") -> str:
+        """Add a call to the model's response, and return its id."""
+        id = id or f"call_{uuid4().hex[:8]}"
+        function = {"name": name, "arguments": arguments}
+        self.steps.put(("call", {"id": id, "type": "function", "function": function}))
+        return id
 
     def fail(self) -> None:
         self.steps.put(("fail", ""))
@@ -91,7 +103,7 @@ class _Handler(BaseHTTPRequestHandler):
             return self._stream(call) if call.body.get("stream") else self._whole(call)
         call.cancelled.set()
 
-    def _steps(self, call: Call) -> Iterator[tuple[str, str]]:
+    def _steps(self, call: Call) -> Iterator[tuple[str, Any]]:
         while not self.puppet.is_closed:
             if select.select([self.connection], [], [], 0)[0]:
                 raise ConnectionResetError
@@ -103,7 +115,7 @@ class _Handler(BaseHTTPRequestHandler):
     def _whole(self, call: Call) -> None:
         steps = [*self._steps(call)]
         message: Json = {"role": "assistant", "content": "".join(b for a, b in steps if a == "say")}
-        if calls := [_tool_call(id) for kind, id in steps if kind == "call"]:
+        if calls := [each for kind, each in steps if kind == "call"]:
             message["tool_calls"] = calls
         kind, reason = steps[-1] if steps else ("fail", "")
         choice = {"index": 0, "message": message, "finish_reason": reason}
@@ -121,17 +133,19 @@ class _Handler(BaseHTTPRequestHandler):
         self.send_header("Transfer-Encoding", "chunked")
         self.send_header("Connection", "close")
         self.end_headers()
+        indexes = count()
         for kind, value in self._steps(call):
             if kind == "fail":
                 # Node.js would take a body that only breaks off for complete.
                 self.wfile.write(b"no chunk\r\n")
                 return
-            deltas: dict[str, Json] = {
-                "say": {"role": "assistant", "content": value},
-                "call": {"role": "assistant", "tool_calls": [{"index": 0, **_tool_call(value)}]},
-            }
+            delta: Json = {}
+            if kind == "say":
+                delta = {"role": "assistant", "content": value}
+            elif kind == "call":
+                delta = {"role": "assistant", "tool_calls": [{"index": next(indexes), **value}]}
             reason = value if kind == "end" else None
-            choice = {"index": 0, "delta": deltas.get(kind, {}), "finish_reason": reason}
+            choice = {"index": 0, "delta": delta, "finish_reason": reason}
             self._event(json.dumps(_envelope("chat.completion.chunk", choice)))
         self._event("[DONE]")
         self.wfile.write(b"0\r\n\r\n")
@@ -142,10 +156,6 @@ class _Handler(BaseHTTPRequestHandler):
 
     def log_message(self, format: str, *arguments: Any) -> None:
         pass
-
-
-def _tool_call(id: str) -> Json:
-    return {"id": id, "type": "function", "function": {"name": "work", "arguments": "{}"}}
 
 
 def _envelope(kind: str, choice: Json) -> Json:

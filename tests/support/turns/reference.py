@@ -4,7 +4,8 @@ A run is a series of *rounds*, each of a few concurrent requests. The workload n
 what it has sent and what it was told. `Reference.check` then compares the chat before and after.
 
 Every text is a *word* that occurs nowhere else, so a search finds it in any format. Its second
-letter tells whether it is a question, an answer, a call or a result.
+letter tells whether it is a question, an answer, a call, a result, or a *note*, which the app
+appends without a turn. `call_reference.py` has the rules of tool calls.
 """
 
 import json
@@ -16,13 +17,20 @@ from functools import cached_property
 from typing import Any, Literal
 
 Json = dict[str, Any]
-Kind = Literal["q", "a", "c", "r"]
-Rule = Literal["PAGE", "ENDING", "WINDOW", "FENCE", "ERASED", "ONCE", "STATUS"]
+Kind = Literal["q", "a", "c", "r", "n"]
+TurnRule = Literal["PAGE", "ENDING", "WINDOW", "FENCE", "ERASED", "ONCE", "STATUS"]
+StartRule = Literal["TWICE", "DUPLICATE", "UNAPPROVED", "INCOMPLETE"]
+Rule = TurnRule | StartRule | Literal["RESULT", "CANCELLED", "LATE", "WAITING"]
 
 FINAL = "completed", "length", "stopped"
 """The endings after which only a regeneration asks the model again."""
 
-_WORD = re.compile(r"z[qacr]\d+x")
+BROKEN = "failed", "abandoned"
+"""The endings that a retry may replace."""
+
+CANCELLED = "It was cancelled."
+
+_WORD = re.compile(r"z[qacrn]\d+x")
 
 
 class Broken(AssertionError):
@@ -43,15 +51,43 @@ def of_kind(words: Iterable[str], kinds: str) -> list[str]:
 
 
 @dataclass(frozen=True, slots=True)
+class ToolPart:
+    """A call, a result, or both, as in a UI message."""
+
+    id: str
+    call: str = ""
+    """The call's word."""
+    result: str = ""
+    """The result's word. If no tool has returned it: `cancelled`, `unknown` or `not run`."""
+
+    @classmethod
+    def parse(cls, part: Json) -> "ToolPart | None":
+        if part["type"] == "tool_call":
+            return cls(part["tool_call_id"], call=part["name"])
+        if part["type"] == "tool_use":
+            return cls(part["id"], call=part["name"])
+        if part["type"] == "tool_result":
+            return cls(part.get("tool_call_id") or part["tool_use_id"], result=_result_in(part))
+        if "toolCallId" in part:
+            result = _result_in(part) if part["state"].startswith("output-") else ""
+            return cls(part["toolCallId"], part["type"].removeprefix("tool-"), result)
+        return None
+
+
+@dataclass(frozen=True, slots=True)
 class Message:
     seq: int
     parent: int
     words: tuple[str, ...]
+    tool_parts: tuple[ToolPart, ...]
     turn: str | None
+    joined: str | None
+    regeneration: str | None
     ending: str | None
     is_unfinished: bool
     is_erased: bool
     is_hidden: bool
+    stored: Json = field(compare=False)
 
     @classmethod
     def parse(cls, stored: Json) -> "Message":
@@ -60,11 +96,15 @@ class Message:
             seq,
             stored.get("parent", seq - 1),
             tuple(words_in(stored["parts"])),
+            tuple(filter(None, map(ToolPart.parse, stored["parts"]))),
             marks.get("turn"),
+            marks.get("joined"),
+            marks.get("regenerate"),
             marks.get("ending"),
             "unfinished" in marks,
             "erased" in stored,
             "hidden" in stored,
+            stored,
         )
 
 
@@ -78,6 +118,8 @@ class Snapshot:
     state: str = ""
     """The state of the newest turn."""
     version: int = 0
+    turn_seq: int = 0
+    """The newest message of the newest turn."""
 
     @cached_property
     def page(self) -> list[Message]:
@@ -87,6 +129,16 @@ class Snapshot:
     def questions(self) -> dict[str, int]:
         """The seq of each question on the page."""
         return {word: each.seq for each in self.page for word in of_kind(each.words, "q")}
+
+    @cached_property
+    def added(self) -> dict[str, int]:
+        """The seq of each question and note on the page."""
+        return {word: each.seq for each in self.page for word in of_kind(each.words, "qn")}
+
+    @property
+    def broken_turn(self) -> str | None:
+        """The turn whose broken answer ends the page, if any."""
+        return self.page[-1].turn if self.page and self.page[-1].ending in BROKEN else None
 
     def path(self, seq: int) -> list[Message]:
         path = []
@@ -104,6 +156,7 @@ class Snapshot:
             flags = {"unfinished": each.is_unfinished, "erased": each.is_erased}
             notes = [each.turn, each.ending, *[name for name in flags if flags[name]]]
             notes += ["hidden"] * each.is_hidden
+            notes += [f"{part.id}: {part.result or 'open'}" for part in each.tool_parts]
             lines.append(
                 f"{each.seq} < {each.parent}: {' '.join(each.words)} {[*filter(None, notes)]}"
             )
@@ -116,6 +169,7 @@ class Writer:
 
     token: str
     question: str
+    first_seq: int
     seq: int
     """Its newest message that a response has named."""
     regeneration: str = ""
@@ -145,6 +199,7 @@ class Round:
     """What was sent and told in one round. Questions are named by their words."""
 
     asked: list[str] = field(default_factory=list)
+    noted: list[str] = field(default_factory=list)
     edited: list[str] = field(default_factory=list)
     regenerated: list[tuple[str, str]] = field(default_factory=list)
     """Each question that was given to the model again, with the name of that regeneration."""
@@ -160,7 +215,9 @@ class Round:
     begun: list[Writer] = field(default_factory=list)
     retried: list[str] = field(default_factory=list)
     """The stored questions that got a turn without a regeneration."""
-    windows: list[tuple[Writer, int, list[str]]] = field(default_factory=list)
+    polled: list[Writer] = field(default_factory=list)
+    """Those of `begun` whose request only waited."""
+    windows: list[tuple[Writer, int, Json]] = field(default_factory=list)
     """Each window that a model got, with the seq of its draft."""
     stored: list[tuple[str, str | None]] = field(default_factory=list)
     """Each word whose write was acknowledged, with the ending of that write."""
@@ -172,28 +229,34 @@ class Round:
 
 
 class Reference:
-    """Checks one chat. With `has_faults`, leaders may die at any time."""
+    """Checks one chat. With `has_faults`, leaders may die at any time. Without `keeps_steps`, a
+    retry may start afresh, as it does for the UI messages of 0.4's clients."""
 
-    def __init__(self, has_faults: bool) -> None:
+    def __init__(self, has_faults: bool, keeps_steps: bool = True) -> None:
         self.now = Snapshot()
         self.round = Round()
         self.origins: dict[str, Origin] = {}
         self.has_strays = False
         """Whether a request without a response may still arrive."""
-        self._has_faults = has_faults
+        self._has_faults, self._keeps_steps = has_faults, keeps_steps
         self._writers: list[Writer] = []
         self._erased: set[str] = set()
+        self._stored: set[str] = set()
+        """Every word that the chat has had."""
         self._exempt: set[str] = set()
         """The questions that need no ending: their user has left them behind while they waited."""
         self._regenerations: dict[str, int] = {}
         """By name, the chat's last seq when each regeneration first got its turn."""
-        self._copied = 0
+        self.copied = 0
         """How many messages a fork has copied, without their workers."""
+        self._cleared = 0
+        """The last seq of a clear. On other branches, not every cleared message says `hidden`."""
 
     def fork(self, copy: Snapshot) -> "Reference":
-        forked = Reference(self._has_faults)
-        forked.now, forked.origins, forked._copied = copy, self.origins, len(copy.messages)
-        forked._erased = set(self._erased)
+        forked = Reference(self._has_faults, self._keeps_steps)
+        forked.now, forked.origins, forked.copied = copy, self.origins, len(copy.messages)
+        forked._erased, forked._cleared = set(self._erased), min(self._cleared, forked.copied)
+        forked._stored = self._stored | {word for each in copy.messages for word in each.words}
         return forked
 
     def check(self, new: Snapshot) -> None:
@@ -205,14 +268,14 @@ class Reference:
             require(not new.messages, "ERASED", "a purged chat has messages")
             self._erased.update(word for each in old.messages for word in each.words)
             for writer in self._writers:
-                writer.fence, writer.may_be_stopped = 0, True
-            self._writers, self._copied = [], 0
+                writer.fence, writer.may_be_stopped, writer.is_withdrawn = 0, True, True
+            self._writers, self.copied, self._cleared = [], 0, 0
         else:
             self._check_page(old, new)
             self._check_messages(old, new)
             self._check_responses(old, new)
-            for writer, seq, words in self.round.windows:
-                self._check_window(old, writer, seq, words)
+            for writer, seq, window in self.round.windows:
+                self._check_window(old, writer, seq, of_kind(words_in(window), "qacr"))
             self._note_removals(old, new)
             self._note_fences(old, new)
             for writer in self.round.begun:
@@ -230,31 +293,55 @@ class Reference:
                 for path in endings
             )
             require(has_ended or writer.is_withdrawn, "ENDING", f"{writer.token} has no ending")
-        for each in now.messages[self._copied :]:
+        for each in now.messages[self.copied :]:
             for question in set(of_kind(each.words, "q")) - self._exempt:
-                has_ended = any(each in path for path in endings)
+                copies = [now.messages[seq - 1] for seq in now.seqs_of(question)]
+                has_ended = any(copy in path for path in endings for copy in copies)
                 require(has_ended or each.is_hidden, "ENDING", f"{question} has no ending")
 
     def _check_page(self, old: Snapshot, new: Snapshot) -> None:
-        """Every question stays on the page, unless its user has removed it."""
-        sent, kept = self.round, old.questions
+        """Every question and note stays on the page, unless its user has removed it."""
+        sent, kept = self.round, old.added
         for question in sent.asked:
             require(new.seqs_of(question) or sent.erased, "PAGE", f"{question} is not stored")
         if sent.switches or self._may_stay_on_a_visit(old):
             return
         for question in sent.edited:
             kept = {word: seq for word, seq in kept.items() if seq < old.questions.get(question, 0)}
+        # A concurrent request may give the questions that wait an answer or an ending of their own.
+        has_stops = sent.stops_all or sent.stopped
+        is_only_change = len(sent.regenerated) == 1 and len(sent.begun) <= 1 and not has_stops
         for question, name in sent.regenerated:
+            is_first = name not in self._regenerations
+            if is_first and is_only_change and _has_newest_answer(old, question):
+                continue
             last = self._last_question(old, question)
             # A repeat spares what came later. An erased answer no longer has its name, however.
             has_erased = any(each.is_erased for each in old.messages)
             known = len(old.messages) if has_erased else self._regenerations.get(name, 10**9)
             kept = {word: seq for word, seq in kept.items() if not last < seq <= known}
-        expected = {word for word, seq in kept.items() if seq not in sent.erased}
+        # An erasure also takes the copies that a regeneration has made.
+        erased = {word for seq in sent.erased for word in old.messages[seq - 1].words}
+        expected = kept.keys() - erased
         if len(sent.edited) + len(sent.regenerated) == 0 or len(sent.asked + sent.regenerated) == 1:
             expected.update(sent.asked)
-        lost = sorted(expected - new.questions.keys())
+        if not (sent.edited or sent.regenerated):
+            expected.update(self._steps_to_keep(old))
+            # While the node visits the branch of a turn, a plain append goes there.
+            if any(each.seq == old.turn_seq for each in old.page):
+                expected.update(sent.noted)
+        lost = sorted(expected - {word for each in new.page for word in each.words})
         require(not lost, "PAGE", f"{lost} left the page")
+
+    def _steps_to_keep(self, old: Snapshot) -> list[str]:
+        """Return the calls on the page that may have had an effect. If a retry left one behind, the
+        model would make it again."""
+        if not self._keeps_steps or self.round.erased:
+            return []
+        parts = [part for each in old.page for part in each.tool_parts]
+        return [
+            at.call for at in parts if at.call and at.result not in ("", "cancelled", "not run")
+        ]
 
     def _may_stay_on_a_visit(self, old: Snapshot) -> bool:
         """A leader that dies while it writes to another branch leaves that branch on display."""
@@ -272,6 +359,9 @@ class Reference:
         if answer is None or answer.turn not in earlier or not answer.words:
             return seq
         read = self.origins[answer.words[0]].read
+        # A model may have read a question that then got a turn of its own.
+        later_turns = {each.turn for each in old.page if each.seq > answer.seq} - {answer.turn}
+        read = frozenset(word for word in read if id_of(word) not in later_turns)
         together = [at for word, at in old.questions.items() if word in read and at < answer.seq]
         return max(together) if question in read else seq
 
@@ -279,7 +369,9 @@ class Reference:
         for before, after in zip(old.messages, new.messages, strict=False):
             if before.ending and not after.is_erased:
                 require(after.ending == before.ending, "ENDING", f"{after.seq} has another ending")
-                is_same = after.words == before.words or before.ending == "stopped"
+                # A UI message gets the results of tools that were running.
+                is_same = of_kind(after.words, "ac") == of_kind(before.words, "ac")
+                is_same |= before.ending == "stopped"
                 require(is_same, "FENCE", f"{after.seq} has changed after its ending")
             require(after.is_erased or not before.is_erased, "ERASED", f"{after.seq} is back")
         for each in new.messages:
@@ -288,17 +380,17 @@ class Reference:
             earlier = new.path(each.parent)
             ended = [at.seq for at in earlier if at.ending and at.turn and at.turn == each.turn]
             require(not ended, "ENDING", f"{each.seq} follows the ending {ended} of its turn")
-            said = Counter(of_kind([word for at in (*earlier, each) for word in at.words], "qar"))
+            said = Counter(of_kind([word for at in (*earlier, each) for word in at.words], "qacrn"))
             for word in each.words:
                 require(said[word] <= 1, "ONCE", f"{word} is on a branch twice")
-                require(word not in self._erased or word[1] == "c", "ERASED", f"{word} is back")
+                require(word not in self._erased, "ERASED", f"{word} is back")
                 origin = self.origins.get(word)
-                if origin is not None and origin.is_late and each.seq > self._copied:
+                # An edit or a retry may copy a word that was handed in.
+                if origin is not None and origin.is_late and word not in self._stored:
                     # Only a tool that was running may still put its result in its own place.
-                    # An edit may copy it from there, and the original may then be erased.
-                    first = min(old.seqs_of(word) + new.seqs_of(word))
-                    is_handed_in = word[1] == "r" and first <= (origin.writer.fence or 0)
+                    is_handed_in = word[1] == "r" and each.seq <= (origin.writer.fence or 0)
                     require(is_handed_in, "FENCE", f"{word} came after its turn was over")
+            self._stored.update(each.words)
 
     def _check_responses(self, old: Snapshot, new: Snapshot) -> None:
         sent = self.round
@@ -321,15 +413,15 @@ class Reference:
                 require(not final, "ENDING", f"{question} is answered again after {final}")
 
     def _check_window(self, old: Snapshot, writer: Writer, seq: int, words: list[str]) -> None:
-        """A model reads its own branch, ending in a question or a result."""
+        """A model reads its own branch, ending in a question or a tool step."""
         new, about = self.now, f"the window {words} of {writer.token}"
         hidden = {word for each in old.messages if each.is_hidden for word in each.words}
         gone = (self._erased | hidden).intersection(of_kind(words, "qar"))
         require(not gone, "ERASED", f"{about} has {sorted(gone)}")
         if self.round.cleared or self.round.erased:
             return
-        require(words and words[-1][1] in "qr", "WINDOW", f"{about} ends in an answer")
-        path = [each for each in new.path(seq) if not each.is_hidden]
+        require(words and words[-1][1] in "qcr", "WINDOW", f"{about} ends in an answer")
+        path = [each for each in new.path(seq) if not each.is_hidden and each.seq > self._cleared]
         asked = of_kind([word for each in path for word in each.words], "q")
         stored = {word for each in path for word in each.words}
         needed = {*asked, *stored.intersection(writer.results)}
@@ -347,6 +439,7 @@ class Reference:
 
     def _note_removals(self, old: Snapshot, new: Snapshot) -> None:
         sent = self.round
+        self._cleared = sent.cleared or self._cleared
         for seq in sent.erased:
             require(new.messages[seq - 1].is_erased, "ERASED", f"{seq} is still there")
             # A writer that was revived has a second copy of its text.
@@ -373,6 +466,23 @@ class Reference:
         for writer in sent.told_stopped:
             is_lost = any(each.ending == "abandoned" for each in new.messages[writer.seq - 1 :])
             require(writer.may_be_stopped or is_lost, "FENCE", f"nobody stopped {writer.token}")
+
+
+def _has_newest_answer(now: Snapshot, question: str) -> bool:
+    """Whether a turn began with this question, and no other turn follows it on the page."""
+    if not 0 < (seq := now.questions.get(question, 0)) < now.turn_seq:
+        return False
+    return {each.turn for each in now.page if each.seq > seq and each.turn} == {id_of(question)}
+
+
+def _result_in(part: Json) -> str:
+    """Judges a result by the text that the model reads."""
+    text = json.dumps(part)
+    if returned := of_kind(words_in(part), "r"):
+        return returned[0]
+    if CANCELLED in text:
+        return "cancelled"
+    return "unknown" if "is unknown" in text else "not run"
 
 
 def id_of(question: str) -> str:

@@ -8,8 +8,15 @@ from typing import Any
 import httpx
 from anyio.from_thread import start_blocking_portal
 
-from contextstore import AsyncStore, Conflict, ToolCall, Window
+from contextstore import AsyncStore, Conflict, Decision, ToolCall, Window
 from support.turns.puppet import Json
+
+
+def asked_in(request: Json) -> Any:
+    """Return what an app's request asks, as the Python client takes it."""
+    if "decision" in request:
+        return Decision(**request["decision"])
+    return request.get("question") or request["message"]
 
 
 @contextmanager
@@ -31,14 +38,16 @@ def respond_app(store_url: str, model_url: str) -> Iterator[Callable[[Json], Jso
                         yield json.loads(line[6:])
 
         async def run_tool(call: ToolCall) -> Any:
-            response = await http.post(f"{model_url}/tool", headers=headers)
+            response = await http.post(f"{model_url}/tool", json=call.arguments, headers=headers)
             return response.raise_for_status().json()["choices"][0]["message"]["content"]
 
         try:
             reply = await store.context(request["chat"]).respond(
-                request.get("question") or request["message"],
+                asked_in(request),
                 ask_stream if request["stream"] else ask_whole,
                 run_tool=run_tool,
+                needs_approval=["pay"],
+                answer_s=request.get("answer_s", 600),
                 replaces=request.get("replaces"),
                 regenerate=request.get("regenerate"),
                 if_busy=request.get("if_busy", "wait"),

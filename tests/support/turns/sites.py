@@ -43,7 +43,9 @@ class OneNode:
             self._node.forget_all()
 
 
-def play_on_one_node(folder: Path, seed: int, rounds: int) -> Counter[str]:
+def play_on_one_node(
+    folder: Path, seed: int, rounds: int, speaks_0_4: bool = False
+) -> Counter[str]:
     """Returns what the chat has seen. A seed repeats a run exactly. Raises `Broken`."""
     seen = Counter[str]()
 
@@ -53,7 +55,7 @@ def play_on_one_node(folder: Path, seed: int, rounds: int) -> Counter[str]:
             options(folder, shards=1), random_bytes=random.randbytes, make_worker=InlineWorker
         )
         site = OneNode(await node.start(), random)
-        chat = RandomChat(site, "chat", seed)
+        chat = RandomChat(site, "chat", seed, speaks_0_4)
         try:
             for _ in range(rounds):
                 await chat.play_round()
@@ -61,7 +63,7 @@ def play_on_one_node(folder: Path, seed: int, rounds: int) -> Counter[str]:
             await chat.finish()
         finally:
             await node.kill()
-        seen.update(chat.seen)
+        seen.update(chat.seen + chat.calls.seen)
 
     preload()  # Otherwise a thread loads them, in real time.
     run_virtually(play())

@@ -1,0 +1,163 @@
+"""The rules of tool calls (H11), as tools and people observe them. It imports nothing of the node.
+
+Every tool has a side effect. A worker reports each to `CallReference.start`, which checks it at
+once. `CallReference.check` compares that with the results that the chat has after a round.
+"""
+
+import json
+from collections import Counter
+from dataclasses import dataclass
+
+from support.turns.reference import (
+    CANCELLED,
+    Message,
+    Round,
+    Snapshot,
+    Writer,
+    of_kind,
+    require,
+    words_in,
+)
+
+
+@dataclass(eq=False)
+class Call:
+    """A call of the model, and all that has happened to it outside the node."""
+
+    word: str
+    id: str
+    """The model's id for it, until the node has given it another."""
+    arguments: str
+    writer: Writer
+    """Whose model has made it."""
+    is_whole: bool = True
+    """Whether its response has ended well, and its arguments can be read."""
+    needs_approval: bool = False
+    was_paused: bool = False
+    is_approved: bool = False
+    """Whether a person has sent an approval."""
+    accepted: bool | None = None
+    """The decision that the node has acknowledged."""
+    runner: Writer | None = None
+    """Who has started it."""
+    result: str = ""
+    """The word that its tool has returned."""
+
+
+class CallReference:
+    """Checks the calls of a chat and of its forks, whose tools act on the same world."""
+
+    def __init__(self) -> None:
+        self.calls: dict[str, Call] = {}
+        """By word."""
+        self.seen = Counter[str]()
+        """How often the node has written each kind of result."""
+        self._started: set[str] = set()
+        """The calls that have started before this round."""
+        self._cancelled: set[str] = set()
+        """The calls that were cancelled. A retry may have run them since, on another branch."""
+        self._reported: list[Call] = []
+
+    def start(self, call: Call, writer: Writer, arguments: object) -> None:
+        """A tool begins to run with these arguments. Raises `Broken`."""
+        about = f"{writer.token} starts {call.word}"
+        if call.runner is not None:
+            require(call.runner is not writer, "DUPLICATE", f"{about} twice")
+            require(False, "TWICE", f"{about}, which {call.runner.token} has started")
+        require(call.is_whole, "INCOMPLETE", f"{about} of a response that is cut or has failed")
+        is_same = arguments == json.loads(call.arguments or "{}")
+        require(is_same, "INCOMPLETE", f"{about} with {arguments!r}")
+        is_allowed = call.is_approved and call.accepted is not False
+        require(is_allowed or not call.needs_approval, "UNAPPROVED", f"{about} without approval")
+        call.runner = writer
+
+    def accept(self, call: Call, approved: bool) -> None:
+        """The node has acknowledged a decision. Raises `Broken`."""
+        is_new = call.accepted in (None, approved)
+        require(is_new, "UNAPPROVED", f"{call.word} is both approved and denied")
+        call.accepted = approved
+
+    def report(self, call: Call) -> None:
+        """A worker has done all that it can to store the result of a call."""
+        self._reported.append(call)
+
+    def check(self, old: Snapshot, new: Snapshot, sent: Round, copied: int) -> None:
+        """End the round. The first `copied` messages come from a fork. Raises `Broken`."""
+        if not sent.purges:
+            known = {(each.seq, each.tool_parts, each.ending) for each in old.messages}
+            for message in new.messages[copied:]:
+                if (message.seq, message.tool_parts, message.ending) not in known:
+                    self._check_results(new, message, sent)
+            for writer in sent.polled:
+                _check_first_attempt(new, writer)
+            for writer, _, window in sent.windows:
+                if not any(each.is_erased for each in new.messages):  # See `_check_results`.
+                    self._check_window(writer, window)
+            self._check_reported(new)
+        self._reported = []
+        self._started = {word for word, call in self.calls.items() if call.runner is not None}
+
+    def _check_results(self, new: Snapshot, message: Message, sent: Round) -> None:
+        """A result is the only one of its own call, and an ending leaves no call without one."""
+        path = new.path(message.seq)
+        if any(each.is_erased for each in path):  # It may have been a call or a result.
+            return
+        waiting: dict[str, tuple[Call, Message]] = {}
+        for each in path:
+            for part in each.tool_parts:
+                if part.call:
+                    is_taken = part.id in waiting and waiting[part.id][1].turn == each.turn
+                    require(not is_taken, "RESULT", f"two open calls have the id {part.id}")
+                    waiting[part.id] = self.calls[part.call], each
+                if part.result:
+                    require(part.id in waiting, "RESULT", f"{each.seq} answers no open call")
+                    call, _ = waiting.pop(part.id)
+                    if each is message:
+                        self._check_result(call, part.result, sent)
+        if message.ending:
+            left = [call.word for call, made in waiting.values() if made.turn == message.turn]
+            require(not left, "RESULT", f"{left} have no result at the ending {message.seq}")
+
+    def _check_result(self, call: Call, result: str, sent: Round) -> None:
+        if words_in(result):
+            require(result == call.result, "RESULT", f"{call.word} has got the result {result}")
+            return
+        self.seen[f"result: {result}"] += 1
+        if result == "cancelled":
+            self._cancelled.add(call.word)
+        # An edit copies results, even from a branch that a retry has left behind.
+        if result != "unknown" and not sent.edited:
+            has_started = call.word in self._started
+            require(not has_started, "CANCELLED", f"{call.word} has started, but is {result}")
+
+    def _check_window(self, writer: Writer, window: object) -> None:
+        """A window makes up a result for a call that has none, which must be true too."""
+        made = {*of_kind(words_in(window), "c")}
+        may_be_cancelled = made - (self._started - self._cancelled)
+        count = json.dumps(window).count(CANCELLED)
+        sentence = f"{writer.token} reads that {count} of {sorted(made)} were cancelled"
+        require(count <= len(may_be_cancelled), "CANCELLED", sentence)
+
+    def _check_reported(self, new: Snapshot) -> None:
+        for call in self._reported:
+            # The node takes nothing from a tool that may repeat a cleared or erased message.
+            if call.runner is None or call.runner.is_withdrawn:
+                continue
+            has_erased = any(each.is_erased for each in new.path(call.runner.seq))
+            is_kept = new.seqs_of(call.result) or has_erased
+            require(is_kept, "LATE", f"the result {call.result} of {call.word} is lost")
+
+
+def _check_first_attempt(new: Snapshot, writer: Writer) -> None:
+    """A request that only waits has got a turn. That must not go on from an earlier one."""
+    own = new.messages[writer.first_seq - 1]
+    if own.regeneration and any(each.is_erased for each in new.messages):
+        return  # An erased answer has lost the name of its regeneration.
+    marks = own.turn, own.joined, own.regeneration
+    earlier = [
+        each.seq
+        for each in new.messages[: own.seq - 1]
+        if own.turn and (each.turn, each.joined, each.regeneration) == marks
+    ]
+    earlier += [own.seq] * bool(own.tool_parts)
+    require(not earlier, "WAITING", f"{writer.token} only waited, but goes on from {earlier}")

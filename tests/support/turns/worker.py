@@ -1,0 +1,436 @@
+"""A worker of the random chat: it begins a turn, asks its model, runs tools, and may die."""
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from support.turns.call_reference import Call
+from support.turns.outputs import CUT, EMPTY, WHOLE, AiSdk, ModelCall, OpenAi
+from support.turns.reference import Json, Kind, Origin, Writer, id_of, of_kind, words_in
+
+if TYPE_CHECKING:
+    from support.turns.workload import RandomChat
+
+Action = Callable[[], Awaitable[None]]
+
+LIVE = "/v1/live"
+
+WAIT_S = 1 / 1024
+"""How long a poll waits. A power of two leaves no rounding error for virtual time to stall on."""
+
+REFUSALS = ["version_conflict", "context_not_found", "message_not_found"]
+"""An erased or cleared question cannot be answered, and a purged one cannot be found."""
+
+GOOD_REASONS: Sequence[Any] = "tool_calls", "tool_use", "STOP", None, ["tool_calls", "end_turn"]
+BAD_REASONS: Sequence[Any] = (
+    *("length", "max_tokens", "model_length", ["tool_calls", "MAX_TOKENS"]),
+    *("content_filter", "PROHIBITED_CONTENT", "a_word_of_next_year"),
+)
+"""How a response with calls may end. A gateway adds the original reason to its own."""
+
+
+class Worker:
+    """Serves one request of the user, one step at a time. It is frozen between two steps."""
+
+    def __init__(
+        self, chat: "RandomChat", question: str, request: Json, regeneration: str = ""
+    ) -> None:
+        self.writer: Writer | None = None
+        self.running: list[Call] = []
+        """The calls that it has started, and whose results it has not stored yet."""
+        self._chat, self._random = chat, chat.random
+        self._question, self._request, self._token = question, request, chat.name("token")
+        self._regeneration = question, request.get("regenerate", regeneration)
+        self._holds_calls = not chat.speaks_0_4 and self._random.random() < 0.7
+        self._output: OpenAi = chat.output(request.get("answer", {}).get("id", chat.name("answer")))
+        self._read = {"window": {"format": self._output.format}}
+        self._due: list[tuple[Call, object]] = []
+        """The calls to start next, with their arguments."""
+        self._undecided: list[Call] = []
+        self._text = ""
+        """What the model has said in its present call."""
+        self._shown: list[Json] | None = None
+        """The draft as the user has seen it."""
+        self._has_window = False
+        self._ending = ""
+        """How it was told that its turn has ended."""
+        self._draft_seq = 0
+        self._writes: list[tuple[Json, str]] = []
+
+    # --- getting the turn ---------------------------------------------------------------------
+
+    async def begin(self, is_new: bool = False, only_waits: bool = False) -> None:
+        """Send the user's request: for the first time, as a retry, or to wait for its answer."""
+        chat, sent = self._chat, self._chat.reference.round
+        body = self._begin_body(only_waits)
+        refusals = REFUSALS
+        if is_new and "message" in body and not chat.reference.has_strays:
+            refusals = refusals[:1] if sent.interrupts else []
+        if "regenerate" in body:
+            sent.interrupts = True
+            sent.regenerated += [self._regeneration] * is_new
+        told = await self._send("/turns?create=true", body, refusals)
+        chat.seen[f"begin: {told.get('state', 'refused')}"] += 1
+        if "token" in told:
+            writer = self._take_turn(told)
+            sent.polled += [writer] * only_waits
+            if "regenerate" not in body:
+                sent.retried += [self._question] * (not is_new)
+            elif not is_new:
+                sent.regenerated.append(self._regeneration)
+            if chat.speaks_0_4 and not only_waits:
+                # To 0.4's fields, a retry and an approval are the same request.
+                for call, _ in self._due:
+                    call.is_approved |= call.was_paused
+        elif told.get("state") in ("waiting", "running"):
+            named = {name: body[name] for name in ("regenerate",) if name in body}
+            self._request = {"question": id_of(self._question), **named}
+        else:
+            if told.get("state") == "completed":
+                sent.answered.append((self._question, words_in(told["answer"])))
+            self._leave()
+
+    async def deliver(self, decisions: Mapping[Call, bool]) -> None:
+        """Send a request that has a person's decisions."""
+        for call, approved in decisions.items():
+            call.is_approved |= approved
+        told = await self._send("/turns", self._begin_body(only_waits=False), REFUSALS)
+        self._chat.seen[f"decision: {told.get('state', 'refused')}"] += 1
+        # A UI message that was not taken is answered like any repeat of its question.
+        if "token" in told or ("decisions" in self._request and "error" not in told):
+            for call, approved in decisions.items():
+                self._chat.calls.accept(call, approved)
+        if "token" in told:
+            self._take_turn(told)
+        else:
+            self._leave()
+
+    def _begin_body(self, only_waits: bool) -> Json:
+        body = {"token": self._token, "answer": self._output.first_form(), **self._request}
+        if only_waits and (self._chat.speaks_0_4 or self._random.random() < 0.5):
+            body["wait_s"] = WAIT_S
+        elif not self._chat.speaks_0_4:
+            body["retry"] = not only_waits
+        if self._holds_calls:
+            body["hold_calls"] = True
+        body |= self._read if self._random.random() < 0.7 else {}
+        return {name: value for name, value in body.items() if value is not None}
+
+    def _take_turn(self, told: Json) -> Writer:
+        seq = told.get("seq") or told["messages"][-1]["seq"]
+        self.writer = Writer(self._token, self._question, seq, seq, self._regeneration[1])
+        self._chat.reference.round.begun.append(self.writer)
+        earlier = self._request.get("answer") or told.get("draft")
+        if earlier and isinstance(self._output, AiSdk):
+            self._output.go_on_from(earlier["parts"])
+        self._take_calls(told)
+        self._note(told)
+        return self.writer
+
+    def _take_calls(self, told: Json) -> None:
+        """Find the calls to run, and those to ask a person about."""
+        known = self._chat.calls.calls
+        if isinstance(self._output, AiSdk):
+            ready = self._output.tools_in("input-available", "approval-responded")
+            self._due = [(known[word], json.loads(known[word].arguments)) for word in ready]
+            self._undecided = [known[at] for at in self._output.tools_in("approval-requested")]
+            return
+        self._due, self._undecided = [], []
+        for listed in told.get("calls", ()):
+            call = known[listed["name"]]
+            call.id = listed["id"]
+            # An app of 0.4 takes it for an approval if a turn goes on after its pause.
+            is_approved = call.was_paused if self._chat.speaks_0_4 else listed["approved"]
+            if call.needs_approval and not is_approved:
+                self._undecided.append(call)
+            self._due.append((call, listed["arguments"]))
+        if self._undecided:  # A pause says that no open call has run.
+            self._due = []
+
+    # --- one step -----------------------------------------------------------------------------
+
+    async def step(self) -> None:
+        weights = self._choices() | {self._die: 0.4}
+        weights |= {self._send_again: 0.5} if self._writes else {}
+        (action,) = self._random.choices([*weights], [*weights.values()])
+        self._chat.seen[action.__name__.lstrip("_")] += 1
+        await action()
+
+    def _choices(self) -> dict[Action, float]:
+        if self.writer is None:
+            return {self._poll: 5}
+        if self._ending:
+            return self._late_choices()
+        if self._due or self.running:
+            weights: dict[Action, float] = {self._fail: 1.2, self._report: 1}
+            weights |= {self._start_tools: 6} if self._due else {}
+            return weights | ({self._finish_tools: 6} if self.running else {})
+        if self._undecided:
+            return {self._pause: 8, self._fail: 0.7}
+        if not self._has_window:
+            return {self._read_window: 8, self._fail: 0.5}
+        return {self._stream: 3, self._call_tools: 7, self._answer: 3, self._fail: 1}
+
+    def _late_choices(self) -> dict[Action, float]:
+        weights: dict[Action, float] = {self._finish_tools: 4} if self.running else {}
+        if self._ending == "stopped":
+            weights |= {self._hand_in: 3}
+        if self._ending in ("failed", "abandoned") and "message" in self._request:
+            weights |= {self._begin_again: 1}
+        # A careless worker goes on, and the node must refuse that.
+        if self._due and self._holds_calls:
+            weights |= {self._start_tools: 2}
+        elif not (self._due or self.running):
+            weights |= {self._answer: 2}
+        return weights
+
+    async def _poll(self) -> None:
+        await self.begin(only_waits=True)
+
+    async def _read_window(self) -> None:
+        await self._write({}, reads=True)
+
+    async def _stream(self) -> None:
+        offset, text, part = len(self._text), self._say("a") + " ", self._output.text_part()
+        self._text += text
+        draft = self._output.draft(self._text)
+        self._show(draft)
+        if part is None or self._random.random() < 0.2:
+            await self._write({"messages": draft})
+        else:
+            await self._report(text=text, offset=offset, part=part)
+
+    async def _report(self, **progress: Any) -> None:
+        progress |= {"seq": self._draft_seq} if self._draft_seq else {}
+        progress |= {"context_id": self._chat.id, "token": self._token}
+        told = await self._send(LIVE, {"turns": [progress]}, [])
+        if told["state"] == "running":
+            self._note({**told, "messages": []})
+        else:
+            self._note_end(told["state"])
+
+    async def _answer(self) -> None:
+        word, reason = self._say("a"), self._random.choice(("stop",) * 9 + ("length",))
+        body = {"messages": self._output.answer(self._text + word), "finish_reason": reason}
+        await self._write(body, [word])
+
+    async def _fail(self) -> None:
+        await self._write({"ending": "failed"})
+
+    async def _hand_in(self) -> None:
+        shown = self._shown and [each | {"open": bool(self.running)} for each in self._shown]
+        self._shown = None
+        await self._write({"ending": "stopped", "messages": shown})
+        if not self.running:
+            self._leave()
+
+    async def _send_again(self) -> None:
+        """The network delivers an earlier write once more."""
+        body, key = self._random.choice(self._writes)
+        await self._send(f"/turns/{self._token}/messages", body, ["turn_ended"], key)
+
+    async def _begin_again(self) -> None:
+        """The network delivers the request for its turn once more, after that has ended."""
+        self._request = {"question": id_of(self._question)}
+        await self._send("/turns", self._begin_body(only_waits=True), REFUSALS)
+
+    async def _die(self) -> None:
+        self._leave()
+
+    # --- tools --------------------------------------------------------------------------------
+
+    async def _call_tools(self) -> None:
+        calls, reason = self._make_calls()
+        made = [ModelCall(at.id, at.word, at.arguments, at.needs_approval) for at in calls]
+        messages = self._output.tool_step(self._text, made)
+        self._text, self._shown, self._has_window = "", None, False
+        self._show_steps(messages)
+        body = {"messages": messages, "finish_reason": reason}
+        ids = [call.id for call in calls if call.arguments == WHOLE and not call.needs_approval]
+        starts_now = self._holds_calls and len({*ids}) == len(calls) and self._random.random() < 0.3
+        body |= {"start": ids} if starts_now else {}
+        if told := await self._write(body, [call.word for call in calls]):
+            self._take_calls(told)
+            if starts_now:
+                self._run(len(self._due))
+
+    def _make_calls(self) -> tuple[list[Call], Any]:
+        """Return the calls of the model's next response, and its finish reason."""
+        assert self.writer is not None
+        chat, random = self._chat, self._random
+        is_good = random.random() < 0.88
+        reasons = GOOD_REASONS if is_good else BAD_REASONS
+        reason = random.choice([at for at in reasons if not (chat.speaks_0_4 and type(at) is list)])
+        calls: list[Call] = []
+        for position in range(random.choice((1, 1, 2, 3))):
+            id = f"call{position}" if chat.repeats_ids else chat.name("call")
+            # The client of the AI SDK gives each tool part an id of its own.
+            if calls and random.random() < 0.15 and not isinstance(self._output, AiSdk):
+                id = calls[0].id
+            arguments = random.choice(self._output.arguments) if random.random() < 0.15 else WHOLE
+            calls.append(Call(self._say("c"), id, arguments, self.writer))
+        is_cut = any(call.arguments == CUT for call in calls)
+        if is_cut and reason is None:  # A gateway reports a good ending for cut arguments.
+            reason = "tool_calls"
+        for call in calls:
+            call.is_whole = is_good and not is_cut and call.arguments in (WHOLE, EMPTY)
+            call.needs_approval = random.random() < 0.3
+            chat.calls.calls[call.word] = call
+        return calls, reason
+
+    async def _start_tools(self) -> None:
+        self._random.shuffle(self._due)
+        count = self._random.randint(1, len(self._due))
+        if self._holds_calls:
+            body: Json = {"start": [call.id for call, _ in self._due[:count]]}
+            if isinstance(self._output, AiSdk) and self._random.random() < 0.5:
+                body["messages"] = self._output.snapshot(open=True)
+            if not await self._write(body):
+                return
+        self._run(count)
+
+    def _run(self, count: int) -> None:
+        """Let the first due calls have their effect. Their results may take any time."""
+        assert self.writer is not None
+        for call, arguments in self._due[:count]:
+            self._chat.note(f"{self._token} runs {call.word}")
+            self._chat.calls.start(call, self.writer, arguments)
+            self.running.append(call)
+        self._due = self._due[count:]
+
+    async def _finish_tools(self) -> None:
+        """Store some results in one request, or in several at once."""
+        self._random.shuffle(self.running)
+        count = self._random.randint(1, len(self.running))
+        done, self.running = self.running[:count], self.running[count:]
+        for call in done:
+            call.result = call.result or self._say("r")
+        is_apart = count > 1 and self._random.random() < 0.5 and type(self._output) is not AiSdk
+        is_last = not (self.running or self._due or self._undecided or is_apart)
+
+        def storing(calls: list[Call]) -> Action:
+            reads = is_last and self._random.random() < 0.7
+            return lambda: self._store_results(calls, reads)
+
+        await together([storing([call]) for call in done] if is_apart else [storing(done)])
+        if self._ending not in ("", "stopped") and not self.running:
+            self._leave()
+
+    async def _store_results(self, calls: list[Call], reads: bool) -> None:
+        outputs = {call.id: call.result for call in calls}
+        words = [*outputs.values()]
+        is_late = bool(self._ending)
+        if not is_late:
+            messages = self._output.results(outputs)
+            self._show_steps(messages)
+            told = await self._write({"messages": messages}, words, reads)
+            # An ended turn takes no UI message, but only the results from it.
+            is_late = told is None and isinstance(self._output, AiSdk)
+        if is_late:
+            self._shown = None
+            self._chat.seen["late result"] += 1
+            await self._write({"messages": self._output.late_results(outputs)}, words)
+        for call in calls:
+            self._chat.calls.report(call)
+
+    async def _pause(self) -> None:
+        assert self.writer is not None
+        self.writer.may_be_stopped = True  # by a question that is waiting
+        ids = [call.id for call in self._undecided]
+        body: Json = {"pause": ids if self._chat.names_calls else True}
+        if isinstance(self._output, AiSdk):
+            body["messages"] = self._output.snapshot(open=True)
+        for call in self._undecided:
+            call.was_paused = True
+        await self._write(body)
+
+    # --- requests -----------------------------------------------------------------------------
+
+    async def _write(
+        self, body: Json, words: Sequence[str] = (), reads: bool = False
+    ) -> Json | None:
+        """Return the response if the turn is still running."""
+        assert self.writer is not None
+        body, key = body | (self._read if reads else {}), self._chat.name("key")
+        told: Json = await self._send(f"/turns/{self._token}/messages", body, ["turn_ended"], key)
+        if "error" in told:
+            self._note_end(told["details"]["state"])
+            return None
+        state = told["state"]
+        self._writes += [(body, key)] if words or "start" in body else []
+        is_answer = state in ("completed", "length") and not of_kind(words, "cr")
+        self._chat.reference.round.stored += [(at, state if is_answer else None) for at in words]
+        if state != "running":
+            self._note_end(state)
+            return None
+        self.writer.results += of_kind(words, "r")
+        self._note(told)
+        return told
+
+    async def _send(
+        self, path: str, body: Json, refusals: list[str], key: str | None = None
+    ) -> Any:
+        """Send a request, sometimes twice: at once, or as if the first response was lost."""
+        responses, reference = [], self._chat.reference
+        for own in reference.now.messages[self.writer.seq - 1 :][:1] if self.writer else ():
+            # An empty answer that is revived takes the earlier answer off the page again.
+            if own.ending == "abandoned" and own not in reference.now.page:
+                reference.round.switches = True
+
+        async def send() -> None:
+            responses.append(await self._chat.call("POST", path, body, *refusals, key=key))
+
+        if (dice := self._random.random()) < 0.05:
+            await send()
+        await together([send] * (1 + (dice > 0.95)))
+        # Only the first of two responses may have had the token.
+        return next((each for each in responses[::-1] if "token" in each), responses[-1])
+
+    def _say(self, kind: Kind) -> str:
+        assert self.writer is not None
+        word, writer = self._chat.word(kind), self.writer
+        self._chat.reference.origins[word] = Origin(writer, writer.read, writer.fence is not None)
+        return word
+
+    def _show(self, draft: list[Json]) -> None:
+        assert self.writer is not None
+        if self.writer.fence is None:
+            self._shown = draft
+
+    def _show_steps(self, messages: list[Json]) -> None:
+        """Only a UI message has calls and results in its draft."""
+        if isinstance(self._output, AiSdk):
+            self._show(messages)
+
+    def _note(self, told: Json) -> None:
+        assert self.writer is not None
+        self._draft_seq = told.get("seq", 0)
+        seqs = [self._draft_seq, *[each["seq"] for each in told["messages"]]]
+        self.writer.seq = max(self.writer.seq, *seqs)
+        if "window" in told and not (self._due or self.running or self._undecided):
+            window, self._has_window = told["window"], True
+            self.writer.read = frozenset(words_in(window))
+            self._chat.reference.round.windows.append((self.writer, self.writer.seq, window))
+
+    def _note_end(self, state: str) -> None:
+        assert self.writer is not None
+        self._chat.seen[f"write: {state}"] += 1
+        if state == "stopped":
+            self._chat.reference.round.told_stopped.append(self.writer)
+        else:
+            self.writer.may_be_stopped = True
+        self._ending = self._ending or state
+        if state != "stopped" and not self.running:
+            self._leave()
+
+    def _leave(self) -> None:
+        if self in self._chat.workers:
+            self._chat.workers.remove(self)
+
+
+async def together(actions: list[Action]) -> None:
+    """Run actions concurrently, and raise the first error once all have ended."""
+    for outcome in await asyncio.gather(*[each() for each in actions], return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome

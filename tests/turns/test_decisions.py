@@ -1,0 +1,81 @@
+"""The pure decisions about a turn, as tables."""
+
+from typing import Any
+
+import pytest
+
+from context_node.service.answers.decisions import Standing, decide
+from context_node.service.answers.responses import FINISH_REASONS, judge
+from context_windows.preparation.new_messages import NewMessage
+
+TEXT = {"type": "text", "text": "Cold."}
+REASONING = {"type": "reasoning", "text": "So."}
+
+
+def call(arguments: Any, **more: Any) -> dict[str, Any]:
+    return {"type": "tool_call", "tool_call_id": "c", "name": "f", "input": arguments, **more}
+
+
+@pytest.mark.parametrize(
+    ("standing", "for_a_poll", "for_a_retry", "for_a_client_of_0_4"),
+    [
+        (Standing(None), "begin", "begin", "begin"),
+        (Standing(None, is_busy=True), "wait", "wait", "wait"),
+        (Standing(None, is_on_page=False), "report", "report", "report"),
+        (Standing(None, has_steps=True), "report", "begin", "begin"),
+        (Standing("failed"), "report", "retry", "retry"),
+        (Standing("abandoned"), "report", "retry", "retry"),
+        (Standing("failed", ends_chat=False), "report", "report", "report"),
+        (Standing("paused"), "report", "report", "lift"),
+        (Standing("paused", needs_decision=True), "report", "report", "report"),
+        (Standing("running", is_busy=True), "report", "report", "report"),
+        (Standing("stopped"), "report", "report", "report"),
+        (Standing("length"), "report", "report", "report"),
+    ],
+)
+def test_h11_what_a_request_for_a_stored_question_gets(
+    standing: Standing, for_a_poll: str, for_a_retry: str, for_a_client_of_0_4: str
+) -> None:
+    found = [decide(standing, retry) for retry in (False, True, None)]
+    assert found == [for_a_poll, for_a_retry, for_a_client_of_0_4]
+
+
+@pytest.mark.parametrize(
+    ("parts", "reasons", "ending"),
+    [
+        ([TEXT], [], "completed"),
+        ([TEXT], ["PROHIBITED_CONTENT"], "failed"),
+        ([TEXT], ["model_length"], "length"),
+        ([TEXT], ["never_heard"], "completed"),
+        ([REASONING], ["never_heard"], "failed"),
+        ([TEXT, REASONING], ["completed"], "completed"),
+        ([TEXT, REASONING], [], None),
+        ([TEXT], ["pause_turn"], None),
+        ([TEXT], ["tool_calls"], "failed"),
+        ([call({})], ["tool_calls"], None),
+        ([call({})], ["tool_calls", "max_output_tokens"], "length"),
+        ([call({})], ["incomplete", "content_filter"], "failed"),
+        ([call('{"order": "A')], ["tool_calls"], "length"),
+        ([call('{"order": "A')], [], "length"),
+        ([call("{ print(", custom=True)], ["completed"], None),
+    ],
+)
+def test_h11_what_a_response_means(
+    parts: list[Any], reasons: list[str], ending: str | None
+) -> None:
+    assert judge([NewMessage("assistant", parts)], reasons, ()).ending == ending
+
+
+@pytest.mark.parametrize("arguments", ["{order: 1}", "[1]", '"{}"', "{} {}"])
+def test_h11_the_model_hears_of_arguments_that_are_no_json_object(arguments: str) -> None:
+    verdict = judge([NewMessage("assistant", [call(arguments)])], ["tool_calls"], ())
+
+    answer, result = verdict.messages
+    assert (verdict.ending, answer.parts[0]["input"]) == (None, {})
+    assert answer.metadata["broken_arguments"] == {"c": arguments}
+    assert "was not run" in result.parts[0]["output"]
+
+
+def test_each_finish_reason_has_one_meaning() -> None:
+    groups = [{*" ".join(each.values()).split()} for each in FINISH_REASONS.values()]
+    assert sum(map(len, groups)) == len(set().union(*groups))

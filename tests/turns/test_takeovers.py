@@ -1,0 +1,235 @@
+"""Another worker of an app takes over a turn whose own has gone, within bounds."""
+
+import asyncio
+from typing import Any
+
+from context_node.service.answers.orphans import HANDOVER_GRACE_S
+from context_node.service.answers.takeovers import BACKLOG_PER_S
+from context_node.state.api.answers import LEASE_S
+from support.api.memory_http import MemoryHttp
+from support.turns.outputs import Json
+from support.turns.stories import MODEL, Chat, in_virtual_time
+
+APP = {"app": "shop", "user": "ann", "data": {"thread": 7}, "safe_tools": ["search"]}
+OWN: Json = {"recovery": APP, "hold_calls": True, "retry": True}
+READ = {"window": {"format": "openai"}}
+
+
+def calling(name: str, id: str = "c1") -> list[Json]:
+    call = {"id": id, "type": "function", "function": {"name": name, "arguments": "{}"}}
+    return [{"role": "assistant", "tool_calls": [call]}]
+
+
+async def claim(chat: Chat, wait_s: float = 20, **fields: Any) -> list[Json]:
+    body = {"app": "shop", "wait_s": wait_s, **fields}
+    status, told = await chat.http.send("POST", "/v1/takeovers", body, None)
+    assert status == 200, told
+    return list(told["takeovers"])
+
+
+async def take(chat: Chat, token: str, offer: Json | None = None) -> Any:
+    offer = offer or (await claim(chat))[0]
+    fields = {**OWN, **READ, "question": offer["question_seq"], "takeover": True}
+    return await chat.call("POST", "/turns", token=token, **fields)
+
+
+async def state(chat: Chat) -> str:
+    return str((await chat.call("GET", ""))["turn"]["state"])
+
+
+def bad_endings(chat: Chat) -> int:
+    endings = chat.node.service.answers.endings
+    return endings["abandoned"] + endings["failed"]
+
+
+@in_virtual_time
+async def test_h12_an_answer_goes_on_after_its_last_finished_step(chat: Chat) -> None:
+    await chat.ask("A", **OWN)
+    await chat.write("A", calling("pay"), start=["c1"])
+    await chat.write("A", MODEL.results({"c1": "Paid"}))
+    await chat.write("A", MODEL.answer("It is p"), open=True)
+
+    (offer,) = await claim(chat)
+    told = await take(chat, "B", offer)
+
+    assert (offer["user"], offer["data"]) == ("ann", {"thread": 7})
+    assert told["window"]["messages"][-1]["content"] == "Paid" and "calls" not in told
+    assert (await chat.write("A", MODEL.answer("Late")))["error"] == "turn_ended"
+    await chat.write("B", MODEL.answer("It is paid."))
+    assert await chat.page() == ["A", "It is paid."] and not bad_endings(chat)
+
+
+@in_virtual_time
+async def test_h12_a_call_of_unknown_outcome_is_left_to_the_user_unless_it_is_safe(
+    chat: Chat,
+) -> None:
+    chats = {name: Chat(chat.http, chat.node, name) for name in ("pay", "search", "unstarted")}
+    for name, each in chats.items():
+        await each.ask("A", **OWN)
+        await each.write("A", calling(name), start=[] if name == "unstarted" else ["c1"])
+
+    await asyncio.sleep(LEASE_S + 3)
+    offers = {each["context_id"]: each for each in await claim(chat)}
+
+    assert offers.keys() == {"search", "unstarted"} and await state(chats["pay"]) == "abandoned"
+    told = await take(chats["search"], "B", offers["search"])
+    assert "unknown" in told["window"]["messages"][-1]["content"]
+    told = await take(chats["unstarted"], "B", offers["unstarted"])
+    assert [call["id"] for call in told["calls"]] == ["c1"]
+    assert "token" not in await take(chats["pay"], "B", {"question_seq": 1})
+
+
+@in_virtual_time
+async def test_a_framework_may_have_started_any_call_that_it_has_stored(chat: Chat) -> None:
+    part = {"type": "tool-pay", "toolCallId": "c1", "state": "input-available", "input": {}}
+    await chat.ask("A", recovery=APP)
+    await chat.write(
+        "A", [{"role": "assistant", "parts": [{"type": "step-start"}, part]}], open=True
+    )
+
+    assert not await claim(chat, 60)
+
+
+@in_virtual_time
+async def test_h12_a_turn_that_kills_its_workers_is_tried_twice_more(chat: Chat) -> None:
+    await chat.ask("A", **OWN)
+    assert "token" in await take(chat, "B") and "token" in await take(chat, "C")
+
+    assert not await claim(chat, 60)
+    assert await chat.page() == ["A", "[failed]"]
+    assert "token" in await chat.ask("A", token="D", **OWN), "its user can still retry"
+
+
+@in_virtual_time
+async def test_a_handover_is_no_try_and_no_bad_ending(chat: Chat) -> None:
+    await chat.ask("A", token="0", **OWN)
+    for number in range(5):
+        await chat.write(f"{number}", hand_over=True)
+        assert await state(chat) == "running"
+        (offer,) = await claim(chat, 2)
+        assert "token" in await take(chat, f"{number + 1}", offer)
+
+    assert not bad_endings(chat) and "token" in await take(chat, "after-a-crash")
+
+
+@in_virtual_time
+async def test_an_orphan_that_nobody_takes_is_abandoned_and_can_be_taken_later(chat: Chat) -> None:
+    await chat.ask("A", **OWN)
+    await chat.write("A", hand_over=True)
+    await asyncio.sleep(HANDOVER_GRACE_S + 3)
+    assert await chat.page() == ["A", "[abandoned]"]
+
+    await chat.node.kill()
+    await chat.node.start()
+    chat.http = MemoryHttp(chat.node.service)
+    await take(chat, "B")
+    await chat.write("B", MODEL.answer("Done"))
+    assert await chat.page() == ["A", "Done"]
+
+
+@in_virtual_time
+async def test_h12_old_turns_stay_as_they_are(chat: Chat) -> None:
+    await chat.ask("A", **OWN)
+    await asyncio.sleep(1_000)
+    assert not await claim(chat)
+    assert await claim(chat, age_max_s=3_600)
+
+    await asyncio.sleep(3_000)
+    assert not await claim(chat, age_max_s=3_600) and not chat.node.service.answers.contexts
+
+
+@in_virtual_time
+async def test_h12_a_stop_a_pause_and_an_erasure_are_never_undone(chat: Chat) -> None:
+    names = "stop", "late-stop", "pause", "erase", "clear", "delete", "next"
+    chats = {name: Chat(chat.http, chat.node, name) for name in names}
+    for each in chats.values():
+        await each.ask("A", **OWN)
+    await chats["pause"].write("A", calling("search"), pause=["c1"])
+    await asyncio.sleep(LEASE_S + 2)
+    offers = await claim(chat)
+    await chats["stop"].call("POST", "/stop")
+    await asyncio.sleep(10)
+    await chats["late-stop"].call("POST", "/stop")
+    await chats["erase"].call("DELETE", "/messages/1")
+    await chats["clear"].call("PUT", "/cleared", through=2)
+    await chats["delete"].call("DELETE", "")
+    await chats["next"].talk("B", "Answer")
+
+    assert len(offers) == len(names) - 1
+    for name, each in chats.items():
+        assert "token" not in await take(each, "T", {"question_seq": 1}), name
+    assert not await claim(chat, 60)
+
+
+@in_virtual_time
+async def test_h12_an_app_takes_only_its_own_turns(chat: Chat) -> None:
+    await chat.ask("A", **OWN | {"recovery": {"app": "other"}})
+    await Chat(chat.http, chat.node, "no-app").ask("A")
+
+    assert not await claim(chat)
+    assert "token" not in await take(chat, "B", {"question_seq": 1})
+    assert not await claim(chat, 1, app="other", prefix="acme:")
+    assert await claim(chat, 1, app="other")
+
+
+@in_virtual_time
+async def test_h12_a_backlog_is_handed_out_slowly(chat: Chat) -> None:
+    for number in range(30):
+        await Chat(chat.http, chat.node, f"c{number}").ask("A", **OWN)
+    await asyncio.sleep(300)
+
+    at_once = await asyncio.gather(*[claim(chat, 0, limit=100) for _ in range(20)])
+    assert sum(map(len, at_once)) == BACKLOG_PER_S
+
+    done = 0
+    while offers := await claim(chat, 10):
+        for offer in offers:
+            own = Chat(chat.http, chat.node, offer["context_id"])
+            await take(own, "B", offer)
+            done += (await own.write("B", MODEL.answer("Done")))["state"] == "completed"
+    assert done == 30
+
+
+@in_virtual_time
+async def test_a_declined_or_ignored_offer_is_left_to_the_user(chat: Chat) -> None:
+    await chat.ask("A", **OWN)
+    await claim(chat)
+    await chat.call("DELETE", "/takeovers/1")
+    assert await chat.page() == ["A", "[abandoned]"] and not await claim(chat)
+
+    await chat.ask("B", **OWN)
+    assert [len(await claim(chat)) for _ in range(4)] == [1, 1, 1, 0]
+
+
+@in_virtual_time
+async def test_only_one_of_two_workers_gets_the_turn_and_none_if_its_writer_is_back(
+    chat: Chat,
+) -> None:
+    await chat.ask("A", **OWN)
+    (offer,) = await claim(chat)
+    await chat.write("A", **READ)
+    assert "token" not in await take(chat, "B", offer)
+
+    (offer,) = await claim(chat)
+    told = await asyncio.gather(take(chat, "B", offer), take(chat, "C", offer))
+    assert sorted("token" in each for each in told) == [False, True]
+
+
+@in_virtual_time
+async def test_each_takeover_has_the_user_and_settings_of_its_own_request(chat: Chat) -> None:
+    def asking(user: str) -> Json:
+        small = {"model": "gpt-5.2" if user == "ann" else "gpt-4o"}
+        recovery = {**APP, "user": user, "settings": small}
+        settings = {**small, "instructions": f"Serve {user}.", "tools": [{"name": user}]}
+        return {**OWN, "recovery": recovery, "settings": settings}
+
+    await chat.ask("A", **asking("ann"))
+    assert (await chat.ask("B", **asking("bob")))["state"] == "waiting"
+    await chat.call("POST", "/context", settings={"instructions": "Write a title."})
+
+    for user, token in ("ann", "1"), ("bob", "2"):
+        (offer,) = await claim(chat)
+        assert (offer["user"], offer["settings"]) == (user, asking(user)["settings"])
+        await take(chat, token, offer)
+        await chat.write(token, MODEL.answer(f"For {user}"))
+    assert await chat.page() == ["A", "For ann", "B", "For bob"]
