@@ -89,12 +89,12 @@ def read_exchanges(folder: Path) -> Iterator[Exchange]:
     installation.install()
     sys.path.append(str(installation.PACKAGES))
     for path in paths:
-        for index, recorded in enumerate(_read_cassette(path)):
+        for index, recorded in enumerate(read_cassette(path)):
             if exchange := _exchange(f"{folder.name}/{path.relative_to(folder)}#{index}", recorded):
                 yield exchange
 
 
-class _Recorded(NamedTuple):
+class Recorded(NamedTuple):
     """An interaction in a cassette. A body is decoded JSON, a text or bytes."""
 
     method: str
@@ -111,12 +111,12 @@ class _Loader(yaml.CSafeLoader):  # type: ignore[misc]
 _Loader.add_constructor("!binary", _Loader.construct_yaml_binary)
 
 
-def _read_cassette(path: Path) -> Iterator[_Recorded]:
+def read_cassette(path: Path) -> Iterator[Recorded]:
     if path.suffix == ".json":
         for each in json.loads(path.read_bytes()):
             request, response = each["request"], each["response"]
             status = response["status_code"]
-            yield _Recorded(
+            yield Recorded(
                 request["method"], request["url"], request["body"], status, response["body"]
             )
         return
@@ -126,14 +126,14 @@ def _read_cassette(path: Path) -> Iterator[_Recorded]:
         if "when" in document:  # httpmock has no host, so the provider's folder stands for it.
             when, then = document["when"], document["then"]
             url = f"//{path.parts[path.parts.index('cassettes') + 1]}{when['path']}"
-            yield _Recorded(when["method"], url, _body(when), then["status"], _body(then))
+            yield Recorded(when["method"], url, _body(when), then["status"], _body(then))
         for each in document.get("interactions") or document.get("http_interactions") or ():
             if "request" not in each:  # Calls over gRPC or a WebSocket have other fields.
                 continue
             request, response = each["request"], each["response"]
             url = re.sub(r"^<(\w+)_API_BASE>", r"//\1", request["uri"])
             status = response["status"]["code"]
-            yield _Recorded(request["method"], url, _body(request), status, _body(response))
+            yield Recorded(request["method"], url, _body(request), status, _body(response))
 
 
 def _body(holder: Json) -> Any:
@@ -147,7 +147,7 @@ def _body(holder: Json) -> Any:
     return body
 
 
-_FORMATS = {
+FORMATS = {
     r"/chat/completions$": "openai",
     r"/responses$": "openai-responses",
     r"/v1/messages$": "anthropic",
@@ -156,16 +156,16 @@ _FORMATS = {
 }
 """By the end of the URL's path."""
 
-_PROVIDERS = (
+PROVIDERS = (
     *("azure", "bedrock", "openrouter", "huggingface", "anthropic", "groq", "mistral", "deepseek"),
     *("cerebras", "snowflake", "ollama", "crusoe", "heroku", "google", "openai"),
 )
 """The first that is part of a host's name stands for it."""
 
 
-def _exchange(name: str, recorded: _Recorded) -> Exchange | None:
+def _exchange(name: str, recorded: Recorded) -> Exchange | None:
     url, body, whole = urlsplit(recorded.url), recorded.request, recorded.response
-    matches = ((re.search(pattern, url.path), format) for pattern, format in _FORMATS.items())
+    matches = ((re.search(pattern, url.path), format) for pattern, format in FORMATS.items())
     match, format = next(((match, format) for match, format in matches if match), (None, ""))
     # Two requests of pydantic-ai were cut off when they were recorded.
     if match is None or recorded.method.upper() != "POST" or not isinstance(body, dict):
@@ -180,7 +180,7 @@ def _exchange(name: str, recorded: _Recorded) -> Exchange | None:
         answer, usage = _answer(format, whole), whole.get("usage") or whole.get("usageMetadata", {})
     return Exchange(
         name=name,
-        provider=next((provider for provider in _PROVIDERS if provider in host), host),
+        provider=next((provider for provider in PROVIDERS if provider in host), host),
         format=format,
         model=unquote(match.groupdict().get("model") or body.get("model", "")),
         request=body,
