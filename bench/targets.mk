@@ -56,6 +56,10 @@ bench-templates: setup-optimized ## Give windows to the chat templates of open m
 bench-recordings: setup-optimized ## Append the traffic that pydantic-ai, rig or ruby_llm has recorded, and compare each window with its request (DATA="CHECKOUT …"; 1 min each)
 	$(BIN)/python bench/windows/fidelity.py $(if $(DATA),--data $(DATA)) $(ARGS)
 
+bench-responses: setup clients/typescript/node_modules/.installed ## Replay the responses that pydantic-ai, vercel/ai, rig and others have recorded through the real SDKs and both clients, and check what is stored (DATA="CHECKOUT …"; 1 min for 1,000)
+	$(WITH) node npm --prefix clients/typescript run --silent build
+	$(WITH) node $(BIN)/python bench/responses/replay.py $(if $(DATA),--data $(DATA)) $(ARGS)
+
 bench-langchain-cassettes: setup-optimized ## Send the requests that LangChain has recorded through its middleware (DATA="CHECKOUT …"; 1 min)
 	PYTHONPATH=tests $(BIN)/python -c "from support.machine.environments import PYTHON_SDKS; PYTHON_SDKS.install()"
 	PYTHONPATH=library build/frameworks/bin/python bench/windows/langchain_cassettes.py $(DATA)
@@ -80,6 +84,9 @@ faults-chaos: setup-optimized ## Inject faults into real nodes under load, and c
 
 faults-crash: setup-optimized ## Kill a node under load and cut its power, 100 times each (ARGS="--kills 20")
 	$(BIN)/python bench/faults/crash.py $(ARGS)
+
+faults-deploy: setup-optimized ## Kill and roll three workers of an app under 200 answers with tools, and time their takeovers (ARGS=--help)
+	$(WITH) node $(BIN)/python bench/faults/deploy.py $(ARGS)
 
 faults-corruption: setup-optimized ## Damage the files of one node of three, and of single nodes, 1,000 times each (ARGS="--faults 100")
 	$(BIN)/python bench/faults/corruption.py $(ARGS)

@@ -21,7 +21,7 @@ from workload import PIECE_S, Json, Mode, Plan, Turn, Waits
 
 LATE_S = 60
 """A turn fails if it takes this much longer than its model."""
-LAST_EVENT = b'"ending":"completed"'
+LAST_EVENT = re.compile(rb'"(ending|state)":"completed"')
 
 
 class WrongText(Exception):
@@ -103,7 +103,7 @@ class Exchange:
         async with aclosing(events):
             async for chunk in events:
                 self._received.append((time.monotonic(), chunk))
-                if LAST_EVENT in chunk:
+                if LAST_EVENT.search(chunk):
                     return
 
     def _lags_s(self) -> list[float]:
@@ -126,12 +126,14 @@ class Exchange:
 
 
 def _apply(name: str, data: Json, shown: str) -> str:
-    """Return the answer's text after an event."""
+    """Return the answer's text after an event. The peer and 0.4 have offsets, and no parts."""
     if name == "text":
-        return f"{shown[: data['offset']]}{data['text']}"
-    if name == "message" and data["message"]["role"] == "assistant":
-        return str(data["message"]["text"])
-    return shown
+        return f"{shown[: data.get('offset')]}{data['text']}"
+    message = data["messages"][-1] if name == "page" else data.get("message")
+    if message is None or message["role"] != "assistant":
+        return shown
+    texts = [each["text"] for each in (message, *message.get("parts", ())) if "text" in each]
+    return str(texts[0]) if texts else shown
 
 
 def _connect(plan: Plan) -> AbstractAsyncContextManager[Backend]:

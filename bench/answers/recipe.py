@@ -40,8 +40,13 @@ class Recipe:
     async def events(
         self, chat_id: str, user: str, last_event_id: str
     ) -> AsyncGenerator[bytes, None]:
-        chat = await self._store.open_chat(chat_id, user, "read")
-        return chat.sse(last_event_id)
+        chat: Any = await self._store.open_chat(chat_id, user, "read")
+        body: AsyncGenerator[bytes, None]
+        if hasattr(chat, "sse"):  # A side with the client of 0.4.
+            body = chat.sse(last_event_id)
+        else:  # The other sides' tabs also get only the question and its answer.
+            body = (await chat.serve("/", {}, limit=2)).body
+        return body
 
 
 async def _run_tool(call: ToolCall) -> str:
