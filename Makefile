@@ -51,7 +51,7 @@ run: setup-node ## Run a node on http://127.0.0.1:4000, with its data in ./data 
 kube: $(VENV)/.python ## Start a local Kubernetes with the operator and a cluster (ARGS=--delete, ARGS=--help)
 	@PYTHONPATH=tools $(BIN)/python e2e/kube.py $(ARGS)
 
-chat: chat-$(or $(NAME),nextjs) ## Run an example chat on http://localhost:3000 (NAME=nextjs or python)
+chat: chat-$(or $(NAME),nextjs) ## Run an example chat on http://localhost:3000 (NAME=nextjs or python, PORT=3000)
 
 demo: $(VENV)/.python ## Compare the model's bill under several ways to trim (DATA=FILE for your conversations, ARGS=--help)
 	$(BIN)/python bench/windows/demo.py $(if $(DATA),--data "$(DATA)") $(ARGS)
@@ -239,13 +239,23 @@ wheel: $(VENV)/.python
 	rm -rf build/wheel build/lib* clients/python/build library/build
 	PYTHONWARNINGS=ignore $(WITH) rust $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir build/wheel . ./library ./clients/python
 
+# The node's port follows the chat's, so that two chats can run side by side. Its own lines would
+# hide the chat's address.
+PORT ?= 3000
+NODE_PORT = $(shell echo $$(( $(PORT) + 1000 )))
+CHAT_NODE = echo "The chat: http://localhost:$(PORT)"; echo "Its store: http://127.0.0.1:$(NODE_PORT)"; \
+	export CONTEXTSTORE_URL=http://127.0.0.1:$(NODE_PORT); \
+	$(BIN)/contextstore dev --port $(NODE_PORT) --data-dir data$(filter-out -3000,-$(PORT)) --log-level warning $(ARGS) >/dev/null & \
+	trap "kill $$! 2>/dev/null || true" EXIT;
+
 chat-nextjs:
 	@$(STEPS) $(VENV)/.node clients/typescript/node_modules/.installed examples/chat-nextjs/node_modules/.installed
 	$(WITH) node npm --prefix clients/typescript run --silent build
-	$(BIN)/contextstore dev $(ARGS) & trap "kill $$! 2>/dev/null || true" EXIT; \
-	$(WITH) node npm --prefix examples/chat-nextjs run dev
+	@$(CHAT_NODE) \
+	PORT=$(PORT) $(WITH) node npm --prefix examples/chat-nextjs run dev
 
 chat-python: setup-node
-	$(BIN)/contextstore dev $(ARGS) & trap "kill $$! 2>/dev/null || true" EXIT; \
-	$(BIN)/uv run --no-project --with ./clients/python --with fastapi --with uvicorn --with openai \
-		uvicorn chat:app --app-dir examples/chat-python --port 3000 --timeout-graceful-shutdown 1
+	@$(STEPS) $(VENV)/.node examples/chat-python/node_modules/.installed
+	@$(CHAT_NODE) \
+	$(BIN)/uv run --quiet --no-project --with ./clients/python --with fastapi --with uvicorn --with openai \
+		uvicorn chat:app --app-dir examples/chat-python --port $(PORT) --timeout-graceful-shutdown 1 --log-level warning

@@ -11,6 +11,17 @@ from openai import AsyncOpenAI
 
 WORD_S = 0.06
 
+THOUGHT = "This person is new here, so a short tour will help most."
+TOUR = """You asked: “{question}”
+
+I am a **fake model**, and I write slowly, so that you have time to try things:
+
+- Reload this page or open a second tab, and the answer goes on.
+- Stop me, edit your question, or ask for another answer.
+- Ask where the order `A-17` is, or ask for its refund."""
+CITATION = {"url": "https://example.com/tour", "title": "A tour", "start_index": 0, "end_index": 3}
+SOURCE = {"annotations": [{"type": "url_citation", "url_citation": CITATION}]}
+
 
 def fake_model() -> AsyncOpenAI | None:
     """Return None if there is a key for a real model."""
@@ -28,29 +39,30 @@ async def respond(request: httpx2.Request) -> httpx2.Response:
 
 
 async def events(messages: list[dict]) -> AsyncIterator[bytes]:
-    """Repeat the question, or track an order if the question names one."""
+    """Explain the example, or call a tool if the question names an order."""
     last = messages[-1]
     order = re.search(r"\b[A-Z]+-\d+\b", last["content"])
     if last["role"] == "tool":
-        text = f"Good news: {last['content']}"
+        deltas = words("content", f"Here is the news: {last['content']}")
     elif order:
-        call = {"name": "track", "arguments": json.dumps({"order": order[0]})}
+        name = "refund" if "refund" in last["content"].lower() else "track"
+        call = {"name": name, "arguments": json.dumps({"order": order[0]})}
         call_id = f"call_{len(messages)}_{order[0]}"
         calls = [{"index": 0, "id": call_id, "type": "function", "function": call}]
         yield event({"role": "assistant", "tool_calls": calls}, "tool_calls")
         return
     else:
-        text = (
-            f"You asked: “{last['content']}” I am a fake model, and I write slowly, so that you "
-            "have time to try things. Reload this page or open it in a second tab, and the answer "
-            "goes on. You can also stop me, edit your question, or ask for another answer. To see "
-            "a tool, ask where the order A-17 is."
-        )
+        text = TOUR.format(question=last["content"])
+        deltas = [*words("reasoning_content", THOUGHT), *words("content", text), SOURCE]
     yield event({"role": "assistant", "content": ""})
-    for word in re.findall(r"\S+\s*", text):
-        yield event({"content": word})
+    for delta in deltas:
+        yield event(delta)
         await asyncio.sleep(WORD_S)
     yield event({}, "stop")
+
+
+def words(field: str, text: str) -> list[dict]:
+    return [{field: word} for word in re.findall(r"\S+\s*", text)]
 
 
 def event(delta: dict, finish_reason: str | None = None) -> bytes:

@@ -8,6 +8,9 @@ from fastapi import APIRouter, Body, Cookie, Depends, HTTPException, Response
 from fastapi.responses import FileResponse
 
 PAGES = Path(__file__).with_name("pages")
+ASSETS = {name: PAGES / name for name in ("style.css", "chat.js", "messages.js")}
+MARKDOWN = "markdown-it/dist/browser/markdown-it.umd.min.js"
+ASSETS["markdown-it.js"] = PAGES.with_name("node_modules") / MARKDOWN
 pages = APIRouter()
 
 
@@ -26,9 +29,11 @@ async def home(user: Annotated[str, Cookie()] = ""):
     return FileResponse(page, headers={"Cache-Control": "no-store"})
 
 
-@pages.get("/style.css")
-async def style():
-    return FileResponse(PAGES / "style.css")
+@pages.get("/assets/{name}")
+async def asset(name: str):
+    if name not in ASSETS:
+        raise HTTPException(404)
+    return FileResponse(ASSETS[name], headers={"Cache-Control": "no-cache"})
 
 
 @pages.get("/login")

@@ -97,15 +97,16 @@ class Crowd:
     ) -> bool:
         """Return False if the app was unreachable. A page then sends its question again."""
         try:
-            await http.put(f"{path}/questions/{id}", json={"text": id}, raise_for_status=True)
-            async with http.get(f"{path}/events", raise_for_status=True) as events:
+            question = {"id": id, "role": "user", "parts": [{"type": "text", "text": id}]}
+            await http.post(path, json={"message": question}, raise_for_status=True)
+            async with http.get(f"{path}/live", raise_for_status=True) as events:
                 if self._random.random() < 0.15:
                     await asyncio.sleep(self._random.uniform(0, 0.3))
-                    await http.post(f"{path}/stop", raise_for_status=True)
+                    await http.delete(f"{path}/live", raise_for_status=True)
                 with suppress(TimeoutError):
                     async with asyncio.timeout(None if stays else self._random.uniform(0, 0.4)):
                         async for line in events.content:
-                            if line.startswith(b'data: {"turn"'):
+                            if line.startswith((b'data: {"turn"', b'data: {"messages"')):
                                 turn = json.loads(line[6:])["turn"]
                                 if turn["state"] not in ("waiting", "running"):
                                     return True

@@ -30,8 +30,8 @@ class Site(NamedTuple):
         return self.puppet.calls["", "model"].get(timeout=60)
 
     def ask(self, chat: Context, id: str = "q") -> Call:
-        path = f"/chats/{chat.id}/questions/{id}"
-        self.workers[0].put(path, json={"text": "Oslo?"}).raise_for_status()
+        question = {"id": id, "role": "user", "parts": [{"type": "text", "text": "Oslo?"}]}
+        self.workers[0].post(f"/chats/{chat.id}", json={"message": question}).raise_for_status()
         return self.model()
 
     def collect(self) -> int:
@@ -64,7 +64,7 @@ def chat(site: Site) -> Context:
 
 @pytest.mark.parametrize("resumes", [False, True], ids=["reload", "reconnect"])
 def test_an_answer_goes_on_when_its_tab_closes(site: Site, chat: Context, resumes: bool) -> None:
-    call, path = site.ask(chat), f"/chats/{chat.id}/events"
+    call, path = site.ask(chat), f"/chats/{chat.id}/live"
     with open_tab(site.tabs, path) as closed:
         call.say("Cold")
         closed.read_text("Cold")
@@ -130,8 +130,8 @@ def test_a_stop_in_the_other_worker_reaches_the_page_and_a_silent_model_within_a
     site: Site, chat: Context
 ) -> None:
     call = site.ask(chat)
-    with open_tab(site.tabs, f"/chats/{chat.id}/events") as tab:
-        site.workers[1].post(f"/chats/{chat.id}/stop").raise_for_status()
+    with open_tab(site.tabs, f"/chats/{chat.id}/live") as tab:
+        site.workers[1].delete(f"/chats/{chat.id}/live").raise_for_status()
         stopped_at = time.monotonic()
 
         assert tab.read_ending(2) == ("", "stopped")
@@ -144,7 +144,7 @@ def test_the_pieces_of_each_answer_add_up_and_each_event_has_its_seq(
 ) -> None:
     words = [f"word{number} " for number in range(20)]
     site.ask(chat).finish("Hello.")
-    with open_tab(site.tabs, f"/chats/{chat.id}/events") as tab:
+    with open_tab(site.tabs, f"/chats/{chat.id}/live") as tab:
         tab.read_ending(2)
         for seq in range(4, 24, 2):
             call = site.ask(chat, f"q{seq}")

@@ -11,7 +11,7 @@ from chat import MODEL, app, model, store
 from fastapi.responses import StreamingResponse
 from openai import OpenAI
 
-from contextstore import SSE_HEADERS, Store
+from contextstore import Store
 
 QUESTION = {"id": "q", "role": "user", "content": "Oslo?"}
 sync_store, sync_model = Store(), OpenAI()
@@ -46,7 +46,7 @@ async def old_async_recipe(chat_id: str):
 
 @app.get("/old/{chat_id}/events")
 def sync_events(chat_id: str):
-    return StreamingResponse(sync_store.context(chat_id).sse(), headers=SSE_HEADERS)
+    return StreamingResponse(*sync_store.context(chat_id).serve("/", {}))
 
 
 @app.post("/gc/disable")
