@@ -143,6 +143,8 @@ class DiskModel:
     name: str
     shards: Shards = field(default_factory=dict)
     in_flight: list[Change] = field(default_factory=list)
+    before_unreported: Shards | None = None
+    """The shards without the last COMMIT, while its fsync is over but the node has not heard so."""
     votes: dict[tuple[int, int], int] = field(default_factory=dict)
     """The durable vote by (replica, term)."""
     state_index: dict[str, int] = field(default_factory=dict)

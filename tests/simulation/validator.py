@@ -16,6 +16,7 @@ from context_node.cluster.replication.shards import host_node
 from context_node.raft import ConfState, EntryKind, MessageKind, peek_message, unpack_log_record
 from context_node.state.shard.commands import NEWEST, NoteArchived
 from context_node.state.shard.shard_state import ShardState
+from context_node.storage.log.log_file import LogFile
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.sqlite import wal_file
 from simulation.durable import Change, DiskModel, changed, differences, recovered_model
@@ -59,6 +60,8 @@ class Validator:
         self._pending: dict[LogStore, list[Any]] = {}
         self._sealed: dict[int, LogStore] = {}
         """Logs that wait for the sync of their file, by the file's address."""
+        self._unreported: dict[LogFile, DiskModel] = {}
+        """Logs whose sync is over, although their node has not heard so."""
 
         self.current_disk: Callable[[], Any] = lambda: None
         """The simulated disk of the process that runs now."""
@@ -119,6 +122,13 @@ class Validator:
                 wrong = []
         elif disk.in_flight:
             self.mark("an interrupted COMMIT was rolled back")
+        earlier, disk.before_unreported = disk.before_unreported, None
+        may_lose_one = earlier is not None and disk.name in self.damaged
+        if wrong and may_lose_one and not differences(earlier or {}, found):
+            # To the node this looks like a torn write, and it has acknowledged none of it.
+            self.mark("damage took a COMMIT of which the node had not heard")
+            disk.shards = found
+            wrong = []
         self.check(
             not wrong,
             "RECOVERY",
@@ -195,7 +205,15 @@ class Validator:
         if log is not None and _is_at(log, file):
             disk = self.disk(log)
             changes, disk.in_flight = disk.in_flight, []
+            disk.before_unreported = disk.shards
+            self._unreported[log._file] = disk
             self._commit(disk, changes)
+
+    def reported(self, original: Callable[..., None], file: LogFile, error: Any) -> None:
+        """The node has heard of an fsync. From here on it may acknowledge the written data."""
+        original(file, error)
+        if (disk := self._unreported.pop(file, None)) is not None:
+            disk.before_unreported = None
 
     def _commit(self, disk: DiskModel, changes: Sequence[Any]) -> None:
         before, disk.shards = disk.shards, changed(disk.shards, changes)

@@ -19,6 +19,7 @@ from context_node.state.shard.commands import NoteArchived
 from context_node.state.shard.shard_state import ShardState
 from context_node.storage.data_directory import DataDirectory
 from context_node.storage.databases.state_store import StateStore
+from context_node.storage.log.log_file import LogFile
 from context_node.storage.log.log_store import LogStore
 from simulation.validator import Validator
 
@@ -44,6 +45,7 @@ def watching(validator: Validator) -> Iterator[None]:
             wrap(LogStore, name, watch.change(name))
         wrap(LogStore, "seal", validator.sealed)
         wrap(_native, "sync_file", validator.synced)
+        wrap(LogFile, "synced", validator.reported)
         wrap(LogStore, "recover", watch.recover)
         wrap(DataDirectory, "replace_log", watch.replace_log)
         wrap(DataDirectory, "note_corruption", watch.corruption)
