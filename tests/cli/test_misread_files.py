@@ -62,6 +62,39 @@ def test_an_export_without_parents_is_read_in_the_order_of_time() -> None:
     }
 
 
+@pytest.mark.parametrize(
+    ("listed", "minutes"),
+    [("q1 a1 a2 q2", "1122"), ("a1 q1 a2 q2", "1122"), ("q1 a1 q2 a2", "1111")],
+)
+def test_an_answer_follows_the_question_whose_time_it_has(listed: str, minutes: str) -> None:
+    messages = [
+        {
+            "uuid": text,
+            "text": text,
+            "sender": "human" if text[0] == "q" else "assistant",
+            "created_at": f"2024-10-17T03:2{minute}:55Z",
+        }
+        for text, minute in zip(listed.split(), minutes, strict=True)
+    ]
+
+    chat = parse_record({"uuid": "c", "chat_messages": messages})
+
+    assert active(chat.messages, chat.head_seq) == ["q1", "a1", "q2", "a2"]
+
+
+@pytest.mark.parametrize("topics", [("t1", "t2"), (None, "t2"), ("t1", None)])
+def test_an_import_asks_if_another_column_divides_a_chat(topics: tuple[str | None, ...]) -> None:
+    """In LobeChat's table, `session_id` names the assistant, and `topic_id` the chat."""
+    rows = [
+        {"role": "user", "content": "Hello", "session_id": "s", "topic_id": topic}
+        for topic in topics
+    ]
+
+    with pytest.raises(InvalidFileError, match="names the chat: `session_id` or `topic_id`"):
+        table(*rows)
+    assert len(table(rows[0], rows[0]).messages) == 2
+
+
 @pytest.mark.parametrize("encode", [json.dumps, dict])
 def test_mastras_table_is_read_as_messages_of_its_user(encode: Any) -> None:
     """A column of text has the content as a string, and one of jsonb as an object."""

@@ -58,6 +58,7 @@ from context_windows.readers.rows import (
     RowReader,
     ambiguous_columns,
     column,
+    dividing_column,
     keep_in_metadata,
 )
 from context_windows.readers.transcripts import AppCompaction, Transcript
@@ -229,6 +230,7 @@ class ConversationFile:
         interleaved, so all rows are read first. An invalid row raises `InvalidFileError`, because
         it could belong to any conversation."""
         chats: dict[str, list[bytes]] = {}
+        first_rows: dict[str, Mapping[str, Any]] = {}
         size = 0
         for entry in entries:
             row = entry.row
@@ -238,9 +240,12 @@ class ConversationFile:
                     f"The table was not read. In {entry.location}: {problem}\nEach row of a table"
                     f" must be one message with a `{id_name}`. With psql, use -At, not \\copy."
                 )
-            if question := ambiguous_columns(row):
+            chat_id = str(row[id_name])
+            first = first_rows.setdefault(chat_id, row)
+            if question := ambiguous_columns(row) or dividing_column(row, first, id_name):
                 raise InvalidFileError(f"The table was not read. {question}")
-            rows = chats.setdefault(str(row.pop(id_name)), [])
+            del row[id_name]
+            rows = chats.setdefault(chat_id, [])
             rows.append(msgspec.json.encode(row))
             if (size := size + len(rows[-1])) > DOCUMENT_BYTES_MAX:
                 raise InvalidFileError(

@@ -32,6 +32,8 @@ from context_windows.readers.transcripts import objects, timestamp
 # Recognized column names, in order of preference. Case and underscores are ignored, so `chatId`
 # matches `chat_id`.
 CHAT_IDS = ("conversation_id", "chat_id", "thread_id", "session_id", "context_id")
+SUBCHAT_IDS = ("topic_id", "dialog_id", "dialogue_id", "room_id", "channel_id", "ticket_id")
+"""Columns that name the chat in some tables, and only describe it in others."""
 USER_IDS = ("user_id", "owner_id", "customer_id", "resource_id", "user")
 TIMES = (
     *("inserted_at", "created_at", "sent_at", "timestamp", "created", "created_on"),
@@ -354,6 +356,22 @@ def ambiguous_columns(row: Mapping[str, Any]) -> str:
             return (
                 f"Which column names the {what}: {' or '.join(f'`{name}`' for name in names)}?"
                 f" Rename the other with AS, or leave it out, as in to_jsonb(m) - '{names[-1]}'."
+            )
+    return ""
+
+
+def dividing_column(row: Mapping[str, Any], first: Mapping[str, Any], id_name: str) -> str:
+    """Return a question if a row and the `first` row of its chat may belong to two chats.
+
+    In LobeChat's table, for example, `session_id` names the assistant and `topic_id` the chat.
+    """
+    for known in SUBCHAT_IDS:
+        name = column(row, [known]) or column(first, [known])
+        if name and row.get(name) != first.get(name):
+            return (
+                f"Which column names the chat: `{id_name}` or `{name}`? Rows with one `{id_name}`"
+                f" differ in their `{name}`. Select the right one AS chat_id, and leave out both"
+                " of them."
             )
     return ""
 

@@ -227,8 +227,8 @@ def walk(
     with the same messages. Before each key is yielded, the transcript is moved to that key's
     parent. At the end it is moved to `leaf`, the last message of the active branch.
 
-    If no message has a parent, they form one branch in the order of time, in which the `answers`
-    follow the other messages of the same time.
+    If no message has a parent, they form one branch in the order of time. Among messages of the
+    same time, each of the `answers` follows one of the others, which is its question.
     """
     if not any(parent in parents for parent in parents.values()):
         keys = _by_time(transcript, [*parents], times, answers)
@@ -258,11 +258,18 @@ def _by_time(
     times: Mapping[str, str | None],
     answers: Container[str],
 ) -> list[str]:
-    found = [times.get(key) or "" for key in keys]
-    if not all(found) or found == sorted(found):
+    if not all(times.get(key) for key in keys):
         return keys
-    transcript.notes["Conversations whose messages were put into the order of their times"] += 1
-    return sorted(keys, key=lambda key: (times[key], key in answers))
+    seen: Counter[tuple[str | None, bool]] = Counter()
+    ranks = {}
+    for key in keys:
+        time, is_answer = times[key], key in answers
+        seen[time, is_answer] += 1
+        ranks[key] = time, seen[time, is_answer], is_answer
+    ordered = sorted(keys, key=lambda key: ranks[key])
+    if ordered != keys:
+        transcript.notes["Conversations whose messages were put into the order of their times"] += 1
+    return ordered
 
 
 def newest_leaf(parents: Mapping[str, str | None], times: Mapping[str, str | None]) -> str | None:
