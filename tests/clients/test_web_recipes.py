@@ -89,7 +89,7 @@ def test_the_recipe_for_fastapi_runs_a_tool_with_either_sdk(
         http.post(path, json={"id": "q", "text": "Warm?"}).raise_for_status()
 
         with open_tab(http, path) as tab:
-            assert tab.read_ending(4) == ("It is 21 degrees and sunny.", "completed")
+            assert tab.read_ending(2) == ("It is 21 degrees and sunny.", "completed")
         assert http.post(f"{path}/stop").is_success
         with browser(port, "bob") as other:
             assert other.get(path).status_code == other.post(f"{path}/stop").status_code == 404
@@ -117,10 +117,10 @@ def test_an_answer_outlives_its_tab_and_a_shutdown_of_gunicorn(
             with open_tab(http, path) as closed:
                 call.say("Cold")
                 closed.read_text("Cold")
-            with open_tab(http, path, closed.last_event_id) as tab:
+            with open_tab(http, path, closed) as tab:
                 call.say(" and")
                 tab.read_text("Cold and")
-            assert 1 not in tab.messages and other.get(path).status_code == 404
+            assert other.get(path).status_code == 404
             http.close()
             other.close()
 

@@ -71,11 +71,11 @@ def test_an_answer_goes_on_when_its_tab_closes(site: Site, chat: Context, resume
 
     call.say(" and")
 
-    with open_tab(site.tabs, path, closed.last_event_id * resumes) as tab:
+    with open_tab(site.tabs, path, closed if resumes else None) as tab:
         tab.read_text("Cold and")
         call.finish(" wet.")
         assert tab.read_ending(2) == ("Cold and wet.", "completed")
-    assert list(tab.messages) == ([2] if resumes else [1, 2])
+    assert len(tab.messages) == 2
 
 
 def test_collecting_a_turn_under_the_pools_lock_gives_it_up(site: Site, chat: Context) -> None:
@@ -139,9 +139,7 @@ def test_a_stop_in_the_other_worker_reaches_the_page_and_a_silent_model_within_a
         assert time.monotonic() - stopped_at < 1
 
 
-def test_the_pieces_of_each_answer_add_up_and_each_event_has_its_seq(
-    site: Site, chat: Context
-) -> None:
+def test_the_pieces_of_each_answer_add_up(site: Site, chat: Context) -> None:
     words = [f"word{number} " for number in range(20)]
     site.ask(chat).finish("Hello.")
     with open_tab(site.tabs, f"/chats/{chat.id}/live") as tab:
@@ -154,6 +152,6 @@ def test_the_pieces_of_each_answer_add_up_and_each_event_has_its_seq(
                 call.say(word)
             call.finish()
 
-            assert tab.read_ending(seq) == (tab.texts[seq], "completed")
-            assert tab.texts[seq] == chat.message(seq).text == "".join(words)
-    assert list(tab.messages) == list(range(1, 23))
+            assert tab.read_ending(seq) == ("".join(words), "completed")
+            assert chat.message(seq).text == "".join(words)
+    assert len(tab.messages) == 22

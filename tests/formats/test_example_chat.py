@@ -37,8 +37,8 @@ class Chat:
         return self._stack.enter_context(running_node(self._folder, *options))
 
     def ask(self, id: str) -> None:
-        question = {"text": "Where is A-17?"}
-        self.http.put(f"/chats/c1/questions/{id}", json=question).raise_for_status()
+        question = {"id": id, "role": "user", "parts": [{"type": "text", "text": "Where is A-17?"}]}
+        self.http.post("/chats/c1", json={"message": question}).raise_for_status()
 
 
 @pytest.fixture
@@ -50,15 +50,15 @@ def chat(tmp_path: Path, installed_validators: None) -> Iterator[Chat]:
 def test_a_repeated_question_is_answered_once(chat: Chat) -> None:
     chat.ask("m-1")
     chat.ask("m-1")
-    with open_tab(chat.http, "/chats/c1/events") as tab:
-        assert tab.read_ending(4) == (WORDS, "completed")
+    with open_tab(chat.http, "/chats/c1/live") as tab:
+        assert tab.read_ending(2) == (WORDS, "completed")
         assert len(chat.provider.answered) == 2  # with the tool's result once more
         chat.provider.answer = tool_loop(0)
         chat.ask("m-2")
-        assert tab.read_ending(6) == (WORDS, "completed")
+        assert tab.read_ending(4) == (WORDS, "completed")
 
-    roles = [message["role"] for message in tab.messages.values()]
-    assert roles == ["user", "assistant", "tool", "assistant", "user", "assistant"]
+    roles = [message["role"] for message in tab.messages]
+    assert roles == ["user", "assistant", "user", "assistant"]
     assert chat.http.get("/chats").json() == [{"id": "c1", "title": "Where is A-17?"}]
     assert not chat.provider.refused
 
@@ -73,6 +73,6 @@ def test_an_answer_survives_the_death_of_the_store(chat: Chat) -> None:
 
     chat.provider.answer = answer
     chat.ask("m-1")
-    with open_tab(chat.http, "/chats/c1/events") as tab:
+    with open_tab(chat.http, "/chats/c1/live") as tab:
         assert tab.read_ending(2) == ("It arrives tomorrow.", "completed")
     assert len(chat.provider.answered) == 1

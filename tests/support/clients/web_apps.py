@@ -13,6 +13,7 @@ from support.machine.environments import ROOT, WEB_APPS
 from support.machine.missing import skip_outside_ci
 from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode, running_process
+from support.pages.tabs import after_event
 
 EXAMPLE = ROOT / "examples/chat-python"
 
@@ -57,43 +58,44 @@ def browser(port: int, user: str = "ada") -> httpx.Client:
 
 
 class Tab:
-    """Reads a chat's server-sent events, as a page does."""
+    """Reads a chat's live route, as a page does."""
 
-    def __init__(self, response: httpx.Response) -> None:
-        self.messages: dict[int, dict[str, Any]] = {}
-        self.texts: dict[int, str] = {}
-        """The text of each answer, from its `text` events alone."""
+    def __init__(self, response: httpx.Response, earlier: "Tab | None") -> None:
+        self.messages: list[dict[str, Any]] = earlier.messages if earlier else []
         self.last_event_id = ""
         self._lines = response.raise_for_status().iter_lines()
 
     def read_text(self, text: str) -> None:
-        """Read until an answer's pieces add up to this text."""
-        while text not in self.texts.values():
+        """Read until the newest message has this text."""
+        while not self.messages or _text_of(self.messages[-1]) != text:
             self._read_event()
 
-    def read_ending(self, seq: int) -> tuple[str, str]:
-        """Read until this answer has ended, and return its text and its ending."""
-        while not self.messages.get(seq, {}).get("ending"):
+    def read_ending(self, count: int) -> tuple[str, str]:
+        """Read until the page has so many messages, and the last has ended. Returns its text and
+        its ending."""
+        while len(self.messages) < count or self.messages[-1]["metadata"].get("unfinished"):
             self._read_event()
-        return self.messages[seq]["text"], self.messages[seq]["ending"]
+        answer = self.messages[-1]
+        return _text_of(answer), answer["metadata"].get("ending", "completed")
 
     def _read_event(self) -> None:
         fields = dict(line.partition(": ")[::2] for line in iter(self._lines.__next__, ""))
         assert fields, "the stream has ended"
         self.last_event_id = fields.get("id", self.last_event_id)
         data = json.loads(fields.get("data", "{}"))
-        if fields.get("event") == "message":
-            self.messages[data["message"]["seq"]] = data["message"]
-        elif fields.get("event") == "text":
-            before = self.texts.get(data["seq"], "")[: data["offset"]]
-            self.texts[data["seq"]] = before + data["text"]
+        self.messages = after_event(self.messages, fields.get("event", ""), data)
+
+
+def _text_of(message: dict[str, Any]) -> str:
+    return "".join(part["text"] for part in message["parts"] if part["type"] == "text")
 
 
 @contextmanager
-def open_tab(http: httpx.Client, path: str, last_event_id: str = "") -> Iterator[Tab]:
-    headers = {"Last-Event-ID": last_event_id} if last_event_id else {}
+def open_tab(http: httpx.Client, path: str, earlier: Tab | None = None) -> Iterator[Tab]:
+    """Open a new tab, or let an `earlier` one connect again."""
+    headers = {"Last-Event-ID": earlier.last_event_id} if earlier else {}
     with http.stream("GET", path, headers=headers) as response:
-        yield Tab(response)
+        yield Tab(response, earlier)
 
 
 @contextmanager

@@ -100,21 +100,26 @@ class Tab:
                     self.events.append(name)
 
     def _apply(self, name: str, data: Json) -> None:
-        messages = [*self.messages]
-        ids = [each["id"] for each in messages]
-        if name == "page":
-            messages = data["messages"]
-        elif name == "message":
-            new = data["message"]
-            index = ids.index(new["id"]) if new["id"] in ids else len(ids)
-            kept = messages[index]["parts"][: data["keep"]] if data["keep"] else []
-            messages[index : index + 1] = [{**new, "parts": kept + new["parts"]}]
-        elif name == "text":
-            messages[ids.index(data["id"])]["parts"][data["part"]]["text"] += data["text"]
-        elif name == "deleted":
-            messages = []
-        self.messages = messages
+        self.messages = after_event(self.messages, name, data)
         self.turn, self.chat = data.get("turn", self.turn), data.get("chat", self.chat)
+
+
+def after_event(messages: list[Json], name: str, data: Json) -> list[Json]:
+    """Return what a page shows after an event of its live route."""
+    messages = [*messages]
+    ids = [each["id"] for each in messages]
+    if name == "page":
+        messages = data["messages"]
+    elif name == "message":
+        new = data["message"]
+        index = ids.index(new["id"]) if new["id"] in ids else len(ids)
+        kept = messages[index]["parts"][: data["keep"]] if data["keep"] else []
+        messages[index : index + 1] = [{**new, "parts": kept + new["parts"]}]
+    elif name == "text":
+        messages[ids.index(data["id"])]["parts"][data["part"]]["text"] += data["text"]
+    elif name == "deleted":
+        messages = []
+    return messages
 
 
 def chunks_in(body: Iterable[bytes]) -> Iterator[Json]:
