@@ -1,8 +1,8 @@
 /**
  * Answers a question with each recording, through the real SDKs and TypeScript's `turn`.
  *
- * `replay.py` says what this reads and prints. This client takes whole responses, so the SDKs' own
- * helpers put a stream together. `given` is what they have made of it.
+ * `replay.py` says what this reads and prints. `turn.read` takes the streams of OpenAI's SDK. The
+ * others, and all in 0.4, are put together first, and `given` is the result.
  */
 
 import { createRequire } from "node:module";
@@ -50,9 +50,15 @@ async function replay(store, { id, format, model, is_streamed, last_answer }) {
   const seen = { error: "", calls: [] };
   let turn = await chat.turn({ id: "q-1", role: "user", content: id });
   try {
-    const response = await (is_streamed ? STREAMED : WHOLE)[format](await requestOf(turn));
-    if (is_streamed) seen.given = response;
-    await turn.append(response);
+    const request = await requestOf(turn);
+    if (!is_streamed) {
+      await turn.append(await WHOLE[format](request));
+    } else if (turn.read && format.startsWith("openai")) {
+      for await (const _ of turn.read(await WHOLE[format]({ ...request, stream: true })));
+    } else {
+      seen.given = await STREAMED[format](request);
+      await turn.append(seen.given);
+    }
     // In 0.4, only the window has the calls.
     const waiting = async () => (turn.ending ? [] : (await turn.window(format)).waiting_calls);
     const calls = Array.isArray(turn.calls) ? turn.calls : await waiting();

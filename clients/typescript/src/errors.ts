@@ -70,6 +70,11 @@ export class Stopped extends Conflict {
   override name = "Stopped";
 }
 
+/** The model's stream has reported an error or ended early, or its pieces do not fit. */
+export class BrokenStream extends Error {
+  override name = "BrokenStream";
+}
+
 /**
  * No node could serve the request within `retryMs`. A write may have succeeded nevertheless. Repeat
  * it with the same `key`, and it takes effect only once.

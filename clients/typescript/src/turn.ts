@@ -1,6 +1,7 @@
 /** `Turn`, with which an app answers a question once, however often it is sent. */
 
 import type { Message, ToolCall } from "./api.js";
+import { Chunks } from "./chunks.js";
 import { type Ending, reasonsIn } from "./endings.js";
 import { Conflict, Stopped, TurnTaken, Unavailable } from "./errors.js";
 import { extractMessages } from "./messages.js";
@@ -131,11 +132,34 @@ export class Turn {
   }
 
   /**
-   * Add the next piece of the text that the model is streaming. Others can follow it, and it stays
+   * Read a stream of OpenAI's Chat Completions or Responses API, from any provider. Yields its text,
+   * which others can follow. At the end it appends the whole response, with its reasoning, sources,
+   * tool calls and usage.
+   *
+   *     const stream = await openai.chat.completions.create({ ...request, stream: true });
+   *     for await (const text of turn.read(stream)) send(text);
+   *
+   * @throws `BrokenStream` if the stream reports an error, ends early, or would lose content.
+   * @throws The errors of `write` and `append`.
+   */
+  async *read(stream: AsyncIterable<object>): AsyncGenerator<string, void> {
+    const chunks = new Chunks();
+    for await (const chunk of stream) {
+      const text = chunks.add(chunk);
+      this.write(text);
+      if (text) yield text;
+    }
+    this.write(""); // OpenAI's SDK ends an aborted stream without an error.
+    await this.append(chunks.response());
+  }
+
+  /**
+   * Add the next piece of the text that another SDK is streaming. Others can follow it, and it stays
    * if the turn is interrupted. It is sent in the background, so this never waits for the store.
    *
-   *     for await (const chunk of stream) turn.write(chunk.choices[0]?.delta.content);
-   *     await turn.finish();
+   *     const stream = claude.messages.stream(request);
+   *     for await (const event of stream) turn.write(textOf(event));
+   *     await turn.append(await stream.finalMessage());
    *
    * @throws `Stopped` if the answer was stopped before this text. `fail` catches that.
    * @throws The error with which the store has refused earlier text.
@@ -144,7 +168,7 @@ export class Turn {
     checkOptions(options, ["window", "finishReason"]);
     // Mistral's `delta.content` is a list while it thinks, whatever the SDK's types say.
     if (typeof (text ?? "") !== "string") {
-      throw new TypeError("write takes a string. From a list of parts, pass on only their text.");
+      throw new TypeError("write takes a string. Pass a stream of OpenAI's SDK to read.");
     }
     this.throwIfStopped();
     const error = this.node.error ?? this.node.failure;

@@ -97,3 +97,91 @@ test("streamed text alone fails an answer in which the model has called a tool",
 
   assert.equal(turn.ending, "failed");
 });
+
+/**
+ * Answer a question with a stream that has passed through OpenAI's SDK.
+ * @param {"chat" | "responses"} api
+ * @param {object[]} events
+ */
+async function read(api, events) {
+  const body = events.map((each) => `data: ${JSON.stringify(each)}\n\n`).join("");
+  const openai = new OpenAI({ apiKey: "-", fetch: async () => new Response(body) });
+  const stream = await (api === "chat"
+    ? openai.chat.completions.create({ model: "m", messages: [], stream: true })
+    : openai.responses.create({ model: "m", stream: true }));
+  const turn = await newChat().turn(QUESTION);
+  let shown = "";
+  try {
+    for await (const text of turn.read(stream)) shown += text;
+  } catch (error) {
+    await turn.fail(error);
+  }
+  await turn.leave();
+
+  return { turn, shown };
+}
+
+/**
+ * @param {object[]} deltas
+ * @param {string | null} reason
+ */
+function chunksOf(deltas, reason = "stop") {
+  const choices = [...deltas.map((delta) => ({ delta })), { delta: {}, finish_reason: reason }];
+  return choices.map((choice) => ({ choices: [{ index: 0, ...choice }] }));
+}
+
+test("streamed reasoning is stored whole, as DeepSeek and Mistral send it", async () => {
+  const thinking = (text = "") => ({ type: "thinking", thinking: [{ type: "text", text }] });
+  const deepseek = [
+    { reasoning_content: "12 " },
+    { reasoning_content: "squared" },
+    { content: "1" },
+  ];
+  const mistral = [
+    { content: [thinking("12 ")] },
+    { content: [thinking("squared"), { type: "text", text: "1" }] },
+  ];
+  for (const deltas of [deepseek, mistral]) {
+    const { turn, shown } = await read("chat", chunksOf([...deltas, { content: "44" }]));
+
+    assert.deepEqual([shown, turn.answer, turn.ending], ["144", "144", "completed"]);
+    assert.match(JSON.stringify(turn.messages), /12 squared/);
+  }
+});
+
+test("streamed calls that share an index come out once each", async () => {
+  const call = (id = "", text = "") => ({
+    tool_calls: [{ index: 0, id, function: { name: "tide", arguments: text } }],
+  });
+  const deltas = [call("a", '{"at":'), call("", '"Oslo"}'), call("b", "{}")];
+
+  const { turn } = await read("chat", chunksOf(deltas, "tool_calls"));
+
+  const calls = turn.calls.map((each) => [each.id, each.arguments]);
+  assert.deepEqual(calls, [
+    ["a", { at: "Oslo" }],
+    ["b", {}],
+  ]);
+});
+
+test("the items of Responses count if its last event does not repeat them", async () => {
+  const content = [{ type: "output_text", text: "Noon." }];
+  const events = [
+    { type: "response.output_text.delta", delta: "Noon." },
+    { type: "response.output_item.done", item: { type: "message", role: "assistant", content } },
+    { type: "response.completed", response: { status: "completed", output: [] } },
+  ];
+
+  assert.equal((await read("responses", events)).turn.answer, "Noon.");
+  await assert.rejects(read("responses", events.toSpliced(1, 1)), /lacks text/);
+});
+
+test("a stream that would lose something says why", async () => {
+  const failed = { type: "response.failed", response: { error: { message: "Out of tea." } } };
+  const changed = [{ reasoning: "Hm" }, { reasoning: ["Hm"] }];
+
+  await assert.rejects(read("chat", chunksOf([{ content: "At" }], null)), /ended before/);
+  await assert.rejects(read("chat", chunksOf(changed)), /changed the type/);
+  await assert.rejects(read("responses", [failed]), /Out of tea/);
+  await assert.rejects(read("chat", [{ type: "message_start" }]), /no chunk of OpenAI/);
+});

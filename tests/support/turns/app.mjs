@@ -32,16 +32,14 @@ async function withTurn(chat, request, headers) {
   const ask = async () => {
     const body = { model, ...(await turn.window("openai")).request };
     const sending = { headers, signal: turn.signal };
-    if (!request.stream) return completions.create(body, sending);
-    const stream = completions.stream(body, sending);
-    for await (const { choices } of stream) turn.write(choices[0]?.delta.content);
-    return stream.finalChatCompletion();
+    if (!request.stream) return turn.append(await completions.create(body, sending));
+    for await (const _ of turn.read(await completions.create({ ...body, stream: true }, sending)));
   };
   try {
     while (turn.answer === undefined && !turn.isPaused) {
       const [call] = turn.calls;
       const undecided = turn.calls.filter(({ name, approved }) => name === "pay" && !approved);
-      if (!call) await turn.append(await ask());
+      if (!call) await ask();
       else if (undecided.includes(call)) await turn.pause(undecided);
       else {
         const running = work(call.arguments, headers);
@@ -92,7 +90,8 @@ async function decided(chat, { call_id, approved, reason }) {
   const answer = (await load(chat)).findLast(({ parts }) => parts.some(isCall));
   const part = answer.parts.find(isCall);
   const approval = { id: part.approval?.id, approved, reason };
-  if (part.state === "approval-requested") Object.assign(part, { state: "approval-responded", approval });
+  if (part.state === "approval-requested")
+    Object.assign(part, { state: "approval-responded", approval });
   return answer;
 }
 

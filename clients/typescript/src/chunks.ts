@@ -1,0 +1,264 @@
+/**
+ * Puts a response together from the chunks of OpenAI's Chat Completions or Responses API.
+ *
+ * The SDK's own `stream()` helper knows only OpenAI's fields, so it loses the reasoning and sources
+ * of other providers. These rules are those of the Python client, and both are checked against the
+ * same recordings.
+ *
+ * Invariant: text, reasoning and calls that have arrived are in the response, or `BrokenStream` is
+ * thrown. A call that is cut stays as it is, because the node decides whether it may run.
+ */
+
+import { BrokenStream } from "./errors.js";
+
+type JsonObject = Record<string, any>;
+
+/** Fields that some servers repeat in each chunk. The others are pieces of a text. */
+const NAMES = ["role", "type", "id", "name", "format", "index"];
+
+/** Collects one streamed response. Pass each chunk to `add`, and then call `response`. */
+export class Chunks {
+  private text = "";
+  /** The fields of a completion, without its choice. */
+  private readonly completion: JsonObject = {};
+  private readonly choice: JsonObject = { message: { content: null } };
+  /** The finished items of the Responses API. */
+  private readonly items: JsonObject[] = [];
+  /** How many calls of functions that API has announced. */
+  private begunCalls = 0;
+  private whole: JsonObject | undefined;
+
+  /** Take a chunk, and return the text that it adds for the user. */
+  add(chunk: any): string {
+    const error = chunk?.error || (chunk?.type === "error" && chunk);
+    if (error) throw reported(error);
+    if (["ping", "keepalive"].includes(chunk?.type)) return "";
+    const isEvent = chunk?.type?.startsWith("response.");
+    if (!isEvent && chunk?.choices === undefined) {
+      throw new TypeError(
+        "This is no chunk of OpenAI's SDK. With another SDK, write the text of each chunk, and" +
+          " then append the whole response.",
+      );
+    }
+    const text = isEvent ? this.addEvent(chunk) : this.addChoice(chunk);
+    this.text += text;
+    return text;
+  }
+
+  /** Return the response as the SDK would have given it without streaming. */
+  response(): JsonObject {
+    const response = this.whole ?? this.wholeCompletion();
+    if (!response) throw new BrokenStream("The model's stream has ended before its answer did.");
+    if (!hasText(response, this.text)) {
+      throw new BrokenStream("The whole response lacks text that was streamed before it.");
+    }
+    return response;
+  }
+
+  private addChoice(chunk: JsonObject): string {
+    const { choice } = this;
+    update(this.completion, chunk, ["choices"]);
+    const isUsageAlone = chunk.usage && !chunk.choices?.length;
+    // Such a chunk is the last. Snowflake's endpoint sends no finish reason before it.
+    if (isUsageAlone && choice.message.role) choice.finish_reason ??= "stop";
+    // Azure's first chunk has no choice either.
+    const first = chunk.choices?.find((each: JsonObject) => !each.index);
+    if (!first) return "";
+    const delta = { ...first.delta };
+    if (delta.content != null && !["string", "list"].includes(kindOf(delta.content))) {
+      // Cloudflare decodes text that is valid JSON, such as a number.
+      delta.content = JSON.stringify(delta.content);
+    }
+    update(choice, first, ["delta", "message", "logprobs"]);
+    merge(choice.message, delta);
+    const parts = asParts(isEmpty(delta.content) ? delta.refusal : delta.content);
+    return parts.map((part) => (part.type === "text" ? part.text : "")).join("");
+  }
+
+  private addEvent(event: JsonObject): string {
+    switch (event.type) {
+      case "response.output_text.delta":
+      case "response.refusal.delta":
+        return event.delta;
+      case "response.output_item.added":
+        if (isCall(event.item)) this.begunCalls++;
+        break;
+      case "response.output_item.done":
+        this.items.push(event.item);
+        break;
+      case "response.completed":
+      case "response.incomplete":
+      case "response.failed":
+        this.whole = this.withItems(event.response);
+    }
+    return "";
+  }
+
+  private withItems(response: JsonObject): JsonObject {
+    if (response.error) throw reported(response.error);
+    // ChatGPT's backend for Codex does not repeat the items in its last event.
+    const repeated: JsonObject[] = response.output ?? [];
+    const output = repeated.length < this.items.length ? this.items : repeated;
+    const lacksCall = output.filter(isCall).length < this.begunCalls;
+    if (lacksCall && response.status === "completed") {
+      throw new BrokenStream("The model has begun a tool call that its response lacks.");
+    }
+    return { ...response, object: "response", output };
+  }
+
+  private wholeCompletion(): JsonObject | undefined {
+    if (!this.choice.finish_reason) return undefined;
+    const { tool_calls: calls, ...message } = this.choice.message;
+    if (calls?.length) {
+      message.tool_calls = calls.map(({ index: _, ...call }: JsonObject) => ({
+        type: "function",
+        ...call,
+      }));
+    } else if (!message.refusal) {
+      message.content ??= "";
+    }
+    return { ...this.completion, choices: [{ ...this.choice, message }] };
+  }
+}
+
+function reported(error: unknown): BrokenStream {
+  return new BrokenStream(`The model has reported an error: ${JSON.stringify(error)}`);
+}
+
+function isCall(item: JsonObject | undefined): boolean {
+  return item?.type === "function_call";
+}
+
+function kindOf(value: unknown): string {
+  return Array.isArray(value) ? "list" : typeof value;
+}
+
+function isEmpty(value: unknown): boolean {
+  return value == null || value === "" || (typeof value === "object" && !Object.keys(value).length);
+}
+
+function asParts(content: any): JsonObject[] {
+  if (Array.isArray(content)) return content;
+  return content ? [{ type: "text", text: content }] : [];
+}
+
+/**
+ * Whether a response has each streamed character, in order. It may have more between them, such as
+ * reasoning, and other white space.
+ */
+function hasText(response: JsonObject, streamed: string): boolean {
+  const stored = textIn(response);
+  let position = 0;
+  for (const character of streamed.replace(/\s/g, "")) {
+    position = stored.indexOf(character, position) + 1;
+    if (!position) return false;
+  }
+  return true;
+}
+
+function textIn(value: unknown, name = ""): string {
+  if (typeof value === "string") return ["text", "content", "refusal"].includes(name) ? value : "";
+  const fields = Object.entries(value ?? {});
+  return fields.map(([field, each]) => textIn(each, field)).join("");
+}
+
+/**
+ * Take over the fields that come whole, such as the usage. The newest value counts, but a list keeps
+ * its earlier items, because some providers send each source only once.
+ */
+function update(whole: JsonObject, chunk: JsonObject, skipped: string[]): void {
+  for (const [name, value] of ownFields(chunk)) {
+    if (skipped.includes(name) || isEmpty(value)) continue;
+    if (Array.isArray(value) && Array.isArray(whole[name])) {
+      const repeated = new Set(value.map((each) => JSON.stringify(each)));
+      const earlier = whole[name].filter((each) => !repeated.has(JSON.stringify(each)));
+      whole[name] = [...earlier, ...value];
+    } else {
+      whole[name] = value;
+    }
+  }
+}
+
+/** The fields of an object, without those that every object inherits, which must not be written. */
+function ownFields(object: JsonObject): [string, any][] {
+  return Object.entries(object).filter(([name]) => !(name in Object.prototype));
+}
+
+/** Add a delta of Chat Completions to a message, or to one of its parts or tool calls. */
+function merge(whole: JsonObject, delta: JsonObject): void {
+  for (let [name, value] of ownFields(delta)) {
+    let old = whole[name];
+    if (value == null || (isEmpty(value) && old != null)) continue;
+    if (name === "content" && Array.isArray(old) !== Array.isArray(value)) {
+      // Mistral sends parts while it thinks, and then strings.
+      old = asParts(old);
+      value = asParts(value);
+    }
+    if (isEmpty(old)) old = undefined;
+    const hasContent = typeof old === "string" || typeof old === "object";
+    if (hasContent && kindOf(old) !== kindOf(value)) {
+      throw new BrokenStream(`The model's stream has changed the type of its field ${name}.`);
+    }
+    if (Array.isArray(value)) {
+      whole[name] = hasContent ? old : [];
+      for (const item of value) mergeItem(whole[name], item);
+    } else if (typeof value === "object") {
+      whole[name] = hasContent ? old : {};
+      merge(whole[name], value);
+    } else {
+      whole[name] = typeof old === "string" ? joined(name, old, value) : value;
+    }
+  }
+}
+
+function joined(name: string, old: string, piece: string): string {
+  if (name === "name" && !piece.startsWith(old)) {
+    throw new BrokenStream(`The model's stream has given one call the names ${old} and ${piece}.`);
+  }
+  // Groq repeats the arguments of its own tools with their result.
+  const mayRepeat = name === "signature" || (name === "arguments" && isJsonObject(old));
+  const isRepeat = NAMES.includes(name) || (mayRepeat && piece.startsWith(old));
+  return isRepeat ? piece : old + piece;
+}
+
+function isJsonObject(text: unknown): boolean {
+  if (typeof text !== "string" || !text.endsWith("}")) return false;
+  try {
+    JSON.parse(text);
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+/** Add an item of a delta's list to the earlier item that it continues, or else to the list. */
+function mergeItem(items: any[], item: any): void {
+  if (kindOf(item) !== "object" || !item) return void items.push(item);
+  let candidates: JsonObject[] = [];
+  if ("index" in item || "function" in item) candidates = items;
+  else if (["text", "thinking"].includes(item.type)) candidates = items.slice(-1);
+  let old = candidates.findLast((each) => isSame(each, item));
+  if (!old || isFinished(old, item)) {
+    old = {};
+    items.push(old);
+  }
+  merge(old, item);
+}
+
+/** Gemini's endpoint gives all calls one index, so a new id begins a new call. */
+function isSame(old: JsonObject, item: JsonObject): boolean {
+  const hasSameId = !item.id || !old.id || item.id === old.id;
+  const hasSameType = !item.type || !old.type || item.type === old.type;
+  return hasSameId && hasSameType && (old.index ?? null) === (item.index ?? null);
+}
+
+/** Whether an item is the next one, although it has the index of `old` and no id of its own. */
+function isFinished(old: JsonObject, item: JsonObject): boolean {
+  if (item.id) return false;
+  if ("function" in item) {
+    const isBegun = Boolean(item.function?.name && item.function.arguments);
+    return isBegun && isJsonObject(old.function?.arguments);
+  }
+  // A signature, or encrypted reasoning, is valid only for the text that came before it.
+  return Boolean((old.signature || old.data) && (item.text || item.data));
+}
