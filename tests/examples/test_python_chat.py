@@ -54,4 +54,6 @@ def test_people_can_chat_on_wide_and_narrow_screens(tmp_path: Path) -> None:
         finally:
             is_over.set()
         server.result()
-    assert "Traceback" not in (log := "".join(line for each in logs for line in each)), log
+    log = "".join(line for each in logs for line in each)
+    # At a shutdown, uvicorn cancels the stream of each open tab, and logs that with a traceback.
+    assert log.count("Traceback") == log.count("CancelledError: Task cancelled, timeout"), log
