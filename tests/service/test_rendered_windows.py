@@ -37,6 +37,7 @@ ACTIONS = {
     "grow": 5,
     "call": 3,
     "late_result": 3,
+    "replace_recent": 8,
     "large_message": 1,
     "configure": 2,
     "change_policy": 1,
@@ -91,6 +92,38 @@ def test_w8_any_node_patches_a_window_through_restarts_and_changes_of_leader(
         assert seen["restart"] and seen["move_leader"], seen
 
     run(check(), 280)
+
+
+@pytest.mark.parametrize("format", ["openai", "anthropic"])
+def test_w8_a_regeneration_keeps_the_start_of_a_rendered_window(
+    tmp_path: Path, format: str
+) -> None:
+    async def check() -> None:
+        node = await life(tmp_path, shards=1).start()
+        async with apis_of([node]) as (api,):
+
+            async def say(role: str, text: str, **options: int) -> None:
+                body = {"message": {"role": role, "content": text}, **options}
+                assert (await api.call("POST", "/v1/contexts/c/messages", body)).status == 201
+                window = (await api.get(f"/v1/contexts/c/context?format={format}")).json
+                parts = (await api.get("/v1/contexts/c/context?format=parts")).body
+                assert window == json.loads(window_as(parts, format, None))
+
+            await api.call("PUT", "/v1/contexts/c", {})
+            for number in range(20):
+                await say(("user", "assistant")[number % 2], f"Message {number}. " * 20)
+            counts = node.node.windows.counts
+            counts.writes_from_nothing = 0
+
+            await say("assistant", "Another answer.", replaces=20)
+            await say("user", "An edited question.", replaces=19)
+            assert counts.writes_from_nothing == 2, "only the format `parts` begins again"
+
+            await say("user", "An earlier question, edited.", replaces=3)
+            assert counts.writes_from_nothing == 4
+        await node.stop()
+
+    run(check())
 
 
 async def live_through(
@@ -204,6 +237,17 @@ class Life:
         """It may also be in time, repeated, or without a call."""
         name = self._random.choice(self._calls or ["unknown"])
         await self._append([{"role": "tool", "tool_call_id": name, "content": f"{len(self.done)}"}])
+
+    async def replace_recent(self) -> None:
+        """As a regeneration or an edit does, after which a cache can keep its start."""
+        for _ in range(3):
+            await self.say()
+            for reader in self._readers:
+                await self._read(reader)
+        seq = (await self._send("GET", "")).json["last_seq"] - self._random.randrange(4)
+        await self._send("POST", "/messages", {"message": next(self._messages), "replaces": seq})
+        for reader in self._readers:
+            await self._read(reader)
 
     async def large_message(self) -> None:
         words = " ".join(str(self._random.randrange(10**6)) for _ in range(1_500))

@@ -47,3 +47,12 @@ def is_overtaken(rewrites: Sequence[Rewrite], seq: int | None, window_version: i
         or (seq > last_seq and window_version is not None and window_version < version)
         for first_seq, last_seq, version in rewrites
     )
+
+
+def agree_through(first: Sequence[Rewrite], second: Sequence[Rewrite], seq: int) -> bool:
+    """Whether two lists of changes have the same effect on all messages up to `seq`."""
+
+    def reaching(rewrites: Sequence[Rewrite]) -> list[Rewrite]:
+        return [each for each in rewrites if each.first_seq <= seq or each.last_seq < seq]
+
+    return reaching(first) == reaching(second)

@@ -209,6 +209,19 @@ class Writer(msgspec.Struct, frozen=True):
         except CrossesBoundary:
             return None
 
+    def with_rewrites(self, old: tuple[Rewrite, ...], new: tuple[Rewrite, ...]) -> "Writer | None":
+        """Return a writer that goes on as if `begin` had got the changes `new` in place of `old`.
+        They must differ only after the messages that this writer has seen.
+
+        Returns None if this writer has changed earlier messages itself, by dropping their files.
+        """
+        if self._target.rewrites != old:
+            return None
+        taken = self._taken
+        if taken is not None:
+            taken = taken._replace(citations=replace(taken.citations, _rewrites=new))
+        return replace(self, _target=self._target._replace(rewrites=new), _taken=taken)
+
     def _run(self, messages: Sequence[Message]) -> _Run:
         """Convert messages to the request's format, as if the window ended with them. Raises
         `CrossesBoundary` if they would change output that was written earlier."""

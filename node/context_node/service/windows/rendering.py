@@ -1,6 +1,7 @@
 """Renders a window as JSON, without repeating the work of earlier reads.
 
 `RenderedWindow` caches the JSON of older messages, so each read converts only the newest.
+That also holds after a regeneration or an edit, which leave the start of the window as it was.
 
 A response can also omit what the client already has. This one tells the client to reuse the first
 412 messages and the tools from its previous read:
@@ -16,7 +17,7 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from hashlib import blake2b
+from hashlib import blake2b, sha256
 from itertools import accumulate
 from struct import Struct
 from struct import error as StructError
@@ -25,13 +26,14 @@ from typing import Any, NamedTuple
 import msgspec
 import zstandard
 
-from context_node.admission.scheduler import in_thread, next_slice
+from context_node.admission.scheduler import in_thread, in_thread_if, next_slice
 from context_node.state.api.views import WindowMetadata
 from context_node.state.messages.file_references import for_clients
 from context_node.state.render import preamble_settings, render_window
 from context_windows import formats
 from context_windows.messages.file_stubs import file_keys, inline_bytes, may_have_files
 from context_windows.messages.media import PDF_START
+from context_windows.messages.rewrites import Rewrite, agree_through
 from context_windows.preparation.tool_hints import with_hints
 from context_windows.tokens.media import measure
 from context_windows.window.items import Item
@@ -146,7 +148,7 @@ def json_field(name: str, json: bytes) -> JsonField:
 
 
 class Elements:
-    """An append-only JSON array, such as a window's `messages`, cached as encoded bytes.
+    """A JSON array that changes only at its end, such as a window's `messages`, cached as bytes.
 
         elements = Elements("messages")
         elements.extend([b'{"role":"user"}', b'{"role":"assistant"}'])
@@ -207,6 +209,24 @@ class Elements:
             self.count += 1
             if len(self._newest) >= CHUNK_BYTES:
                 self._end_chunk()
+
+    def truncate(self, count: int) -> None:
+        """Remove all elements but the first `count`."""
+        if count >= self.count:
+            return
+        end = max(0, self._starts[count] - 1)  # Each element but the first follows a comma.
+        number = bisect_right(self._chunk_starts, end) - 1
+        if number < len(self._chunks):
+            chunk = self._chunks[number]
+            self._newest = bytearray(_decompress(chunk) if number < self._packed_count else chunk)
+        del self._newest[end - self._chunk_starts[number] :]
+        del self._chunks[number:]
+        del self._chunk_starts[number + 1 :]
+        del self._starts[count:]
+        del self._digests[(count + 1) * DIGEST_BYTES :]
+        self._packed_count = min(self._packed_count, number)
+        self._chunks_bytes = sum(map(len, self._chunks))
+        self.count = count
 
     def read(self, position: int) -> list[bytes]:
         """Return the cached JSON for a list, such as a window's messages, from index `position` on.
@@ -359,6 +379,22 @@ class _Encoded(NamedTuple):
     omitted: Sequence[bytes]
 
 
+class _Checkpoint(NamedTuple):
+    """The state of a `RenderedWindow` before it read the newest question. It can go on from there
+    with any window that begins with the same `read_count` messages."""
+
+    read_count: int
+    read_digest: bytes
+    rewrites: tuple[Rewrite, ...]
+    writer: formats.Writer
+    position: int
+    fields: dict[str, JsonField]
+    element_count: int
+    omitted_count: int
+    file_keys: frozenset[str]
+    file_bytes: int
+
+
 class RenderedWindow:
     """The cached JSON of a window in one format. It grows as messages are appended.
 
@@ -374,6 +410,8 @@ class RenderedWindow:
         """How many bytes of base64 the window's attached files will add when the response is
         sent."""
         self._origin: object = None
+        self._is_outdated = False
+        """Whether the window was changed other than by an append since the cache was written."""
         self._given_count = 0
         """The largest number of the window's messages that have been converted to JSON so far.
 
@@ -397,14 +435,20 @@ class RenderedWindow:
         They keep a user from forging a placeholder in a message's text."""
         self._finalized_keys: frozenset[str] = frozenset()
         self._finalized_file_bytes = 0
+        self._read_count = 0
+        """How many final messages the writer has seen. They may have affected its output."""
+        self._read_hash = sha256()
+        """The hash of the writer's settings and those messages."""
+        self._checkpoint: _Checkpoint | None = None
 
     @property
     def size_bytes(self) -> int:
         """The estimated memory use of this rendered window."""
         fields = sum(len(each.json) for each in self._fields.values())
-        writer = 0 if self._writer is None else self._writer.size_bytes
+        writers = self._writer, self._checkpoint and self._checkpoint.writer
+        writers_bytes = sum(each.size_bytes for each in writers if each is not None)
         arrays = self._elements.size_bytes + self._omitted.size_bytes
-        return arrays + fields + writer + self._rest_bytes
+        return arrays + fields + writers_bytes + self._rest_bytes
 
     @property
     def can_pack(self) -> bool:
@@ -428,7 +472,8 @@ class RenderedWindow:
         `render`.
 
         `epoch` acts as the cache key. Pass a different value after any change to the window other
-        than an append, such as a compaction, to clear the cache.
+        than an append, such as a compaction. The result is then 0, and `rewind` finds out how much
+        of the cache is still good.
         """
         self.document = None
         # Cached output is valid only for the same writer arguments. `prefix_hash` covers the
@@ -436,31 +481,88 @@ class RenderedWindow:
         variant, rewrites = self.variant, metadata.rewrites or ()
         writer = variant, variant.model_names(metadata), rewrites, metadata.prefix_hash
         if (origin := (epoch, writer)) != self._origin:
-            self._origin, self._given_count = origin, 0
+            self._origin = origin
+            self._is_outdated = True
+        return 0 if self._is_outdated else self._position
+
+    async def rewind(
+        self, metadata: WindowMetadata, preamble: Preamble, items: Sequence[Item], sealed_count: int
+    ) -> int:
+        """Drop the outdated part of the cache. Call this between `resume` and `render`, with the
+        items that `resume` has asked for. Returns how many of them are cached already."""
+        if not self._is_outdated:
+            return 0
+        saved, rewrites = self._checkpoint, metadata.rewrites or ()
+        writer = None
+        if saved is not None and saved.read_count <= min(sealed_count, len(items) - 1):
+            read, read_hash = items[: saved.read_count], sha256(self._settings(metadata, preamble))
+            text = b"".join([item.body for item in read])
+            await in_thread_if(len(text) > THREAD_ABOVE_BYTES, partial(read_hash.update, text))
+            last_seq = max(item.to_seq for item in read)
+            is_same = read_hash.digest() == saved.read_digest
+            if is_same and agree_through(saved.rewrites, rewrites, last_seq):
+                writer = saved.writer.with_rewrites(saved.rewrites, rewrites)
+        self._is_outdated = False
+        if saved is None or writer is None:
+            self._given_count = 0
             self._begin_again()
+            return 0
+        self._restore(saved._replace(writer=writer, rewrites=rewrites))
+        self._read_hash = read_hash
         return self._position
+
+    def _settings(self, metadata: WindowMetadata, preamble: Preamble) -> bytes:
+        """Return the writer's arguments that may differ between reads, except `rewrites`."""
+        names = self.variant.model_names(metadata)
+        return msgspec.msgpack.encode([names, preamble.instructions, preamble.tools])
+
+    def _save(self, writer: formats.Writer, metadata: WindowMetadata) -> None:
+        self._checkpoint = _Checkpoint(
+            read_count=self._read_count,
+            read_digest=self._read_hash.digest(),
+            rewrites=metadata.rewrites or (),
+            writer=writer,
+            position=self._position,
+            fields=dict(self._fields),
+            element_count=self._elements.count,
+            omitted_count=self._omitted.count,
+            file_keys=self._finalized_keys,
+            file_bytes=self._finalized_file_bytes,
+        )
+
+    def _restore(self, saved: _Checkpoint) -> None:
+        self._checkpoint = saved
+        self._read_count = self._given_count = saved.read_count
+        self._writer = saved.writer
+        self._position = saved.position
+        self._fields = dict(saved.fields)
+        self._elements.truncate(saved.element_count)
+        self._omitted.truncate(saved.omitted_count)
+        self._finalized_keys = saved.file_keys
+        self._finalized_file_bytes = saved.file_bytes
 
     async def render(
         self,
         metadata: WindowMetadata,
         preamble: Preamble,
-        bodies: Sequence[bytes],
+        items: Sequence[Item],
         sealed_count: int,
     ) -> bool:
         """Render the window as JSON into `self.document`, and return whether that succeeded.
 
-        Output from earlier reads is reused. Call `resume` first to learn how many messages are
-        already rendered, and pass the rest as `bodies`. False means that the earlier output was
-        outdated, so start over from `resume`.
+        Output from earlier reads is reused. Call `resume` and `rewind` first to learn how many
+        messages are already rendered, and pass the rest as `items`. False means that the earlier
+        output was outdated, so start over from `resume`.
 
         The first `sealed_count` messages of the window are final, so their output may be kept for
         the next read.
         """
-        self.file_keys = self._finalized_keys
+        self.file_keys, bodies = self._finalized_keys, [item.body for item in items]
         if self.variant.format == formats.PARTS:
             await self._render_parts(metadata, preamble, bodies, sealed_count)
             return True
         first = self._position
+        question_position = first + _last_question(items)
         end = min(len(bodies), self._given_count - first)
         while True:
             start = self._position - first
@@ -469,6 +571,9 @@ class RenderedWindow:
             if self._writer is None:
                 self._writer = self.variant.begin(metadata, preamble)
                 self._elements = Elements(self._writer.list_name)
+                self._read_hash = sha256(self._settings(metadata, preamble))
+            elif 0 < self._read_count <= question_position:
+                self._save(self._writer, metadata)
             text = b"[%b]" % b",".join(bodies[start:end])
             if may_have_files(text):
                 self.file_keys |= file_keys(bodies[start:end])
@@ -486,6 +591,9 @@ class RenderedWindow:
                 step, finalized, rest = written
                 self._writer = step.writer
                 self._finalize(finalized, step.finalized_messages)
+                read = bodies[self._read_count - first : max(0, min(end, sealed_count - first))]
+                self._read_hash.update(b"".join(read))
+                self._read_count += len(read)
                 if end == len(bodies):
                     break
             await next_slice()
@@ -575,6 +683,11 @@ def may_block(messages: bytes) -> bool:
     """Return whether this JSON contains a PDF in base64. Parsing even a small PDF can block the
     event loop."""
     return _PDF_START in messages
+
+
+def _last_question(items: Sequence[Item]) -> int:
+    """Return the index of the user's newest message, or -1."""
+    return next((at for at in reversed(range(len(items))) if items[at].is_question()), -1)
 
 
 def _slice_end(bodies: Sequence[bytes], start: int, end: int) -> int:

@@ -280,9 +280,10 @@ class WindowReads(Operations):
         Returns False if the JSON cannot simply be extended. The caller must then render the whole
         window again.
         """
+        items = with_hints(items, view.preamble.tools)
+        kept = await rendered.rewind(metadata, view.preamble, items, view.sealed_count)
         is_hit = rendered.is_begun
-        bodies = [item.body for item in with_hints(items, view.preamble.tools)]
-        if not await rendered.render(metadata, view.preamble, bodies, view.sealed_count):
+        if not await rendered.render(metadata, view.preamble, items[kept:], view.sealed_count):
             return False
         self.cache.counts.hits += is_hit
         self.cache.counts.writes_from_nothing += not is_hit
