@@ -6,7 +6,7 @@ bytes. Every other item is stored as an extent of its own.
 Invariant: `restore_items(to_extents(items), messages)` gives equal items.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -201,6 +201,20 @@ def held_ranges(extents: Iterable[Extent]) -> list[Range]:
         elif isinstance(extent, Edited):
             held.append((extent.seq, extent.seq))
     return merged(held)
+
+
+def cut_after(extents: Sequence[Extent], seq: int) -> list[Extent] | None:
+    """Return a window without the messages after message `seq`. None unless those stand at its end
+    directly after `seq`, and they and `seq` itself are unchanged."""
+    for position in reversed(range(len(extents))):
+        extent = extents[position]
+        if type(extent) is not Unchanged or extent.last < seq:
+            return None
+        if extent.first <= seq:
+            kept = [*extents[:position], Unchanged(extent.first, seq)]
+            has_later = held_ranges(kept)[-1][1] > seq  # A late answer stands before its question.
+            return None if has_later else kept
+    return None
 
 
 def _to_extent(item: Item) -> Extent:

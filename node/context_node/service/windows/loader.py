@@ -40,8 +40,8 @@ from context_node.state.window.stored_items import encode_info, recent_info
 from context_windows.compaction.explanations import first_change
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan
 from context_windows.messages.parts import RESULT
-from context_windows.window.extents import Extent, held_ranges, restore_items, to_extents
-from context_windows.window.items import Item, MessageItem, edited
+from context_windows.window.extents import Extent, cut_after, held_ranges, restore_items, to_extents
+from context_windows.window.items import Item, MessageItem, edited, message_items
 from context_windows.window.preambles import Preamble
 from context_windows.window.ranges import Range, merged, without
 from context_windows.window.returns import CALL_REACH, CALLS_MAX, UNIT_REACH
@@ -189,7 +189,37 @@ class WindowLoader:
         # Checked again, because the head may have moved during the load.
         if seq == context.meta.head_seq:
             return NewHead(seq)
+        if (head := await self._without_end(replica, context, seq)) is not None:
+            return head
         return await self.window_at(replica, context, replica.machine.live_meta(context), seq)
+
+    async def _without_end(self, replica: Replica, context: Context, seq: int) -> NewHead | None:
+        """Return the current window without its messages after `seq`, if appending those is all
+        that has happened to it since. Otherwise None: the earlier window has to be rebuilt."""
+        machine, meta, window = replica.machine, context.meta, context.window
+        is_settled = not (machine.needs_settings(context) or machine.follows_newer_policy(context))
+        if not (is_settled and meta.history.prompt_seq < seq and seq in meta.branch):
+            return None
+        extents = cut_after([*map(replace, context.window_extents())], seq)
+        if extents is None or meta.sharing.received_seq:
+            return None
+        base_version = window.rewritten_version
+        head = NewHead(
+            seq,
+            extents,
+            prompt_seq=meta.history.prompt_seq,
+            base_version=base_version,
+            rewrites=window.rewrites,
+            trimmed_for=meta.window.trimmed_for,
+        )
+        items = message_items(window.items_from(0))
+        changed = merged((item.seq, item.seq) for item in items if item.is_changed())
+
+        read = partial(self.histories.stored_messages, replica, context)
+        (following,) = await read(meta.branch.after(seq, 1))
+        if recent_info(following.info).first_version <= base_version:
+            return None
+        return replace(head, messages=tuple(await read(changed)))
 
     async def window_at(
         self,

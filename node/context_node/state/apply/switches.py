@@ -37,6 +37,7 @@ from context_windows.window.extents import (
     Edited,
     Extent,
     Summary,
+    cut_after,
     held_ranges,
     restore_items,
 )
@@ -97,13 +98,13 @@ def head_window(
     Raises:
         Stale: `head` is out of date, and lacks a message that the window needs.
     """
-    messages = whole_messages(context.window.items)
-    messages.update((each.seq, (each.body, recent_info(each.info))) for each in head.messages)
-    if head.extents is None or not messages.keys() >= set(seqs_in(held_ranges(head.extents))):
+    if head.extents is None:
         raise Stale("Another message has just become the head.")
     window = Window(rewrites=head.rewrites)
     window.extents = _with_own_summaries(head.extents, head.base_version, context.meta.version + 1)
-    items = restore_items(window.extents, messages)
+    items = None if is_recounted else _kept_items(context, head, window.extents)
+    if items is None:
+        items = _restored_items(context, head, window.extents)
     # Past windows never store quotes of other contexts, so take them from the current window.
     if context.meta.sharing.received_in is not None and not is_recounted:
         meta = context.meta.copy()
@@ -216,6 +217,26 @@ def told_ranges(items: Iterable[Item]) -> list[Range]:
     return merged(
         (item.seq, item.to_seq) for item in items if type(item) in (MessageItem, SummaryItem)
     )
+
+
+def _kept_items(context: Context, head: NewHead, extents: list[Extent]) -> list[Item] | None:
+    """Return the same as `_restored_items` if the window only loses its end, and otherwise None.
+    That is the case for most regenerations, and saves building every item again."""
+    if cut_after(context.window_extents(), head.seq) != extents:
+        return None
+    items = context.window.items_from(0)
+    while items[-1].seq > head.seq:
+        items.pop()
+    changed = {item.seq for item in items if type(item) is MessageItem and item.is_changed()}
+    return items if changed == {each.seq for each in head.messages} else None
+
+
+def _restored_items(context: Context, head: NewHead, extents: list[Extent]) -> list[Item]:
+    messages = whole_messages(context.window.items)
+    messages.update((each.seq, (each.body, recent_info(each.info))) for each in head.messages)
+    if not messages.keys() >= set(seqs_in(held_ranges(extents))):
+        raise Stale("Another message has just become the head.")
+    return restore_items(extents, messages)
 
 
 def _with_own_summaries(extents: Iterable[Extent], base_version: int, version: int) -> list[Extent]:
