@@ -102,7 +102,7 @@ def test_s1_hostile_text_neither_fails_nor_stalls(
     name: str, piece: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """S1: tiktoken alone panics at a million blanks in a row, and is slow if it finds no end of a
-    word. So it gets only slices, and each character once."""
+    word. So it gets only slices, and each character at most once."""
     lengths: list[int] = []
     count = token_counter(name)
 
@@ -111,11 +111,30 @@ def test_s1_hostile_text_neither_fails_nor_stalls(
         return count(text)
 
     monkeypatch.setattr(counting, "token_counter", lambda _: noted)
+    monkeypatch.setattr(counting, "_slice_counts", {})
     size = 2**20 if name == O200K and piece in ("a", " ", "\n") else 2 * THREAD_CHARS_MIN
     text = (piece * size)[:size] + "x"
 
     assert 0 < count_text(name, text) <= len(text.encode())
-    assert max(lengths) <= SLICE_CHARS_MAX and sum(lengths) == len(text)
+    assert max(lengths) <= SLICE_CHARS_MAX and sum(lengths) <= len(text)
+
+
+def test_a_long_text_that_has_grown_is_counted_only_at_its_end(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    text = " ".join(f"word{number}" for number in range(20_000))
+    grown = f"{text} and so on"
+    count_text(O200K, text)
+    counted: list[str] = []
+
+    def noted(text: str) -> int:
+        counted.append(text)
+        return token_counter(O200K)(text)
+
+    monkeypatch.setattr(counting, "token_counter", lambda _: noted)
+
+    assert count_text(O200K, grown) == whole(O200K, grown)
+    assert 0 < sum(map(len, counted)) < 2 * SLICE_CHARS_MAX
 
 
 def test_a_cut_inside_a_word_adds_at_most_a_few_tokens_per_slice() -> None:

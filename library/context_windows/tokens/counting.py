@@ -17,6 +17,8 @@ Counting loads the vocabulary if necessary (see `tokenizers`).
 
 import re
 from collections.abc import Mapping, Sequence
+from functools import partial
+from hashlib import sha256
 from json import dumps
 from typing import Any, Final, cast
 
@@ -71,6 +73,9 @@ Up to this length, counting takes about 1 ms for English and at most about 9 ms 
 tiktoken releases the GIL while it counts.
 """
 
+REMEMBERED_SLICES_MAX: Final = 16_384
+"""How many counts of slices are kept: about 3 MiB, for 80 million characters."""
+
 SUMMARY_FRAME_TOKENS: Final = 80
 """The tokens that Anthropic bills for the text it adds around a `compaction` block."""
 
@@ -81,6 +86,9 @@ ENCRYPTED_CHARS_PER_TOKEN: Final = 5
 # digit, and before whitespace or punctuation. Apostrophes and combining marks are excluded because
 # they can continue a word, and some digits because Gemma has tokens such as "²," and "₂)".
 _TOKEN_END = re.compile(r".*[^\W_¹²³₁₂](?=[ \n!-&(-/:-@\[-`{-~。，、！？：；])", re.DOTALL)
+
+_slice_counts: dict[tuple[str, bytes], int] = {}
+"""The counts of slices by their vocabulary and hash. It holds no text that could need erasing."""
 
 
 def count_text(tokenizer: str, text: str) -> int:
@@ -98,12 +106,23 @@ def count_text(tokenizer: str, text: str) -> int:
     # Very long text is counted in a worker thread, where the word-by-word counter would have to
     # wait for the GIL after each new word.
     by_word = len(text) <= THREAD_CHARS_MIN
-    count = short_counter(tokenizer) if by_word else token_counter(tokenizer)
+    count = short_counter(tokenizer) if by_word else partial(_count_slice, tokenizer)
     tokens = start = 0
     while start < len(text):
         end = _slice_end(text, start)
         tokens, start = tokens + count(text[start:end]), end
     return tokens
+
+
+def _count_slice(vocabulary: str, text: str) -> int:
+    """Count a slice of a long text, unless it was counted lately. A long answer is counted at each
+    save while it streams, and so are its truncated forms."""
+    key = vocabulary, sha256(text.encode(errors="surrogatepass")).digest()
+    if (count := _slice_counts.get(key)) is None:
+        if len(_slice_counts) >= REMEMBERED_SLICES_MAX:
+            _slice_counts.clear()
+        count = _slice_counts[key] = token_counter(vocabulary)(text)
+    return count
 
 
 def _slice_end(text: str, start: int) -> int:
