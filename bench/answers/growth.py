@@ -1,0 +1,188 @@
+"""`make bench NAME=growth`: costs of an answer that must not grow with the answer or its chat.
+
+Each row is a ratio of one node's CPU times:
+
+- A letter of an answer of 320,000 letters, against one of 20,000. The answer comes as fast as the
+  node takes it, or at a model's pace. For that, the node's seconds pass 25 times faster. The
+  milliseconds are those of 1,000 letters.
+- A regeneration, against a plain turn in the same chat, whose window is full.
+
+    against another commit:  --ref COMMIT
+"""
+
+import argparse
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import cycle
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+import httpx
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "cluster"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "node"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "peers"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "report"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
+
+from contextstore import Context, Store
+from dialogue import Dialogue
+from machine import machine
+from processes import OUR_COMMAND, Server, cpu_of_tree_s, node_server, server
+from support.formats.datasets import SAMPLE, read_conversations
+from versions import set_up
+
+Json = dict[str, Any]
+
+SHORT, LONG = 20_000, 320_000
+"""The letters of an answer."""
+BUDGETS = 32_000, 1_000_000
+LETTERS_PER_S, REPORTS_PER_S = 400, 2
+"""A model writes about 100 tokens a second. A client reports twice a second if nobody follows."""
+SPEED_UP = 25
+TURNS = 30
+"""Of each kind, in a round."""
+
+QUICK_NODE = f"""
+import sys
+from context_node.cli import main
+from context_node.service.answers import drafts
+drafts.TICK_S /= {SPEED_UP}
+sys.exit(main())
+"""
+QUIET = "--scrub-interval-s", "0", "--log-level", "error"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--ref", metavar="COMMIT", help="add a column for this commit")
+    parser.add_argument("--rounds", type=int, default=3, help="the table has their medians")
+    parser.add_argument("--only", default="", help="only rows whose name contains this")
+    options = parser.parse_args()
+    commands = {"this": OUR_COMMAND} | ({options.ref: set_up(options.ref)} if options.ref else {})
+    rows = {
+        "a letter of a long answer, at full speed": partial(compare_letters, is_paced=False),
+        "a letter of a long answer, at a model's pace": partial(compare_letters, is_paced=True),
+    }
+    for budget in BUDGETS:
+        rows[f"a regeneration, at {budget:,} tokens"] = partial(compare_turns, budget=budget)
+    print(machine())
+    print(f"| ratio of CPU times | {' | '.join(commands)} |\n|{' --- |' * (len(commands) + 1)}")
+    for name, compare in rows.items():
+        if options.only in name:
+            cells = [compare(each, options.rounds) for each in commands.values()]
+            print(f"| {name} | {' | '.join(cells)} |", flush=True)
+
+
+def compare_letters(command: Path, rounds: int, *, is_paced: bool) -> str:
+    python = str(command.with_name("python"))
+    with tempfile.TemporaryDirectory() as folder:
+        start = [python, "-c", QUICK_NODE] if is_paced else [str(command)]
+        with (
+            server([*start, "dev", "--data-dir", folder, *QUIET], "/health/ready") as node,
+            httpx.Client(base_url=f"{node.url}/v1") as http,
+        ):
+            stream = partial(stream_answer, http, said_texts(), is_paced)
+            stream(SHORT)
+
+            def stream_short() -> None:
+                for _ in range(LONG // SHORT):
+                    stream(SHORT)
+
+            return compare_work(node, partial(stream, LONG), stream_short, rounds, LONG / 1000)
+
+
+def stream_answer(http: httpx.Client, texts: Iterator[str], is_paced: bool, letters: int) -> None:
+    text, chat_id, token = "", uuid4().hex, uuid4().hex
+    while len(text) < letters:
+        text += f"{next(texts)}\n\n"
+    turns = f"/contexts/{chat_id}/turns"
+    question = {"id": "q", "role": "user", "content": "Tell me everything."}
+    settings = {"token_budget": 1_000_000}
+    http.put(f"/contexts/{chat_id}", json=settings).raise_for_status()
+    http.post(turns, json={"token": token, "message": question}).raise_for_status()
+    began_at, size = time.monotonic(), LETTERS_PER_S // REPORTS_PER_S
+    for offset in range(0, letters, size):
+        if is_paced:
+            time.sleep(max(0, began_at + offset / LETTERS_PER_S / SPEED_UP - time.monotonic()))
+        report = {"context_id": chat_id, "token": token, "text": text[offset : offset + size]}
+        (status,) = http.post("/live", json={"turns": [report]}).json()["turns"]
+        assert status["length"] == offset + size, status
+    answer = {"role": "assistant", "content": text[:letters]}
+    http.post(f"{turns}/{token}/messages", json={"messages": [answer]}).raise_for_status()
+
+
+def compare_turns(command: Path, rounds: int, *, budget: int) -> str:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        node_server(Path(folder), *QUIET, command=command) as node,
+        Store(node.url) as store,
+    ):
+        chat, texts = store.context("long", budget=budget), said_texts()
+        fill(chat, budget)
+        question_ids: list[str] = []
+
+        def ask() -> None:
+            for _ in range(TURNS):
+                question_ids.append(uuid4().hex)
+                question = {"id": question_ids[-1], "role": "user", "content": next(texts)}
+                with chat.turn(question, format="openai") as turn:
+                    turn.window("openai")
+                    turn.append({"role": "assistant", "content": next(texts)})
+
+        def regenerate() -> None:
+            for _ in range(TURNS):
+                with chat.turn(question_ids[-1], regenerate=uuid4().hex, format="openai") as turn:
+                    turn.window("openai")
+                    turn.append({"role": "assistant", "content": next(texts)})
+
+        ask()
+        return compare_work(node, regenerate, ask, rounds, TURNS)
+
+
+def fill(chat: Context, budget: int) -> None:
+    """Append an agent's messages, until older ones have had to leave the window."""
+    said, tokens = Dialogue(read_conversations(SAMPLE), "openai").begin(0), 0
+    batch: list[Json] = []
+    while batch or tokens < 1.2 * budget:
+        each = next(said)
+        batch.append(each.message)
+        tokens += each.tokens
+        is_answer = each.message["role"] == "assistant" and not each.message.get("tool_calls")
+        if len(batch) >= 50 and is_answer:
+            chat.append(batch)
+            batch = []
+
+
+def said_texts() -> Iterator[str]:
+    """Yield what users and assistants have said. A number keeps each text out of all caches."""
+    messages = [each for chat in read_conversations(SAMPLE) for each in chat["messages"]]
+    texts = [at["content"] for at in messages if at["role"] == "assistant" and at.get("content")]
+    return (f"{number}. {text}" for number, text in enumerate(cycle(texts)))
+
+
+def compare_work(
+    node: Server, work: Callable[[], None], plain: Callable[[], None], rounds: int, units: float
+) -> str:
+    """Return the ratio of two CPU times, and both for one of their `units`."""
+
+    def cpu_ms_of(run: Callable[[], None]) -> float:
+        before_s = cpu_of_tree_s(node.process.pid)
+        run()
+        return 1000 * (cpu_of_tree_s(node.process.pid) - before_s) / units
+
+    pairs = [(cpu_ms_of(work), cpu_ms_of(plain)) for _ in range(rounds)]
+    ratio = statistics.median(first / second for first, second in pairs)
+    first_ms, second_ms = map(statistics.median, zip(*pairs, strict=True))
+    return f"{ratio:.2f} ({first_ms:.1f} ms against {second_ms:.1f})"
+
+
+if __name__ == "__main__":
+    main()
