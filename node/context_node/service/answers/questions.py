@@ -296,6 +296,7 @@ class Questions:
             turn,
             undecided=tuple(id for id in awaited if id not in decided),
             approved=(*turn.approved, *approved),
+            asked=(*turn.asked, *awaited),  # The pause may have named no call.
         )
         await self._resume(ref, request, turn, [_denial(each) for each in new if not each.approved])
         return _started(ref, question["seq"], answer.steps)

@@ -92,7 +92,10 @@ class Verdict:
 
 
 def judge(
-    messages: Sequence[NewMessage], reasons: Sequence[str], taken: Collection[str]
+    messages: Sequence[NewMessage],
+    reasons: Sequence[str],
+    taken: Collection[str],
+    asked: Collection[str] = (),
 ) -> Verdict:
     """Return the verdict on a writer's messages.
 
@@ -100,8 +103,9 @@ def judge(
         messages: The model's output, tool results, or both.
         reasons: The provider's finish reasons. A gateway gives its own and the original one.
         taken: The ids of the turn's earlier calls that have no result yet.
+        asked: The ids of earlier calls that a person may still send a decision about.
     """
-    repair = _Repair({*taken})
+    repair = _Repair({*taken}, asked)
     messages = [repair.message(message) for message in messages]
     if messages[-1].role != "assistant":
         return Verdict([*messages, *repair.results])
@@ -136,6 +140,19 @@ def judge(
     return Verdict(messages, "completed")
 
 
+def stored_ids(named: Sequence[str], sent: Sequence[NewMessage], verdict: Verdict) -> list[str]:
+    """Return the ids that the calls `named` have in a verdict on the messages `sent`. A writer that
+    names calls together with their message knows only the model's ids."""
+    renamed: dict[str, str] = {}
+    for old, new in zip(_call_ids(sent), _call_ids(verdict.messages), strict=True):
+        renamed.setdefault(old, new)
+    return [renamed.get(id, id) for id in named]
+
+
+def _call_ids(messages: Sequence[NewMessage]) -> list[str]:
+    return [calls.call_id(part) for each in messages for part in each.parts if calls.is_call(part)]
+
+
 def _meaning(reasons: Sequence[str]) -> tuple[Meaning | None, str]:
     """Return the worst meaning among the reasons, and the word that has it. The meaning is None if
     all words are unknown, and the word is "" if there is none."""
@@ -166,6 +183,7 @@ class _Repair:
     """Gives each call of a response its own id, and arguments that every provider accepts back."""
 
     open_ids: set[str]
+    asked_ids: Collection[str]
     results: list[NewMessage] = field(default_factory=list)
     """For the calls whose arguments are no JSON. The model reads them, and can try again."""
     is_cut: bool = False
@@ -194,9 +212,10 @@ class _Repair:
 
     def _with_own_id(self, part: Part) -> Part:
         id = calls.call_id(part)
-        if id in self.open_ids:
+        taken = {*self.open_ids, *self.asked_ids}
+        if id in taken:
             free = (f"{id}-{number}" for number in count(2))
-            part = kinds.with_call_id(part, next(at for at in free if at not in self.open_ids))
+            part = kinds.with_call_id(part, next(at for at in free if at not in taken))
         self.open_ids.add(calls.call_id(part))
         return part
 

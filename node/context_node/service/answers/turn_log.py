@@ -346,7 +346,7 @@ class TurnLog:
         draft: NewMessage | None = None,
     ) -> Appended:
         version = ref.meta.version if ref.exists else 0
-        turn = orphans.with_needed_callers(turn)
+        turn = orphans.with_needed_callers(turn).remembering(ref.newest)
         change = TurnChange(version, ref.newest, turn, replaces_seq, before_seq)
         return await self.appends.append_to_turn(ref.replica, ref.id, append, change, draft)
 

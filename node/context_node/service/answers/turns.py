@@ -18,7 +18,7 @@ from context_node.service.answers import calls, marks
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.questions import Questions
-from context_node.service.answers.responses import Verdict, judge
+from context_node.service.answers.responses import Verdict, judge, stored_ids
 from context_node.service.answers.steps import Change
 from context_node.service.answers.stored_answers import Stored, StoredAnswers
 from context_node.service.answers.turn_log import TurnLog
@@ -262,7 +262,12 @@ class Turns(Operations):
             return None
 
         if append.messages:
-            verdict = _verdict(request, ref.turn.calls)
+            verdict = _verdict(request, ref.turn.calls, ref.turn.asked)
+            request = replace(
+                request,
+                undecided=stored_ids(request.undecided, append.messages, verdict),
+                start=stored_ids(request.start, append.messages, verdict),
+            )
         elif (draft := self.log.draft_so_far(ref)) is not None:
             # Only a step can wait for a person. To pause in mid-answer gives the answer up.
             verdict = Verdict([draft], request.ending or "abandoned")
@@ -418,13 +423,13 @@ async def _decided(attempt: Callable[[], Awaitable[Result]]) -> Result:
     raise Unavailable("Other writes keep changing the context; retry.", retry_after_s=1)
 
 
-def _verdict(request: Write, open_calls: Sequence[str]) -> Verdict:
+def _verdict(request: Write, open_calls: Sequence[str], asked: Sequence[str]) -> Verdict:
     """Return what a write's messages mean. An ending that the writer gives has priority, unless the
     response says that it was worse."""
     reasons = [each for each in (request.finish_reason, *request.other_reasons) if each]
     if request.ending == "length":
         reasons.append("length")
-    verdict = judge(request.append.messages, reasons, open_calls)
+    verdict = judge(request.append.messages, reasons, open_calls, asked)
     if request.has_more:
         return _before_more(verdict, open_calls)
     if request.ending is None or (request.ending == "completed" and verdict.is_rejected):

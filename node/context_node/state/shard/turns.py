@@ -40,6 +40,9 @@ WAITING_MAX: Final = 64
 
 LOST_TOKENS_MAX: Final = 4
 
+ASKED_MAX: Final = 32
+"""For how many calls a context remembers that a person was asked about them."""
+
 
 class Question(msgspec.Struct, frozen=True, gc=False, array_like=True):
     seq: int
@@ -97,6 +100,9 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The requests of this turn and of the newest waiting question, if they have named an app."""
     takeovers: int = 0
     """How often the turn was taken over from a writer that had died."""
+    asked: tuple[str, ...] = ()
+    """The ids of the newest calls that have waited for a decision, in this turn or an earlier one.
+    No new call gets one of them, so that a late or repeated decision cannot approve it."""
 
     def after(self, action: Action) -> "Turn":
         """Return the turn in its next state. Raises `TurnEnded` if the table forbids the action."""
@@ -110,6 +116,12 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     def with_writer(self, token: str) -> "Turn":
         """Return a running turn that its present writer has lost."""
         return replace(self.after("abandon").after("resume"), token=token)
+
+    def remembering(self, old: "Turn | None") -> "Turn":
+        """Return this record with the `asked` calls of the one that it replaces, and its own."""
+        earlier = () if old is None else old.asked
+        asked = dict.fromkeys([*earlier, *self.asked, *self.undecided])
+        return replace(self, asked=tuple(asked)[-ASKED_MAX:])
 
     def state_for(self, token: str) -> TurnState:
         """Return the state of the turn that was begun with this token. Only the newest turn has a
