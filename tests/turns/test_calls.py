@@ -84,3 +84,18 @@ async def test_h11_a_late_decision_does_not_approve_a_call_of_a_later_turn(
         await chat.write("B", messages=calling("call_0", euros=9000), pause=["call_0"])
 
         assert await chat.status_of("/turns", decisions=approval("call_0")) == 409
+
+
+@pytest.mark.parametrize("pause", [["b"], True], ids=["named", "unnamed"])
+async def test_h11_a_turn_cannot_pause_while_a_call_is_running(
+    tmp_path: Path, pause: object
+) -> None:
+    async with new_chat(tmp_path) as chat:
+        await chat.ask("A")
+        await chat.write("A", messages=calling("a", "b"), start=["a"])
+
+        assert await chat.status_of("/turns/A/messages", pause=pause) == 422
+
+        await chat.write("A", messages=result("a"), pause=pause)
+        resumed = await chat.begin("click", decisions=approval("b"))
+        assert [call["id"] for call in resumed["calls"]] == ["b"]

@@ -136,6 +136,8 @@ def _with_calls(turn: Turn, output: Sequence[NewMessage], change: Change) -> Tur
     )
     tool_parts = calls.waiting_tool_parts(output[-1].parts) if output else []
     turn = with_started(turn, () if change.is_rejected else change.start, tool_parts)
+    if _action(change) == "pause":
+        _check_none_running(turn)
     if change.pause:
         _check_open(change.pause, [*turn.calls, *tool_parts], "pause")
         # A writer that names its calls says that it has not run them. A page may run the others.
@@ -151,6 +153,17 @@ def _check_open(named: Sequence[str], open_ids: Sequence[str], field: str) -> No
                 f"The turn has no call {id!r} without a result, so nothing was stored. Name only"
                 " the `calls` of the last response.",
                 field=field,
+            )
+
+
+def _check_none_running(turn: Turn) -> None:
+    """A paused turn takes no result, and its next writer gets every call that lacks one."""
+    for id in turn.started or ():
+        if id in turn.calls:
+            raise Unprocessable(
+                f"The call {id!r} has started, so nothing was stored. Write its result before you"
+                " pause the turn.",
+                field="pause",
             )
 
 
