@@ -99,3 +99,74 @@ async def test_h11_a_turn_cannot_pause_while_a_call_is_running(
         await chat.write("A", messages=result("a"), pause=pause)
         resumed = await chat.begin("click", decisions=approval("b"))
         assert [call["id"] for call in resumed["calls"]] == ["b"]
+
+
+def ui_answer(id: str, *parts: Json) -> Json:
+    return {"id": id, "role": "assistant", "parts": [{"type": "step-start"}, *parts]}
+
+
+PAID = {
+    "type": "tool-pay",
+    "toolCallId": "a",
+    "state": "output-available",
+    "input": {"card": "secret"},
+    "output": "Paid",
+}
+
+
+@pytest.mark.parametrize("erased_seq", [2, 3], ids=["original", "copy"])
+@pytest.mark.parametrize("way", ["retry", "revival", "revival-of-text"])
+async def test_h8_an_erasure_takes_both_attempts_at_an_answer_that_has_gone_on(
+    tmp_path: Path, way: str, erased_seq: int
+) -> None:
+    begun = ui_answer("m", PAID)
+    whole = ui_answer("m", PAID, {"type": "text", "text": "Done."})
+    if way == "revival-of-text":
+        begun = {"role": "assistant", "content": "It is secret"}
+        whole = {"role": "assistant", "content": "It is secret, sorry."}
+    async with new_chat(tmp_path) as chat:
+        await chat.ask("A")
+        await chat.write("A", messages=[begun], open=True)
+        await chat.write("A", ending="abandoned")
+        if way == "retry":
+            await chat.begin("again", question="A", answer=ui_answer("other"))
+        await chat.write("again" if way == "retry" else "A", messages=[whole])
+        assert str(await chat.messages("?branch=all")).count("secret") == 2
+
+        await chat.node.ask("DELETE", f"/contexts/c/messages/{erased_seq}")
+
+        assert "secret" not in str(await chat.messages("?branch=all"))
+
+
+@pytest.mark.parametrize("regenerate", [None, "r"], ids=["retry", "regeneration"])
+async def test_h8_an_erasure_leaves_an_attempt_that_has_begun_afresh(
+    tmp_path: Path, regenerate: str | None
+) -> None:
+    text = "Well, it is cold." if regenerate else "Cold."
+    async with new_chat(tmp_path) as chat:
+        await chat.ask("A")
+        await chat.write("A", messages=[{"role": "assistant", "content": "Well"}], ending="failed")
+        await chat.begin("again", question="A", regenerate=regenerate)
+        await chat.write("again", messages=[{"role": "assistant", "content": text}])
+
+        await chat.node.ask("DELETE", "/contexts/c/messages/2")
+
+        assert text in str(await chat.messages())
+
+
+@pytest.mark.parametrize("erased_seq", [4, 7], ids=["original", "copy"])
+async def test_h8_an_erasure_takes_the_result_that_an_edit_has_copied(
+    tmp_path: Path, erased_seq: int
+) -> None:
+    async with new_chat(tmp_path) as chat:
+        await chat.ask("A")
+        await chat.write("A", messages=calling("a"), start=["a"])
+        await chat.ask("B")
+        await chat.write("A", messages=result("a", "secret"))
+        await chat.ask("C", replaces="B")
+        stored = await chat.messages("?branch=all")
+        assert [each["seq"] for each in stored if "secret" in str(each)] == [4, 7]
+
+        await chat.node.ask("DELETE", f"/contexts/c/messages/{erased_seq}")
+
+        assert "secret" not in str(await chat.messages("?branch=all"))

@@ -36,7 +36,7 @@ from context_node.service.answers.marks import (
 from context_node.service.answers.orphans import uncertain_tools
 from context_node.service.answers.responses import judge
 from context_node.service.history import HistoryReader, with_patches
-from context_node.service.lookups import COPY, find_copies, find_seq, pause
+from context_node.service.lookups import COPY, find_copies, find_seq, next_copy_id, pause
 from context_node.state.api.answers import ENDING, LEASE, UNFINISHED, Ending
 from context_node.state.api.errors import IdempotencyConflict, MessageNotFound
 from context_node.state.api.requests import MessageName
@@ -204,7 +204,9 @@ class StoredAnswers:
                 if (message["role"] == "assistant" and had_content) or seq not in meta.branch:
                     break
                 if result_ids(message["parts"]) and meta.is_visible(message["seq"]):
-                    results.append(replace(with_marks(as_new(message), {}), id=None))
+                    # An erasure finds the copy by its id.
+                    id = next_copy_id(self.ref.replica, self.ref.context, id_of(message))
+                    results.append(replace(with_marks(as_new(message), {}), id=id))
         return results
 
     async def is_withdrawn(self, seq: int) -> bool:

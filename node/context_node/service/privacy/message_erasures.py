@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import cast
+from typing import Any, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -19,6 +19,7 @@ from context_node.admission.scheduler import gather_all, in_thread_if, next_slic
 from context_node.cluster.replication.command_needs import AppliedRows
 from context_node.cluster.replication.copies import MachineCopy
 from context_node.cluster.replication.replica import Replica
+from context_node.service.answers.marks import goes_on_from
 from context_node.service.files.files import Files
 from context_node.service.lookups import find_context, find_copies, require_context
 from context_node.service.preparation import tools_in_force
@@ -215,16 +216,26 @@ class MessageErasures(Operations):
             await self.proposer.repeat(context_id, attempt)
 
     async def _copies(self, replica: Replica, context: Context, seq: int) -> list[int]:
-        """Return the other seqs under which a regeneration has stored the same message."""
+        """Return the other seqs under which a turn has stored the same message, or a part of it."""
         check_seq(context.meta, seq)
         if context.meta.branch.ranges == [(1, context.meta.last_seq)]:
             return []  # It has never had a second branch.
+        message = await self._stored(replica, context, seq) or {}
+        copies = find_copies(replica, context, message.get("id") or f"seq-{seq}")
+        if message.get("role") == "assistant":
+            for variant in context.meta.tree.siblings([seq]).get(seq, ()):
+                if variant != seq and (other := await self._stored(replica, context, variant)):
+                    later, earlier = (other, message) if variant > seq else (message, other)
+                    if goes_on_from(later, earlier):
+                        copies.append(variant)
+        return [each for each in copies if each != seq]
+
+    async def _stored(self, replica: Replica, context: Context, seq: int) -> dict[str, Any] | None:
         try:
             rows = await self.loader.histories.read(replica, context, [(seq, seq)], bytes_max=1)
         except ArchiveUnavailable:
-            rows = []  # An erasure must not wait for the archive.
-        id = msgspec.json.decode(rows[0][1]).get("id") if rows else None
-        return [each for each in find_copies(replica, context, id or f"seq-{seq}") if each != seq]
+            return None  # An erasure must not wait for the archive.
+        return dict(msgspec.json.decode(rows[0][1])) if rows else None
 
     async def _erase_message(
         self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
