@@ -170,3 +170,25 @@ async def test_h8_an_erasure_takes_the_result_that_an_edit_has_copied(
         await chat.node.ask("DELETE", f"/contexts/c/messages/{erased_seq}")
 
         assert "secret" not in str(await chat.messages("?branch=all"))
+
+
+@pytest.mark.parametrize("regenerated", ["A", "B"])
+async def test_h10_a_regeneration_keeps_a_question_that_waits_behind_stopped_ones(
+    tmp_path: Path, regenerated: str
+) -> None:
+    async with new_chat(tmp_path) as chat:
+        await chat.ask("A")
+        for text in "BC":
+            await chat.ask(text)
+            await chat.node.ask("POST", "/contexts/c/stop", {"turn": text})
+        await chat.ask("D")
+
+        await chat.begin("again", question=regenerated, regenerate="r")
+        await chat.write("again", messages=[{"role": "assistant", "content": "One."}])
+
+        asked = [
+            each["parts"][0]["text"] for each in await chat.messages() if each["role"] == "user"
+        ]
+        assert asked == [*"ABCD"]
+        assert (await chat.ask("C"))["state"] == "stopped"
+        assert (await chat.ask("D"))["token"] == "D"

@@ -17,6 +17,7 @@ from context_node.service.answers.turn_log import NO_MESSAGES, TurnLog, paused_a
 from context_node.service.appends.appends import Appends
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_copies, find_seq, next_copy_id
+from context_node.state.api.answers import ENDING
 from context_node.state.api.errors import TurnOutdated
 from context_node.state.api.requests import Append, MessageName
 from context_node.state.api.turns import Begin, Decision, TurnResult
@@ -252,7 +253,7 @@ class Questions:
         turn = self._new_turn(ref, answer.first, answer.last, request)
         await self.log.restart(ref, turn, answer.start_seq, answer=request.answer)
         if added:
-            copies = [_copy(ref, each) for each in added]
+            copies = _copies(ref, added)
             seqs = range(ref.meta.last_seq + 1, ref.meta.last_seq + 1 + len(added))
             waiting = [
                 Question(seq, str(copy.id))
@@ -411,13 +412,18 @@ def _with_decisions(stored: Stored, decisions: Sequence[Decision]) -> NewMessage
     return replace(marks.as_new(stored), parts=parts)
 
 
-def _copy(ref: ContextRef, stored: Stored) -> NewMessage:
-    return replace(
-        marks.as_new(stored),
-        id=next_copy_id(ref.replica, ref.context, marks.id_of(stored)),
-        pinned=bool(stored.get("pinned")),
-        hidden=ref.is_hidden(stored["seq"]),
-    )
+def _copies(ref: ContextRef, originals: Sequence[Stored]) -> list[NewMessage]:
+    """Return copies of messages. The ending of a question among them names that question's copy."""
+    ids = {id: next_copy_id(ref.replica, ref.context, id) for id in map(marks.id_of, originals)}
+    copies = []
+    for stored in originals:
+        copy = marks.as_new(stored)
+        named = {field: copy.metadata.get(field) for field in (marks.TURN, marks.JOINED)}
+        if own := {field: ids[id] for field, id in named.items() if type(id) is str and id in ids}:
+            copy = marks.with_marks(copy, own | {ENDING: "stopped"})
+        id, is_hidden = ids[marks.id_of(stored)], ref.is_hidden(stored["seq"])
+        copies.append(replace(copy, id=id, pinned=bool(stored.get("pinned")), hidden=is_hidden))
+    return copies
 
 
 def _with_finished_parts(request: Begin, broken: Answer) -> NewMessage | None:

@@ -248,13 +248,16 @@ class StoredAnswers:
             name = answer.first.id
         if name is None or answer.start_seq not in self.ref.meta.branch:
             return []
+        has_waiting = bool(self.ref.newest and self.ref.turn.waiting)
         async with aclosing(self._after(self.ref.meta.branch, answer.start_seq)) as messages:
             async for _, message in messages:
                 if _turn_of(message) == name or message.get("erased"):
                     continue
                 follows_question = any(map(_is_question, added))
                 is_answer = message["role"] == "assistant" and follows_question
-                if is_answer or _turn_of(message) is not None:
+                # A question that was stopped before its first word must not hide one that waits.
+                is_passed = has_waiting and _is_bare_stop(message)
+                if not is_passed and (is_answer or _turn_of(message) is not None):
                     return []
                 added.append(message)
                 if len(added) > WAITING_MAX:
@@ -438,6 +441,10 @@ class _Search:
 def _is_result(message: Stored, outcome: Outcome) -> bool:
     """Whether a message is a result that the node has written, with this outcome."""
     return message["role"] == "tool" and bool(with_outcome(message["metadata"], outcome))
+
+
+def _is_bare_stop(message: Stored) -> bool:
+    return message["metadata"].get(ENDING) == "stopped" and not has_content(message["parts"])
 
 
 def _is_question(message: Stored) -> bool:
