@@ -192,3 +192,21 @@ async def test_h10_a_regeneration_keeps_a_question_that_waits_behind_stopped_one
         assert asked == [*"ABCD"]
         assert (await chat.ask("C"))["state"] == "stopped"
         assert (await chat.ask("D"))["token"] == "D"
+
+
+@pytest.mark.parametrize("message_id", [None, "m"], ids=["retry", "regeneration"])
+async def test_h11_a_pages_retry_keeps_the_calls_of_a_turn_that_is_still_running(
+    tmp_path: Path, message_id: str | None
+) -> None:
+    """A page shows an error as soon as its server dies, long before the node gives the turn up."""
+    question = {"id": "q", "role": "user", "parts": [{"type": "text", "text": "Pay it."}]}
+    async with new_chat(tmp_path) as chat:
+        await chat.begin("dead", request={"message": question})
+        await chat.write("dead", messages=[ui_answer("m", PAID)], open=True)
+
+        posted = {"message": question, "trigger": "regenerate-message", "message_id": message_id}
+        again = await chat.begin("again", request=posted)
+
+        is_afresh = message_id is not None
+        assert (again["state"], "token" in again) == ("running", is_afresh)
+        assert ("Paid" in str(await chat.messages())) is not is_afresh

@@ -174,7 +174,7 @@ async def _read_page_request(
     upload.json = msgspec.json.encode(browser.question_of(message, context_id))
     await upload.resolve_references(call.service, context_id)
     if posted.trigger == "regenerate-message":
-        page = replace(page, action="regenerate")
+        page = replace(page, action="regenerate", names_message=posted.message_id is not None)
     elif posted.message_id == message["id"]:
         page = replace(page, action="edit")
     return replace(body, message=msgspec.Raw(upload.json)), page

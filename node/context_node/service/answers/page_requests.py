@@ -99,9 +99,13 @@ class PageRequests:
             return request
         self._check_visible(question)
         answer = await self.history.answer(question, question["seq"])
-        if answer.ending not in ("failed", "abandoned"):
-            return replace(request, regenerate=request.token)
-        return request
+        if answer.ending in ("failed", "abandoned"):
+            return request
+        # A page learns of its server's death before the node does, and a user may click twice.
+        is_running = answer.ending is None and self.history.ref.state == "running"
+        if is_running and answer.has_calls and not self.page.names_message:
+            return request
+        return replace(request, regenerate=request.token)
 
     def _naming(self, seq: int) -> Begin:
         return replace(self.request, append=replace(self.request.append, messages=()), question=seq)

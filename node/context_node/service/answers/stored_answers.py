@@ -46,6 +46,7 @@ from context_node.state.shard.branches import Branch
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import WAITING_MAX, Caller, Question, Turn
+from context_windows.messages.parts import CALL, CALL_AND_RESULT, part_kind
 from context_windows.messages.shapes import object_or_empty
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.window.ranges import Range
@@ -84,6 +85,11 @@ class Answer:
     @property
     def is_unfinished(self) -> bool:
         return bool(self.messages) and self.newest["metadata"].get(UNFINISHED) is True
+
+    @property
+    def has_calls(self) -> bool:
+        parts = [part for _, message in self.messages for part in message["parts"]]
+        return any(part_kind(part) in (CALL, CALL_AND_RESULT) for part in parts)
 
     @property
     def steps(self) -> list[bytes]:

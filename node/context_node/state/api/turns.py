@@ -45,6 +45,8 @@ class PageRequest(msgspec.Struct, frozen=True):
     server_tools: Sequence[str] = ()
     page_tools: Sequence[str] = ()
     """The tools that run on the server, and those whose results come from the page."""
+    names_message: bool = False
+    """With `regenerate`: whether the page has said which message. Its retry button does not."""
 
 
 class Recovery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
