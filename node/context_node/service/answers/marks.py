@@ -1,25 +1,17 @@
 """Reads and writes what a message's metadata says about its turn."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import product
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from context_node.service.answers import calls
-from context_node.state.api.answers import ENDING, LEASE, UNFINISHED
+from context_node.state.api.answers import ENDING, JOINED, LEASE, REGENERATE, TURN, UNFINISHED
 from context_node.state.shard.turns import Turn
 from context_windows import formats
 from context_windows.messages import parts as kinds
 from context_windows.messages.parts import describe_part, part_kind
 from context_windows.preparation.new_messages import NewMessage, Part
-
-TURN: Final = "turn"
-"""The metadata field with the id of the first question that a message answers."""
-JOINED: Final = "joined"
-"""The metadata field with the id of the last question that it answers, if there are several."""
-REGENERATE: Final = "regenerate"
-"""The metadata field with the caller's name for a regenerated answer."""
 
 BLANK: Final = NewMessage("assistant", [{"type": "text", "text": ""}])
 """An answer without content. No window contains it."""
@@ -107,26 +99,6 @@ def is_empty_answer(message: Mapping[str, Any]) -> bool:
     return all(
         part["type"].startswith(wordless) or part.get("text") == "" for part in message["parts"]
     )
-
-
-def goes_on_from(later: Mapping[str, Any], broken: Mapping[str, Any]) -> bool:
-    """Whether a stored message has content of a `broken` variant of it. A retry copies the finished
-    tool parts of an answer, and a writer that gets its turn back keeps its whole draft."""
-    is_broken = broken["metadata"].get(ENDING) in ("failed", "abandoned")
-    own, other = later["metadata"], broken["metadata"]
-    is_same_answer = TURN in own and all(own.get(at) == other.get(at) for at in (TURN, REGENERATE))
-    pairs = product(later["parts"], broken["parts"])
-    return is_broken and is_same_answer and any(_is_later_form(*pair) for pair in pairs)
-
-
-def _is_later_form(part: Part, earlier: Part) -> bool:
-    if part["type"] != earlier["type"]:
-        return False
-    if part_kind(part) == kinds.CALL_AND_RESULT:
-        return calls.call_id(part) == calls.call_id(earlier)
-    if isinstance(text := earlier.get("text"), str):
-        return bool(text.strip()) and str(part.get("text")).startswith(text)
-    return part == earlier and part["type"] != kinds.STEP_START
 
 
 def stays_open(message: NewMessage) -> bool:

@@ -15,7 +15,7 @@ from context_node.service.answers import browser, marks
 from context_node.service.answers.stored_answers import Stored, StoredAnswers
 from context_node.service.answers.turn_log import TurnLog
 from context_node.service.lookups import EDIT, seq_named_by, shown_id
-from context_node.state.api.answers import UNFINISHED
+from context_node.state.api.answers import TURN, UNFINISHED
 from context_node.state.api.errors import InvalidRequest, TooLarge
 from context_node.state.api.turns import Begin, PageRequest
 from context_node.state.apply.checks import check_active, conflict
@@ -196,7 +196,7 @@ class PageRequests:
         turn = self.history.ref.newest
         if first["role"] != "assistant":
             return 0
-        if turn is not None and first["metadata"].get(marks.TURN) == turn.first.id:
+        if turn is not None and first["metadata"].get(TURN) == turn.first.id:
             return turn.last_seq if turn.last_seq in self.history.ref.meta.branch else 0
         end_seq = await self.history.end_of(first)
         return 0 if await self.history.first_said_after(end_seq) else end_seq

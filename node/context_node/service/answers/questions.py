@@ -17,7 +17,7 @@ from context_node.service.answers.turn_log import NO_MESSAGES, TurnLog, paused_a
 from context_node.service.appends.appends import Appends
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_copies, find_seq, next_copy_id
-from context_node.state.api.answers import ENDING
+from context_node.state.api.answers import ENDING, JOINED, REGENERATE, TURN
 from context_node.state.api.errors import TurnOutdated
 from context_node.state.api.requests import Append, MessageName
 from context_node.state.api.turns import Begin, Decision, TurnResult
@@ -364,7 +364,7 @@ class Questions:
         """Return a turn that goes on from `answer`. Its messages get the same marks as the earlier
         ones, so that a page shows them as one."""
         turn = self._new_turn(ref, answer.first, answer.last, request)
-        name = answer.newest["metadata"].get(marks.REGENERATE) if answer.messages else None
+        name = answer.newest["metadata"].get(REGENERATE) if answer.messages else None
         return replace(turn, regenerate=name) if isinstance(name, str) else turn
 
     def _caller(self, ref: ContextRef, request: Begin) -> Caller | None:
@@ -418,7 +418,7 @@ def _copies(ref: ContextRef, originals: Sequence[Stored]) -> list[NewMessage]:
     copies = []
     for stored in originals:
         copy = marks.as_new(stored)
-        named = {field: copy.metadata.get(field) for field in (marks.TURN, marks.JOINED)}
+        named = {field: copy.metadata.get(field) for field in (TURN, JOINED)}
         if own := {field: ids[id] for field, id in named.items() if type(id) is str and id in ids}:
             copy = marks.with_marks(copy, own | {ENDING: "stopped"})
         id, is_hidden = ids[marks.id_of(stored)], ref.is_hidden(stored["seq"])

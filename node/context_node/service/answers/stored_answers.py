@@ -23,9 +23,6 @@ from context_node.service.answers.calls import (
 )
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.marks import (
-    JOINED,
-    REGENERATE,
-    TURN,
     as_new,
     has_content,
     id_of,
@@ -37,7 +34,15 @@ from context_node.service.answers.orphans import uncertain_tools
 from context_node.service.answers.responses import judge
 from context_node.service.history import HistoryReader, with_patches
 from context_node.service.lookups import COPY, find_copies, find_seq, next_copy_id, pause
-from context_node.state.api.answers import ENDING, LEASE, UNFINISHED, Ending
+from context_node.state.api.answers import (
+    ENDING,
+    JOINED,
+    LEASE,
+    REGENERATE,
+    TURN,
+    UNFINISHED,
+    Ending,
+)
 from context_node.state.api.errors import IdempotencyConflict, MessageNotFound
 from context_node.state.api.requests import MessageName
 from context_node.state.api.turns import Decision, ToolCall

@@ -10,8 +10,7 @@ from typing import Any
 import msgspec
 
 from context_node.service.answers import calls, marks
-from context_node.service.answers.marks import JOINED, REGENERATE, TURN
-from context_node.state.api.answers import UNFINISHED
+from context_node.state.api.answers import JOINED, REGENERATE, TURN, UNFINISHED
 from context_windows.formats.writing.grouping import shown_pieces
 from context_windows.messages import parts as kinds
 from context_windows.messages.file_fields import stub_in

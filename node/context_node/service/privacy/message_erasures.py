@@ -19,10 +19,10 @@ from context_node.admission.scheduler import gather_all, in_thread_if, next_slic
 from context_node.cluster.replication.command_needs import AppliedRows
 from context_node.cluster.replication.copies import MachineCopy
 from context_node.cluster.replication.replica import Replica
-from context_node.service.answers.marks import goes_on_from
 from context_node.service.files.files import Files
 from context_node.service.lookups import find_context, find_copies, require_context
 from context_node.service.preparation import tools_in_force
+from context_node.service.privacy.attempts import goes_on_from
 from context_node.service.reads.lists import Lists
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.windows.loader import WindowLoader
