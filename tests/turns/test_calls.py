@@ -210,3 +210,53 @@ async def test_h11_a_pages_retry_keeps_the_calls_of_a_turn_that_is_still_running
         is_afresh = message_id is not None
         assert (again["state"], "token" in again) == ("running", is_afresh)
         assert ("Paid" in str(await chat.messages())) is not is_afresh
+
+
+def two_steps_with_one_id(state: str) -> Json:
+    """A UI message whose second step has a call without a result, under the id of the first."""
+    second = {"type": "tool-pay", "toolCallId": "a", "state": state, "input": {"card": "other"}}
+    return ui_answer("m", PAID, {"type": "step-start"}, second)
+
+
+def tool_outputs(message: Json) -> list[Any]:
+    return [part.get("output") for part in message["parts"] if "toolCallId" in part]
+
+
+@pytest.mark.parametrize("state", ["input-streaming", "input-available"])
+async def test_h11_a_retry_keeps_a_finished_tool_part_whose_id_came_again(
+    tmp_path: Path, state: str
+) -> None:
+    async with new_chat(tmp_path) as chat:
+        await chat.ask("A")
+        await chat.write("A", messages=[two_steps_with_one_id(state)], open=True)
+        await chat.write("A", ending="failed")
+
+        await chat.begin("again", question="A", answer=ui_answer("other"))
+
+        assert tool_outputs((await chat.messages())[1]) == ["Paid"]
+
+
+async def test_h11_a_late_result_leaves_the_earlier_tool_part_with_its_id(tmp_path: Path) -> None:
+    async with new_chat(tmp_path) as chat:
+        await chat.ask("A")
+        answer = two_steps_with_one_id("input-available")
+        await chat.write("A", messages=[answer], open=True, start=["a"])
+        await chat.node.ask("POST", "/contexts/c/stop", {})
+
+        await chat.write("A", messages=result("a", "Declined"))
+
+        assert tool_outputs((await chat.messages())[1]) == ["Paid", "Declined"]
+
+
+async def test_h11_a_revival_does_not_reopen_the_earlier_tool_part_with_an_id(
+    tmp_path: Path,
+) -> None:
+    async with new_chat(tmp_path) as chat:
+        await chat.ask("A")
+        await chat.write("A", messages=[two_steps_with_one_id("input-available")], open=True)
+        await chat.write("A", ending="abandoned")
+
+        await chat.write("A", start=["a"])
+
+        states = [part["state"] for part in (await chat.messages())[1]["parts"] if "state" in part]
+        assert states == ["output-available", "input-available"]

@@ -5,7 +5,7 @@ its result. The AI SDK's UI messages have one *tool part* for both, so their mes
 is saved again. This module is pure.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, Literal
 
 from msgspec.structs import replace
@@ -155,10 +155,10 @@ def closed_parts(
 
 def reopened(message: NewMessage) -> NewMessage:
     """Return a message in which the tool parts that its ending has closed wait again."""
-    closed = outcomes_in(message.metadata)
+    closed = _newest_tool_parts(message.parts, outcomes_in(message.metadata))
     parts = []
-    for part in message.parts:
-        if part_kind(part) == kinds.CALL_AND_RESULT and call_id(part) in closed:
+    for position, part in enumerate(message.parts):
+        if position in closed:
             kept = {name: value for name, value in part.items() if name != "errorText"}
             part = {**kept, "state": "input-available"}
         parts.append(part)
@@ -168,9 +168,11 @@ def reopened(message: NewMessage) -> NewMessage:
 def with_late_results(message: NewMessage, results: Sequence[Part]) -> NewMessage:
     """Return a message in whose tool parts real `results` replace the unknown outcomes."""
     by_id = {call_id(part): part for part in results if part_kind(part) == kinds.RESULT}
+    answered = _newest_tool_parts(message.parts, by_id)
     parts = []
-    for part in message.parts:
-        if part_kind(part) == kinds.CALL_AND_RESULT and (result := by_id.get(call_id(part))):
+    for position, part in enumerate(message.parts):
+        if position in answered:
+            result = by_id[call_id(part)]
             output = result.get(kinds.output_field(result))
             part = _with_result(part, output, is_error=result.get("is_error") is True)
         parts.append(part)
@@ -186,12 +188,23 @@ def are_results_for(draft: NewMessage, parts: Sequence[Part]) -> bool:
 def finished_parts(parts: Sequence[Part], metadata: Mapping[str, Any]) -> list[Part]:
     """Return the parts of a broken answer that a retry must keep: all up to the last tool part that
     may have had an effect. Without that part, the model would make the call again."""
-    never_ran = {*with_outcome(metadata, "cancelled"), *with_outcome(metadata, "rejected")}
+    ids = {*with_outcome(metadata, "cancelled"), *with_outcome(metadata, "rejected")}
+    never_ran = _newest_tool_parts(parts, ids)
     for position in reversed(range(len(parts))):
-        part = parts[position]
-        if part_kind(part) == kinds.CALL_AND_RESULT and call_id(part) not in never_ran:
+        if part_kind(parts[position]) == kinds.CALL_AND_RESULT and position not in never_ran:
             return list(parts[: position + 1])
     return []
+
+
+def _newest_tool_parts(parts: Sequence[Part], ids: Collection[str]) -> set[int]:
+    """Return the position of the last tool part with each of these ids. Some providers use the same
+    id in every step, and the calls of the earlier steps have their results."""
+    positions = {
+        call_id(part): position
+        for position, part in enumerate(parts)
+        if part_kind(part) == kinds.CALL_AND_RESULT
+    }
+    return {position for id, position in positions.items() if id in ids}
 
 
 def _lacks_result(part: Part) -> bool:
