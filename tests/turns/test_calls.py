@@ -260,3 +260,21 @@ async def test_h11_a_revival_does_not_reopen_the_earlier_tool_part_with_an_id(
 
         states = [part["state"] for part in (await chat.messages())[1]["parts"] if "state" in part]
         assert states == ["output-available", "input-available"]
+
+
+async def test_h11_a_late_result_is_kept_if_it_comes_in_a_save_of_its_message(
+    tmp_path: Path,
+) -> None:
+    running = {"type": "tool-pay", "toolCallId": "a", "state": "input-available", "input": {}}
+    async with new_chat(tmp_path) as chat:
+        await chat.ask("A")
+        await chat.write("A", messages=[ui_answer("m", running)], open=True, start=["a"])
+        await chat.write("A", ending="abandoned")
+        await chat.ask("B")
+
+        saved = ui_answer("m", PAID, {"type": "text", "text": "Too late."})
+        assert await chat.status_of("/turns/A/messages", messages=[saved], open=True) == 409
+
+        answer = (await chat.messages())[1]
+        assert tool_outputs(answer) == ["Paid"]
+        assert "Too late." not in str(answer)

@@ -179,6 +179,19 @@ def with_late_results(message: NewMessage, results: Sequence[Part]) -> NewMessag
     return replace(message, parts=parts)
 
 
+def results_in_tool_parts(parts: Sequence[Part], ids: Collection[str]) -> list[Part]:
+    """Return the results that the tool parts with these ids have, as parts of their own."""
+    results = []
+    for position in sorted(_newest_tool_parts(parts, ids)):
+        part = parts[position]
+        result = {"type": "tool_result", "tool_call_id": call_id(part)}
+        if part.get("state") == "output-error":
+            results.append({**result, "output": part.get("errorText"), "is_error": True})
+        elif part.get("state") == "output-available" and not _lacks_result(part):
+            results.append({**result, "output": part.get("output")})
+    return results
+
+
 def are_results_for(draft: NewMessage, parts: Sequence[Part]) -> bool:
     """Whether these parts are results for the waiting tool parts of a draft."""
     answered = {*result_ids(parts)}

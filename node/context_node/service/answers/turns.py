@@ -33,6 +33,7 @@ from context_node.state.api.errors import (
     ContextNotFound,
     ContextTombstoned,
     MessageNotFound,
+    TurnEnded,
     TurnOutdated,
     Unavailable,
 )
@@ -322,12 +323,18 @@ class Turns(Operations):
             for id in calls.with_outcome(stored["metadata"], "unknown")
         }
         answered = [calls.result_ids(each.parts) for each in messages]
+        parts = [part for each in messages for part in each.parts]
         is_one_answer = [each.role for each in messages] == ["assistant"]
         if all(ids and seq_by_call.keys() >= {*ids} for ids in answered):
             for message in messages:
                 await self._store_late_result(ref, message, seq_by_call)
         elif stopped and request.ending == "stopped" and is_one_answer:
             await self.log.finalize_open_message(ref, stopped[0]["seq"], messages[0])
+        elif not stopped and (results := calls.results_in_tool_parts(parts, seq_by_call)):
+            # A writer that was frozen saves its message before it learns that it has lost the turn.
+            await self._store_late_result(ref, NewMessage("tool", results), seq_by_call)
+            text = f"This token's turn is {state}, so only the results of its tools were stored."
+            raise TurnEnded(text, state=state)
         else:
             raise turn_ended(state)
         return await self._late_result(ref, state, open_messages)
