@@ -278,3 +278,21 @@ async def test_h11_a_late_result_is_kept_if_it_comes_in_a_save_of_its_message(
         answer = (await chat.messages())[1]
         assert tool_outputs(answer) == ["Paid"]
         assert "Too late." not in str(answer)
+
+
+async def test_h10_a_question_stopped_inside_another_answer_is_not_regenerated(
+    tmp_path: Path,
+) -> None:
+    """Its branch would lose the rest of that answer, and the question that waits."""
+    async with new_chat(tmp_path) as chat:
+        await chat.ask("A")
+        await chat.ask("B")
+        await chat.node.ask("POST", "/contexts/c/stop", {"turn": "B"})
+        await chat.ask("C")
+        await chat.write("A", messages=calling("a"), start=["a"])
+        await chat.write("A", messages=result("a"))
+        page = await chat.messages()
+
+        assert await chat.status_of("/turns", question="B", regenerate="r") == 409
+
+        assert await chat.messages() == page

@@ -237,6 +237,12 @@ class Questions:
         question that waits, is copied there, so that it stays on the page."""
         ref = history.ref
         _check_answerable(ref, question)
+        if await history.is_inside_earlier_answer(answer):
+            raise conflict(
+                ref.context,
+                "An earlier answer has gone on behind this question, and would leave the page. Ask"
+                " the question again, with a new id.",
+            )
         if ref.state in ("running", "paused"):
             await self.log.interrupt(ref, "stopped")
             raise TurnOutdated("The stop may have brought an earlier answer back.")

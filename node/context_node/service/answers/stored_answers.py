@@ -279,6 +279,21 @@ class StoredAnswers:
                     )
         return added
 
+    async def is_inside_earlier_answer(self, answer: Answer) -> bool:
+        """Whether `answer` only says that its question was stopped while it waited, and the turn
+        that it waited for has gone on behind it."""
+        ref, seq = self.ref, answer.start_seq
+        if seq not in ref.meta.branch or not _is_bare_stop(answer.messages[0][1]):
+            return False
+        async with aclosing(self._after(ref.meta.branch, seq)) as messages:
+            async for _, message in messages:
+                if (name := _turn_of(message)) is not None and not _is_bare_stop(message):
+                    asked = find_copies(ref.replica, ref.context, name)
+                    return any(
+                        each < answer.first.seq and each in ref.meta.branch for each in asked
+                    )
+        return False
+
     async def is_safe_for(self, caller: Caller) -> bool:
         """Whether the newest turn may go on with nobody watching: each call of unknown outcome
         that the model would read is one of the caller's safe tools."""
