@@ -181,7 +181,7 @@ def with_late_results(message: NewMessage, results: Sequence[Part]) -> NewMessag
 
 def results_in_tool_parts(parts: Sequence[Part], ids: Collection[str]) -> list[Part]:
     """Return the results that the tool parts with these ids have, as parts of their own."""
-    results = []
+    results: list[Part] = []
     for position in sorted(_newest_tool_parts(parts, ids)):
         part = parts[position]
         result = {"type": "tool_result", "tool_call_id": call_id(part)}
