@@ -33,8 +33,12 @@ class Recipe:
         def ask(window: Any) -> Any:
             return model(window.request["messages"])
 
-        chat = await self._store.open_chat(chat_id, user, "create", **SETTINGS)
-        reply = await chat.respond(question, ask, format="openai", run_tool=_run_tool)
+        chat = self._store.context(chat_id, **SETTINGS)
+        if hasattr(chat, "sse"):  # A side with the client of 0.4.
+            chat = await self._store.open_chat(chat_id, user, "create", **SETTINGS)
+            reply = await chat.respond(question, ask, run_tool=_run_tool)
+        else:
+            reply = await chat.respond(question, ask, owner=user, run_tool=_run_tool)
         return reply.result()
 
     async def events(

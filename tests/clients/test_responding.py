@@ -320,6 +320,33 @@ def test_only_its_owner_opens_a_chat(store: Store, chat: Context) -> None:
     assert not (opens("ada", "create") or opens("ada", "read") or opens("bob", "read"))
 
 
+@pytest.mark.parametrize("settings", [{}, {"budget": 4_000, "instructions": "Be brief. " * 500}])
+def test_a_question_checks_its_owner_in_the_same_request(
+    store: Store, chat: Context, settings: Any
+) -> None:
+    def asks(user: str | None, id: str) -> bool:
+        own = {**settings, "model": "gpt-4o"} if user == "bob" else settings
+        question = {**QUESTION, "id": id}
+        try:
+            reply = store.context(chat.id, **own).respond(
+                question, lambda _: iter("Hi."), owner=user
+            )
+        except NotFound:
+            return False
+        return reply.result().text == "Hi."
+
+    assert not asks(None, "q0")
+    assert asks("ada", "q1") and asks("ada", "q2")
+    before = chat.info()
+    assert not (asks("bob", "q1") or asks("bob", "q3") or asks(None, "q3") or asks("", "q3"))
+    assert chat.info() == before and before.metadata == {"user": "ada"}
+    chat.delete()
+    assert not asks("ada", "q4")
+    chat.delete(purge=True)
+    chat.append(QUESTION)
+    assert not asks("ada", "q5"), "a chat without an owner is nobody's"
+
+
 def test_a_message_is_read_by_its_id_or_seq_on_any_branch(chat: Context) -> None:
     chat.append({**QUESTION, "id": "a/b?", "metadata": {"page": "orders"}})
     chat.append({**QUESTION, "id": "1"}, replaces=1)

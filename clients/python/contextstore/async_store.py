@@ -35,7 +35,7 @@ from contextstore.core.contexts import (
 )
 from contextstore.core.endings import Ending, TurnState
 from contextstore.core.entering import Entering
-from contextstore.core.errors import Stopped
+from contextstore.core.errors import Stopped, no_such_chat
 from contextstore.core.exchange import (
     Exchange,
     Lost,
@@ -938,6 +938,7 @@ class AsyncContext:
         question: Any,
         ask: Callable[[Window[Any]], Any],
         *,
+        owner: str | EllipsisType | None = ...,
         format: Format = "openai",
         run_tool: Callable[[ToolCall], Any] | None = None,
         needs_approval: Collection[str] | Callable[[ToolCall], bool] = (),
@@ -973,6 +974,8 @@ class AsyncContext:
                 `if_busy` and `recall` are as for `turn` too.
             ask: Gets a window. It returns a whole response of any SDK, or a stream: of OpenAI's or
                 Anthropic's SDK, or of the items above, `Reasoning`, `Data` and `Usage`.
+            owner: The user who asks. It does what `open_chat` does with `create`, in the same
+                request as the question.
             format: The format of the window that `ask` gets.
             run_tool: Runs one of the model's tool calls, and returns its output as text or JSON.
                 Calls run one after the other. If it raises, the model reads that the call has
@@ -988,18 +991,22 @@ class AsyncContext:
         Raises:
             Conflict: The id was used for another message, the question is erased or hidden, or the
                 call does not wait for a decision.
-            NotFound: No message has this seq or id.
+            NotFound: No message has this seq or id, or the chat is not that of `owner`.
         """
+        if owner is None or owner == "":  # A visitor who is not signed in owns no chat.
+            raise no_such_chat()
+        user = owner if isinstance(owner, str) else None
         turn = TurnCalls(self._calls, answer_s, self._store._live)
         options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
         read = WindowRead(format, None, None, None)
         # Without `run_tool`, a framework may start each call as soon as the model has made it.
         fields: JsonObject = {**options, "recall": recall, "hold_calls": run_tool is not None}
+        fields["owner"] = user
         if isinstance(safe_tools, str):
             raise TypeError("safe_tools takes a list of tool names.")
         if app := self._store._app:
             safe = [*safe_tools]
-            fields["recovery"] = takeovers.recovery_of(app, self._calls, question, data, safe)
+            fields["recovery"] = takeovers.recovery_of(app, self._calls, question, user, data, safe)
         job = Job(turn, question, fields, read, ask, run_tool, needs_approval, steps_max)
         turn.is_patient = True
         reply = await self._store._responder.start(

@@ -17,6 +17,7 @@ from contextstore.core.errors import (
     Deleted,
     NotFound,
     WindowNotRead,
+    no_such_chat,
 )
 from contextstore.core.exchange import Exchange, Request, Response, Steps, logger
 from contextstore.core.lists import parse_info
@@ -426,7 +427,7 @@ class ContextCalls:
             if access in ("read", "follow") and info.metadata.get("visibility") == "public":
                 self.view = {"visitor": "true"}
                 return
-        raise NotFound("There is no such chat.", code="context_not_found", status=404)
+        raise no_such_chat()
 
     def restore(self) -> Steps[ContextInfo]:
         yield from self.info()  # A PUT would create a purged context again.

@@ -189,3 +189,8 @@ def parse_error(status: int, body: bytes, request_id: str) -> ContextStoreError:
         request_id=request_id,
         server_message=message,
     )
+
+
+def no_such_chat() -> NotFound:
+    """Return the error for a chat that is missing or somebody else's. It does not say which."""
+    return NotFound("There is no such chat.", code="context_not_found", status=404)

@@ -41,10 +41,15 @@ class Takeover:
 
 
 def recovery_of(
-    app: str, context: ContextCalls, question: object, data: Any, safe_tools: list[str]
+    app: str,
+    context: ContextCalls,
+    question: object,
+    owner: str | None,
+    data: Any,
+    safe_tools: list[str],
 ) -> JsonObject:
     """Return what a request tells the node, so that another worker can take its turn over."""
-    user = context.settings.get("metadata", {}).get("user")
+    user = owner or context.settings.get("metadata", {}).get("user")
     if isinstance(question, Takeover):
         user, data = question.user, question.data if data is None else data
     # The node has the instructions and tools already, and the metadata is stored.

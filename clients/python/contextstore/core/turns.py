@@ -50,7 +50,7 @@ T = TypeVar("T")
 _REFUSALS = {"too_large": TooLarge, "storage_limit_exceeded": StorageLimitExceeded}
 """The errors for streamed text with which sending it again does not help."""
 
-_POLL_FIELDS = "token", "regenerate", "hold_calls", "recovery"
+_POLL_FIELDS = "token", "regenerate", "hold_calls", "recovery", "owner"
 
 OLD_NODE = "The node is older than this client. Upgrade the nodes and finalize, and then the app."
 
@@ -162,6 +162,7 @@ class TurnCalls:
         self.messages = []
         self._note(response)
         self.question_seq = response["question_seq"]
+        self._context.incarnation = response.get("incarnation", self._context.incarnation)
         self.position = self.position or response.get("position", {"seq": self.question_seq})
         if "draft" in response:  # It has steps that must not be lost, such as an approved call.
             self.draft = Draft(held=[_to_send_again(response["draft"])], live=None)

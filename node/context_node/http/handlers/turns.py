@@ -66,7 +66,8 @@ async def begin_turn(call: Call, context_id: str, query: BeginQuery) -> TurnResp
     page = None
     if body.request is not None:
         body, page = await _read_page_request(call, context_id, body, body.request, upload)
-    if body.retry is not None or body.hold_calls or body.decisions or body.request or body.recovery:
+    since_0_5 = body.hold_calls, body.decisions, body.request, body.recovery, body.owner
+    if body.retry is not None or any(since_0_5):
         await call.service.turns.check_level()  # A leader of 0.4 would ignore these.
     request = replace(_begin(call, context_id, query, body, upload), page=page)
     read = None if body.window is None else window_read(call, body.window)
@@ -248,6 +249,7 @@ def _begin(call: Call, context_id: str, query: BeginQuery, body: TurnBody, uploa
         decisions=body.decisions or (),
         recovery=body.recovery,
         is_takeover=body.takeover,
+        owner=body.owner or None,
     )
 
 
@@ -317,6 +319,7 @@ async def _respond(
         answer=turn.answer if turn.answer is not None and call.may_read else UNSET,
         token_estimate=turn.token_estimate or UNSET,
         repaired=is_repaired or UNSET,
+        incarnation=UNSET if step.incarnation is None else str(step.incarnation),
         **for_page,
     )
     if step.window is None:

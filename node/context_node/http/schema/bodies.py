@@ -220,6 +220,9 @@ class TurnBody(CallBody, frozen=True):
     request without `wait_s` does."""
     decisions: Annotated[list[Decision], Meta(min_length=1, max_length=1_000)] | None = None
     """In place of a question: a person's decisions about the calls at which the turn is paused."""
+    owner: Annotated[str, Meta(min_length=1, max_length=1_000)] | UnsetType = UNSET
+    """The user who asks. The response is 404 unless that is the `user` in the context's metadata. A
+    context that this request creates gets that `user`."""
     recovery: Recovery | None = None
     takeover: bool = False
     """With `question` and `recovery`: begin only the turn that `POST /v1/takeovers` has offered."""

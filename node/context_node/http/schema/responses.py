@@ -139,6 +139,8 @@ class TurnResponse(msgspec.Struct, frozen=True):
     the page before your own."""
     position: dict[str, Any] | UnsetType = UNSET
     """After a begin with `request`: what to pass to `POST /ui/chunks`."""
+    incarnation: str | UnsetType = UNSET
+    """After a begin with `owner`: pass it to the routes for pages, because an id may be reused."""
     answer: str | UnsetType = UNSET
     """The text of the answer, once the turn has ended."""
     token_estimate: Count | UnsetType = UNSET

@@ -14,7 +14,7 @@ from typing import TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from context_node.service.answers import calls, marks
+from context_node.service.answers import calls, marks, owners
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.questions import Questions
@@ -59,6 +59,8 @@ class TurnStep(msgspec.Struct, frozen=True):
     view: TurnView | None = None
     """The context's newest turn, which a caller who has to wait passes to `wait_for_turn`."""
     window: Stepped | None = None
+    incarnation: int | None = None
+    """That of the context whose owner a begin has checked."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -85,6 +87,7 @@ class Turns(Operations):
         question has its answer. The window is read only for a caller who is to write.
 
         Raises:
+            ContextNotFound: The context is not that of the request's `owner`.
             IdempotencyConflict: The question's id belongs to other content.
             MessageNotFound: The named question does not exist.
             VersionConflict: The question is hidden or erased, or `if_version` does not match.
@@ -93,14 +96,23 @@ class Turns(Operations):
         if request.holds_calls or request.decisions or request.page or request.recovery:
             await self.check_level()
         async with self.settings.lock(context_id):
+            append, owner = request.append, request.owner
+            if owner is not None:
+                append = await owners.checked_for(ref, append, owner)
             if request.question is not None:  # A purged context's successor must keep its settings.
                 find_seq(*await find_context(self.shards, context_id), request.question)
-            append = await self.appends.with_settings(ref.replica, context_id, request.append, read)
+            append = await self.appends.with_settings(ref.replica, context_id, append, read)
             if append.if_version is not None and not ref.is_run_by(request.token):
                 check_version((await find_context(self.shards, context_id))[1], append.if_version)
+            incarnation = None
+            if owner is not None:
+                owners.require_owner(ref, owner)  # A plain append may have created it first.
+                incarnation = ref.meta.incarnation
+                append = replace(append, create=False)
             request = replace(request, append=replace(append, if_version=None))
             result = await _decided(partial(self.questions.begin, ref, request))
-            return await self._step(ref, result, request.append, read, timeout_s)
+            step = await self._step(ref, result, request.append, read, timeout_s)
+            return replace(step, incarnation=incarnation)
 
     @write(On.SHARD_LEADER)
     async def write_turn(

@@ -108,6 +108,8 @@ class Begin(msgspec.Struct, frozen=True):
     recovery: Recovery | None = None
     is_takeover: bool = False
     """Whether to begin only if the question's turn is offered to the app of `recovery`."""
+    owner: str | None = None
+    """The user whose context this has to be."""
 
 
 class Write(msgspec.Struct, frozen=True):
