@@ -7,12 +7,15 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from context_node.service.preparation import MessagePreparer
-from context_node.service.routing import FREE_ATTEMPTS, RETRIES_MAX, Proposer
 from context_node.service.service import Service
+from context_node.service.windows.loader import WindowLoader
+from context_node.service.write_locks import FREE_ATTEMPTS, RETRIES_MAX, WriteLocks
 from context_node.state.api.errors import Stale, Unavailable
-from context_node.state.api.requests import Compact, PutContext, ReadWindow
+from context_node.state.api.requests import Append, Compact, PutContext, ReadWindow
+from context_node.state.api.turns import Begin
 from context_windows.tokens import count_parts
 from support.api.service_calls import append, message
 from support.nodes.in_process import life, run
@@ -89,9 +92,61 @@ def test_w1_an_erasure_returns_no_message_with_old_counts_if_the_budget_grows_me
     run(check())
 
 
+def test_a_stop_does_not_wait_for_a_refill(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def check() -> None:
+        node = await life(tmp_path).start()
+        service = node.service
+        await service.writes.put_context("c", replace(CLAUDE, token_budget=400))
+        await append(service, "c", *[HINDI] * 60)
+        question = Append([replace(message("And now?"), id="q")])
+        await service.turns.begin_turn("c", Begin("token", question), None, 10)
+        window_at, has_begun, may_end = WindowLoader.window_at, asyncio.Event(), asyncio.Event()
+
+        async def slow(*arguments: Any) -> Any:
+            has_begun.set()
+            await may_end.wait()
+            return await window_at(*arguments)
+
+        monkeypatch.setattr(WindowLoader, "window_at", slow)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(service.writes.put_context("c", PutContext(token_budget=40_000)))
+            await has_begun.wait()
+            assert await service.turns.stop_turns("c", None) == 1
+            may_end.set()
+        assert len(await claimed_and_fresh_counts(service)) == 61
+        await node.stop()
+
+    run(check())
+
+
+def test_a_write_that_is_cancelled_while_it_has_lent_its_lock_leaves_it_to_the_borrower() -> None:
+    async def check() -> None:
+        write_locks, is_lent = WriteLocks(), asyncio.Event()
+
+        async def lend() -> None:
+            async with write_locks.hold("c"), write_locks.lent("c"):
+                is_lent.set()
+                await asyncio.sleep(0)
+
+        lender = asyncio.create_task(lend())
+        await is_lent.wait()
+        async with write_locks.hold("c"):
+            for _ in range(2):  # The first may end the block, and the second its wait for the lock.
+                lender.cancel()
+                await asyncio.sleep(0)
+            await asyncio.wait([lender])
+            other = asyncio.create_task(write_locks.repeat("c", lambda: asyncio.sleep(0)))
+            for _ in range(10):
+                await asyncio.sleep(0)
+            assert not other.done()
+        await other
+
+    run(check())
+
+
 def test_other_writes_to_the_context_wait_while_one_is_repeated() -> None:
     async def check() -> None:
-        proposer, order = Proposer(), []
+        write_locks, order = WriteLocks(), []
         is_repeated, may_end = asyncio.Event(), asyncio.Event()
 
         async def slow() -> None:
@@ -105,10 +160,10 @@ def test_other_writes_to_the_context_wait_while_one_is_repeated() -> None:
             order.append(name)
 
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(proposer.repeat("c", slow))
+            tasks.create_task(write_locks.repeat("c", slow))
             await is_repeated.wait()
-            tasks.create_task(proposer.repeat("c", lambda: note("same context")))
-            await tasks.create_task(proposer.repeat("d", lambda: note("other context")))
+            tasks.create_task(write_locks.repeat("c", lambda: note("same context")))
+            await tasks.create_task(write_locks.repeat("d", lambda: note("other context")))
             assert order == ["slow"] * (FREE_ATTEMPTS + 1) + ["other context"]
             may_end.set()
         assert order[-1] == "same context"
@@ -118,15 +173,15 @@ def test_other_writes_to_the_context_wait_while_one_is_repeated() -> None:
 
 def test_a_write_that_is_always_stale_ends_with_an_error_that_clients_retry() -> None:
     async def check() -> None:
-        proposer, attempts = Proposer(), []
+        write_locks, attempts = WriteLocks(), []
 
         async def stale() -> None:
             attempts.append(None)
             raise Stale("")
 
         with pytest.raises(Unavailable):
-            await proposer.repeat("c", stale)
+            await write_locks.repeat("c", stale)
         assert len(attempts) == FREE_ATTEMPTS + RETRIES_MAX
-        assert await proposer.repeat("c", lambda: asyncio.sleep(0, "free")) == "free"
+        assert await write_locks.repeat("c", lambda: asyncio.sleep(0, "free")) == "free"
 
     run(check())

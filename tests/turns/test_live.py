@@ -51,7 +51,7 @@ async def test_a_turn_that_is_gone_or_stuck_does_not_fail_the_others_in_its_requ
     monkeypatch.setattr(live, "TURN_TIMEOUT_S", 0.05)
     async with served(tmp_path) as one:
         await begin(one, "stuck", "fine")
-        async with one.node.service.drafts.settings.lock("stuck"):
+        async with one.node.service.drafts.write_locks.hold("stuck"):
             told = await report(one, stuck="Cold", gone="Mild", fine="Warm")
 
         assert [each["state"] for each in told] == ["unknown", "stopped", "running"]

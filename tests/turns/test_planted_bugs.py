@@ -86,6 +86,12 @@ BUGS = {
         'open=outcome == "unknown")',
         "open=False)",
     ),
+    "an entry is applied although another write came first": Bug(
+        "ENDING",
+        0,
+        "if (meta.version, meta.turn) != (change.version, change.old) or is_closed:",
+        "if is_closed:",
+    ),
     "a regeneration copies nothing": Bug(
         "PAGE",
         22,

@@ -25,7 +25,8 @@ from context_node.cluster.replication.shards import SYSTEM_SHARD, NotShardLeader
 from context_node.jobs.summaries.calls import HttpCalls, RunError
 from context_node.jobs.summaries.replacements import decode_secret
 from context_node.service.preparation import count_preamble, counted_copy
-from context_node.service.routing import On, Operations, Proposer, read, write
+from context_node.service.routing import On, Operations, read, write
+from context_node.service.write_locks import WriteLocks
 from context_node.state.api.errors import (
     ApiError,
     InvalidPolicy,
@@ -239,7 +240,7 @@ class NamedPolicies(Operations):
             with suppress(NotShardLeader):  # The shard's next leader copies it.
                 accepted(await replica.propose(command))
 
-        await Proposer().repeat(record.name, attempt)
+        await WriteLocks().repeat(record.name, attempt)
 
 
 def check_total_size(system: Replica, records: list[PolicyRecord]) -> None:

@@ -1,4 +1,4 @@
-"""Routes each operation to the node that must run it, and retries writes that conflict with others.
+"""Routes each operation to the node that must run it.
 
 For example, this method can be called on any node, and runs on the leader of the context's shard:
 
@@ -18,11 +18,10 @@ whose response is lost is not resent, because it may already have taken effect (
 docs/internals/rules.md).
 """
 
-import asyncio
 import inspect
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial, wraps
@@ -37,22 +36,9 @@ from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.cluster.replication.shards import SYSTEM_SHARD, NotShardLeader
 from context_node.control.placement.shard_ids import shard_for
-from context_node.state.api.errors import Stale, Unavailable
+from context_node.service.write_locks import WriteLocks
+from context_node.state.api.errors import Unavailable
 from context_node.state.shard.commands import Rules
-
-# Not 1, because some appends need a second attempt even without competition, to load an old tool
-# call.
-FREE_ATTEMPTS = 2
-"""How many times a write is tried optimistically, without locking its context.
-
-If every attempt conflicts with another write, it retries with the other writes blocked, so that it
-cannot starve.
-"""
-
-RETRIES_MAX = 8
-"""How many more times to try a write that keeps conflicting with other writes to its context, after
-the first `FREE_ATTEMPTS` tries. New writes are blocked by then, but those that have already begun
-can still conflict with it."""
 
 
 class On(Enum):
@@ -83,7 +69,7 @@ class Operations:
     shards: ShardDirectory
     router: "OperationRouter | None"
     """Forwards operations to other nodes; None on a standalone node."""
-    proposer: "Proposer"
+    write_locks: WriteLocks
     rules: Rules
     now_ms: Callable[[], int]
     """Returns the current Unix time in milliseconds, for timestamping writes."""
@@ -226,43 +212,6 @@ class OperationRouter:
         """Return the numbers of the other nodes that currently lead at least one shard."""
         leaders = {self.reports.find_leader(shard) for shard in range(self.shards.count)}
         return sorted(leaders - {0, self.members.number})
-
-
-class Proposer:
-    """Retries writes that lose a race with another write to the same context.
-
-    A write fails with `Stale` if the context changed while the write was being prepared. A slow
-    write could starve that way, so after two failures it locks out new writes until it finishes.
-    """
-
-    def __init__(self) -> None:
-        self._retrying: dict[str, asyncio.Event] = {}
-        """The ids of the contexts on which a write is being retried after repeated conflicts. Other
-        writes to such a context wait for its event, so that the retry can succeed."""
-
-    async def repeat(self, name: str, attempt: Callable[[], Awaitable[Result]]) -> Result:
-        """Call `attempt` to write to the context `name`, and return its result.
-
-        If a concurrent write makes it raise `Stale`, it is retried. Raises `Unavailable` after too
-        many retries. `attempt` must not call `repeat` itself, which could deadlock.
-        """
-        for _ in range(FREE_ATTEMPTS):
-            while name in self._retrying:
-                await self._retrying[name].wait()
-            try:
-                return await attempt()
-            except Stale:
-                pass  # A stale command has changed nothing.
-        while name in self._retrying:
-            await self._retrying[name].wait()
-        self._retrying[name] = asyncio.Event()
-        try:
-            for _ in range(RETRIES_MAX):
-                with suppress(Stale):
-                    return await attempt()
-        finally:
-            self._retrying.pop(name).set()
-        raise Unavailable("Other writes keep changing the context; retry.", retry_after_s=1)
 
 
 def _has_state(replica: Replica) -> bool:

@@ -35,7 +35,7 @@ from context_node.service.profiles import Profiles
 from context_node.service.reads.ledger import Ledger
 from context_node.service.reads.lists import Lists
 from context_node.service.reads.reads import Reads
-from context_node.service.routing import OperationRouter, Proposer
+from context_node.service.routing import OperationRouter
 from context_node.service.search.other_contexts import OtherContexts
 from context_node.service.search.recalls import Recaller
 from context_node.service.search.searcher import Searcher
@@ -48,6 +48,7 @@ from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.window_cache import WindowCache
 from context_node.service.windows.window_reads import WindowReads
 from context_node.service.windows.withdrawals import Withdrawals
+from context_node.service.write_locks import WriteLocks
 from context_node.state.shard.commands import Defaults, Rules
 from context_node.storage.disk import Worker
 
@@ -79,7 +80,7 @@ class _Common(TypedDict):
 
     shards: ShardDirectory
     router: OperationRouter | None
-    proposer: Proposer
+    write_locks: WriteLocks
     rules: Rules
     now_ms: Callable[[], int]
 
@@ -117,7 +118,7 @@ class Service:
         standalone node, and `bucket` is None if files are not kept in object storage."""
         loader = WindowLoader(histories, preparer.recount, rules)
         common = _Common(
-            shards=shards, router=router, proposer=Proposer(), rules=rules, now_ms=now_ms
+            shards=shards, router=router, write_locks=WriteLocks(), rules=rules, now_ms=now_ms
         )
         self.feature_level = feature_level
         self.tenants = Tenants()
@@ -130,7 +131,7 @@ class Service:
             ),
         )
         settings = ContextSettings(
-            proposer=common["proposer"],
+            write_locks=common["write_locks"],
             withdrawals=self.withdrawals,
             loader=loader,
             preparer=preparer,
@@ -205,19 +206,20 @@ class Service:
             defaults=defaults,
             check_derived=self.erasures.check_derived,
         )
-        turn_log = TurnLog(self.appends, self.writes, histories, self.answers)
+        turn_log = TurnLog(
+            self.appends, self.writes, histories, self.answers, common["write_locks"]
+        )
         self.turns = Turns(
             **common,
             log=turn_log,
             questions=Questions(turn_log, self.appends, histories, self.answers, common["now_ms"]),
             appends=self.appends,
-            settings=settings,
             histories=histories,
             answers=self.answers,
             feature_level=feature_level,
         )
         self.takeovers = Takeovers(
-            **common, log=turn_log, settings=settings, histories=histories, answers=self.answers
+            **common, log=turn_log, histories=histories, answers=self.answers
         )
         settings.before_override = self.takeovers.keep_preamble
         self.drafts = Drafts(
@@ -225,7 +227,6 @@ class Service:
             takeovers=self.takeovers,
             turns=self.turns,
             log=turn_log,
-            settings=settings,
             answers=self.answers,
         )
         self.live_text = LiveText(**common, answers=self.answers)

@@ -7,7 +7,7 @@ import msgspec
 
 from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import require_context
-from context_node.state.api.errors import TurnOutdated
+from context_node.state.api.errors import Stale
 from context_node.state.shard.context import Context, ContextMeta
 from context_node.state.shard.turns import Turn
 from context_node.state.window.stored_items import info_decoder
@@ -42,7 +42,7 @@ class ContextRef:
     def turn(self) -> Turn:
         """The newest turn, where one is known to have existed."""
         if (turn := self.meta.turn) is None:
-            raise TurnOutdated("The context was replaced.")
+            raise Stale("The context was replaced.")
         return turn
 
     @property

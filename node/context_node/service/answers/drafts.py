@@ -22,7 +22,6 @@ from context_node.service.answers.steps import Change
 from context_node.service.answers.takeovers import Takeovers
 from context_node.service.answers.turn_log import TurnLog
 from context_node.service.answers.turns import Turns
-from context_node.service.contexts.settings import ContextSettings
 from context_node.service.lookups import find_context, pause
 from context_node.service.positions import find_positions
 from context_node.service.routing import On, Operations, read, write
@@ -33,8 +32,8 @@ from context_node.state.api.errors import (
     ContextTombstoned,
     InvalidRequest,
     MessageNotFound,
+    Stale,
     TooLarge,
-    TurnOutdated,
 )
 from context_node.state.api.requests import Append, ListContexts
 from context_node.state.api.turns import Progress, TurnStatus
@@ -68,7 +67,6 @@ class Drafts(Operations):
     turns: Turns
     takeovers: Takeovers
     log: TurnLog
-    settings: ContextSettings
     answers: LiveAnswers
     _busy: set[LiveContext] = field(default_factory=set)
 
@@ -88,7 +86,7 @@ class Drafts(Operations):
             return live.status(token)
         live.note_writer()
         # While a stop is being stored, followers must not see text that its entry lacks.
-        async with self.settings.lock(context_id) if progress.text else nullcontext():
+        async with self.write_locks.hold(context_id) if progress.text else nullcontext():
             if not (status := live.status(token)).seq:
                 return status
             saved_bytes = live.saved_bytes
@@ -98,7 +96,7 @@ class Drafts(Operations):
     @write(On.SHARD_LEADER)
     async def stop_answers(self, context_id: str, seq: int | None) -> int:
         """Stop the drafts that belong to no turn, or only the draft `seq`. Returns their number."""
-        async with self.settings.lock(context_id):
+        async with self.write_locks.hold(context_id):
             replica, context = await find_context(self.shards, context_id)
             self.answers.discover(replica, context)
             live = self.answers.of(replica, context_id)
@@ -135,7 +133,7 @@ class Drafts(Operations):
             spawn(self._run_due_work(live, work), "turn")
 
     async def _find(self, context_id: str, token: str) -> LiveContext:
-        async with self.settings.lock(context_id):
+        async with self.write_locks.hold(context_id):
             replica, _ = await find_context(self.shards, context_id)
             await self.turns.resume_abandoned(ref := ContextRef(replica, context_id), token)
             self.answers.discover(replica, ref.context)
@@ -195,7 +193,7 @@ class Drafts(Operations):
 
     async def _run_due_work(self, live: LiveContext, work: Callable[[], Awaitable[object]]) -> None:
         try:
-            async with self.settings.lock(live.id):
+            async with self.write_locks.hold(live.id):
                 await live.replica.read_barrier()  # A deposed leader gets no heartbeats.
                 if live.replica.leads:
                     await work()
@@ -218,7 +216,7 @@ class Drafts(Operations):
         try:
             if (draft := self.log.draft_so_far(ref, piece)) is not None:
                 await self.log.write(ref, Append([replace(draft, open=True)]), Change())
-        except TurnOutdated:
+        except Stale:
             return False
         return draft is not None
 

@@ -18,7 +18,7 @@ from context_node.service.appends.appends import Appends
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_copies, find_seq, next_copy_id
 from context_node.state.api.answers import ENDING, JOINED, REGENERATE, TURN
-from context_node.state.api.errors import TurnOutdated
+from context_node.state.api.errors import Stale
 from context_node.state.api.requests import Append, MessageName
 from context_node.state.api.turns import Begin, Decision, TurnResult
 from context_node.state.api.views import TurnState
@@ -30,7 +30,7 @@ from context_windows.preparation.new_messages import NewMessage
 
 @dataclass(eq=False)
 class Questions:
-    """Begins turns. Hold the context's lock, and decide again after `TurnOutdated`."""
+    """Begins turns. Hold the context's lock, and decide again after `Stale`."""
 
     log: TurnLog
     appends: Appends
@@ -210,7 +210,7 @@ class Questions:
         _check_answerable(ref, question)
         if ref.state == "paused":  # It belongs to another question.
             await self.log.interrupt(ref, "stopped")
-            raise TurnOutdated("The stop has changed the chat.")
+            raise Stale("The stop has changed the chat.")
         kept = answer.before(cut_seq)
         # Only the node's own word proves that a call never started. A fork, an import and release
         # 0.4 leave calls without one. After the newest turn, the word is out of date: a later turn
@@ -245,7 +245,7 @@ class Questions:
             )
         if ref.state in ("running", "paused"):
             await self.log.interrupt(ref, "stopped")
-            raise TurnOutdated("The stop may have brought an earlier answer back.")
+            raise Stale("The stop may have brought an earlier answer back.")
         version = ref.meta.version
         added = await history.added_behind(answer)
         _check_unchanged(ref, version)
@@ -458,7 +458,7 @@ def _check_answerable(ref: ContextRef, question: Stored) -> None:
 
 def _check_unchanged(ref: ContextRef, version: int) -> None:
     if ref.meta.version != version:
-        raise TurnOutdated("Another write came during the read.")
+        raise Stale("Another write came during the read.")
 
 
 def _named_seq(ref: ContextRef, request: Begin, question_seq: int) -> int:

@@ -19,10 +19,9 @@ from context_node.service.answers.live_answers import LiveAnswers, LiveContext, 
 from context_node.service.answers.orphans import Orphan
 from context_node.service.answers.stored_answers import StoredAnswers
 from context_node.service.answers.turn_log import TurnLog
-from context_node.service.contexts.settings import ContextSettings
 from context_node.service.history import HistoryReader
 from context_node.service.routing import On, Operations, read, write
-from context_node.state.api.errors import ApiError, TurnOutdated
+from context_node.state.api.errors import ApiError, Stale
 from context_node.state.api.turns import Claim, Takeover
 from context_node.state.shard.context import ACTIVE
 from context_node.state.shard.turns import Caller
@@ -55,7 +54,6 @@ class Takeovers(Operations):
     """Makes, hands out and withdraws offers. `Questions` begins the turn that takes one."""
 
     log: TurnLog
-    settings: ContextSettings
     histories: HistoryReader
     answers: LiveAnswers
     _backlog: dict[tuple[str, str], int] = field(default_factory=dict)
@@ -121,11 +119,11 @@ class Takeovers(Operations):
     async def decline_takeover(self, context_id: str, question_seq: int) -> None:
         """Leave an orphan to its user. This does nothing if the question has none."""
         ref = ContextRef(self.shards.replica_for(context_id), context_id)
-        async with self.settings.lock(context_id):
+        async with self.write_locks.hold(context_id):
             await ref.replica.read_barrier()
             orphan = self.answers.orphan(ref)
             if orphan is not None and orphan.question_seq == question_seq:
-                with suppress(TurnOutdated):  # The next worker gets to decline.
+                with suppress(Stale):  # The next worker gets to decline.
                     await self._leave_to_user(ref, orphan, "declined")
 
     @write(On.SHARD_LEADER)
@@ -185,7 +183,7 @@ class Takeovers(Operations):
 
         kept = replace(turn, caller=keeping(turn.caller), next_caller=keeping(turn.next_caller))
         if kept != turn:
-            with suppress(TurnOutdated):
+            with suppress(Stale):
                 await self.log.change(ref, kept)
 
     async def _obstacle(self, ref: ContextRef, orphan: Orphan, offer: Offer) -> str | None:

@@ -1,6 +1,6 @@
 """Turns the leader's decisions about a turn into log entries.
 
-Hold the context's lock while you call a method. Each raises `TurnOutdated` if another write came
+Hold the context's lock while you call a method. Each raises `Stale` if another write came
 first; decide again then.
 """
 
@@ -21,6 +21,7 @@ from context_node.service.answers.stored_answers import StoredAnswers
 from context_node.service.appends.appends import Appends
 from context_node.service.contexts.writes import Writes
 from context_node.service.history import HistoryReader
+from context_node.service.write_locks import WriteLocks
 from context_node.state.api.answers import (
     ENDING,
     LEASE,
@@ -32,7 +33,7 @@ from context_node.state.api.answers import (
 from context_node.state.api.errors import (
     IdempotencyConflict,
     RateLimited,
-    TurnOutdated,
+    Stale,
     VersionConflict,
 )
 from context_node.state.api.requests import Append, ChooseBranch, PatchMetadata
@@ -51,6 +52,7 @@ class TurnLog:
     writes: Writes
     histories: HistoryReader
     answers: LiveAnswers
+    write_locks: WriteLocks
 
     async def start(
         self,
@@ -173,7 +175,7 @@ class TurnLog:
         await self.forget_closed_draft(ref)
         async with self.on_branch_of(ref, 0 if ref.turn.draft_seq else ref.turn.tip_seq):
             if ref.state not in ("running", "paused"):
-                raise TurnOutdated("A clear or an erasure has stopped the turn.")
+                raise Stale("A clear or an erasure has stopped the turn.")
             messages = []
             if (paused := paused_answer(ref)) is not None:
                 messages = [marks.as_new(paused)]
@@ -260,7 +262,7 @@ class TurnLog:
         """Replace an open message of a turn that has ended. An `open` message keeps its place only
         while one of its tool parts has an unknown outcome, for that call's real result."""
         if (stored := ref.open_message(seq)) is None:
-            raise TurnOutdated("The message was closed.")
+            raise Stale("The message was closed.")
         metadata, turn = stored["metadata"], ref.turn
         is_withdrawn = UNFINISHED in metadata
         known = calls.outcomes_in(metadata)
@@ -311,7 +313,7 @@ class TurnLog:
             choice = ChooseBranch("exactly", head, if_version=ref.meta.version)
             await self.writes.switch_branch(ref.id, choice)
         except VersionConflict:
-            raise TurnOutdated("Another write came before the switch.") from None
+            raise Stale("Another write came before the switch.") from None
 
     @asynccontextmanager
     async def on_branch_of(self, ref: ContextRef, seq: int) -> AsyncIterator[None]:
@@ -324,17 +326,19 @@ class TurnLog:
             yield
             return
         shown, version = meta.head_seq, meta.version + 1
+
+        async def switch_back() -> None:
+            has_user_chosen = not ref.exists or ref.meta.tree.switched_version != version
+            if not has_user_chosen:
+                await self.switch(ref, shown)
+
         await self.switch(ref, meta.tree.newest_leaf(seq, meta.last_seq))
         try:
             if seq not in ref.meta.branch:
-                raise TurnOutdated("The user has switched again.")
+                raise Stale("The user has switched again.")
             yield
         finally:
-            # After another switch, the user has chosen.
-            while ref.exists and ref.meta.tree.switched_version == version:
-                with suppress(TurnOutdated):
-                    await self.switch(ref, shown)
-                    break
+            await self.write_locks.repeat(ref.id, switch_back)
 
     async def _propose(
         self,

@@ -5,11 +5,9 @@ the state machine to refuse an outdated decision. One that only reports or refus
 a barrier, so that it is linearizable too (H5).
 """
 
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -23,7 +21,6 @@ from context_node.service.answers.steps import Change
 from context_node.service.answers.stored_answers import Stored, StoredAnswers
 from context_node.service.answers.turn_log import TurnLog
 from context_node.service.appends.appends import Appends, Stepped
-from context_node.service.contexts.settings import ContextSettings
 from context_node.service.feature_level import FeatureLevel
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_context, find_copies, find_seq
@@ -33,9 +30,8 @@ from context_node.state.api.errors import (
     ContextNotFound,
     ContextTombstoned,
     MessageNotFound,
+    Stale,
     TurnEnded,
-    TurnOutdated,
-    Unavailable,
 )
 from context_node.state.api.requests import Append, MessageName, ReadWindow
 from context_node.state.api.results import Appended
@@ -45,11 +41,6 @@ from context_node.state.apply.checks import check_active, check_version
 from context_node.state.shard.context import ACTIVE
 from context_node.state.shard.turns import turn_ended
 from context_windows.preparation.new_messages import NewMessage
-
-ATTEMPTS_MAX = 10
-"""How often an operation decides again because the context has changed under it."""
-
-Result = TypeVar("Result")
 
 
 class TurnStep(msgspec.Struct, frozen=True):
@@ -70,7 +61,6 @@ class Turns(Operations):
     log: TurnLog
     questions: Questions
     appends: Appends
-    settings: ContextSettings
     histories: HistoryReader
     answers: LiveAnswers
     feature_level: FeatureLevel
@@ -95,7 +85,7 @@ class Turns(Operations):
         ref = ContextRef(self.shards.replica_for(context_id), context_id)
         if request.holds_calls or request.decisions or request.page or request.recovery:
             await self.check_level()
-        async with self.settings.lock(context_id):
+        async with self.write_locks.hold(context_id):
             append, owner = request.append, request.owner
             if owner is not None:
                 append = await owners.checked_for(ref, append, owner)
@@ -110,7 +100,8 @@ class Turns(Operations):
                 incarnation = ref.meta.incarnation
                 append = replace(append, create=False)
             request = replace(request, append=replace(append, if_version=None))
-            result = await _decided(partial(self.questions.begin, ref, request))
+            begin = partial(self.questions.begin, ref, request)
+            result = await self.write_locks.repeat(context_id, begin)
             step = await self._step(ref, result, request.append, read, timeout_s)
             return replace(step, incarnation=incarnation)
 
@@ -123,9 +114,10 @@ class Turns(Operations):
         ref = ContextRef(self.shards.replica_for(context_id), context_id)
         if request.undecided or request.hands_over:
             await self.check_level()
+        attempt = partial(self._write, ref, request, read, timeout_s)
         try:
-            async with self.settings.lock(context_id):
-                return await _decided(partial(self._write, ref, request, read, timeout_s))
+            async with self.write_locks.hold(context_id):
+                return await self.write_locks.repeat(context_id, attempt)
         except (ContextNotFound, ContextTombstoned):
             raise turn_ended("stopped") from None
 
@@ -133,7 +125,7 @@ class Turns(Operations):
     async def stop_turns(self, context_id: str, name: MessageName | None) -> int:
         """Stop the running turn and the waiting one, or only the one that has the message `name`.
         Returns how many were stopped."""
-        async with self.settings.lock(context_id):
+        async with self.write_locks.hold(context_id):
             replica, context = await find_context(self.shards, context_id)
             check_active(context)
             if (turn := context.meta.turn) is None:
@@ -153,7 +145,7 @@ class Turns(Operations):
                 is_meant |= has_waiting and turn.state == "running" and not turn.draft_seq
             is_running = is_meant and turn.state in ("running", "paused")
             if is_meant and turn.state == "abandoned" and (turn.token or turn.caller):
-                await _decided(partial(self.log.forget_writer, ref))
+                await self.write_locks.repeat(ref.id, partial(self.log.forget_writer, ref))
             await self.end(ref, "stopped", running=is_running, waiting=has_waiting)
             return [is_running, has_waiting].count(True)
 
@@ -182,12 +174,12 @@ class Turns(Operations):
             if waiting and ref.newest and ref.turn.waiting:
                 await self.log.drop_waiting(ref, ending)
 
-        await _decided(attempt)
+        await self.write_locks.repeat(ref.id, attempt)
 
     async def resume_abandoned(self, ref: ContextRef, token: str) -> None:
         """Give an abandoned turn back to its writer, who was alive after all, unless the chat has
         gone on. The ending that the node wrote stays on a branch. Hold the context's lock."""
-        await _decided(partial(self._resume_abandoned, ref, token))
+        await self.write_locks.repeat(ref.id, partial(self._resume_abandoned, ref, token))
 
     async def _resume_abandoned(self, ref: ContextRef, token: str) -> None:
         turn = ref.newest
@@ -242,6 +234,8 @@ class Turns(Operations):
         if request.hands_over:
             return TurnStep(await self._hand_over(ref))
         append = await self.appends.with_settings(ref.replica, ref.id, append, read)
+        if not ref.is_run_by(token):
+            raise Stale("The turn has ended while its window was refilled.")
         await self.log.forget_closed_draft(ref)
         # A draft can be saved on any branch.
         tip_seq = 0 if _only_saves(ref, append, read) else ref.turn.tip_seq
@@ -432,14 +426,6 @@ class Turns(Operations):
                 return TurnStep(result, view, window)
         async with self.log.on_branch_of(ref, ref.turn.tip_seq):
             return TurnStep(result, view, await read_window(read, timeout_s))
-
-
-async def _decided(attempt: Callable[[], Awaitable[Result]]) -> Result:
-    """Run an attempt until no other write has come between its decision and its entry."""
-    for _ in range(ATTEMPTS_MAX):
-        with suppress(TurnOutdated):
-            return await attempt()
-    raise Unavailable("Other writes keep changing the context; retry.", retry_after_s=1)
 
 
 def _verdict(request: Write, open_calls: Sequence[str], asked: Sequence[str]) -> Verdict:

@@ -47,6 +47,7 @@ from context_node.state.api.errors import (
     OutcomeUnknown,
     Overloaded,
     Stale,
+    TurnOutdated,
     Unavailable,
     VersionGone,
     accepted,
@@ -135,7 +136,7 @@ class Appends(Operations):
             OutcomeUnknown: The messages may or may not have been appended.
         """
         replica = self.shards.replica_for(context_id)
-        async with nullcontext() if request.settings is None else self.settings.lock(context_id):
+        async with nullcontext() if request.settings is None else self.write_locks.hold(context_id):
             return await self._append(replica, context_id, request)
 
     @write(On.SHARD_LEADER)
@@ -152,7 +153,7 @@ class Appends(Operations):
             timeout_s = min(timeout_s, self.router.wait_s_max)
         until_s = asyncio.get_running_loop().time() + timeout_s
         replica = self.shards.replica_for(context_id)
-        async with nullcontext() if request.settings is None else self.settings.lock(context_id):
+        async with nullcontext() if request.settings is None else self.write_locks.hold(context_id):
             appended = await self._append(replica, context_id, request, read)
             window = self._window(replica, context_id, request.settings, read)
             return await self._stepped(context_id, appended, window, until_s)
@@ -169,7 +170,7 @@ class Appends(Operations):
         Raises `SettingsNeeded` if the client sent an unknown hash in place of its full settings.
         For other errors, see `WindowReads.window`.
         """
-        async with self.settings.lock(context_id):
+        async with self.write_locks.hold(context_id):
             replica, context = await find_context(self.shards, context_id)
             if may_write and context.meta.status == ACTIVE:
                 if_version = await self.settings.apply(
@@ -215,11 +216,16 @@ class Appends(Operations):
         draft: NewMessage | None,
     ) -> Appended:
         """Append messages, which may be none, and change the context's turn in the same entry.
-        Raises `TurnOutdated` if the context is no longer as `change` expects."""
+        Raises `Stale` if the context is no longer as `change` expects."""
         attempt = partial(
             self._try_append, replica, context_id, request, None, Retry(), change, draft
         )
-        return await self.proposer.repeat(context_id, attempt)
+        try:
+            return await attempt()
+        except TurnOutdated:
+            raise
+        except Stale:  # The first attempt may only have found that it needs an old tool call.
+            return await attempt()
 
     def repeated(
         self, replica: Replica, context: Context, key: str | None, token: str
@@ -346,7 +352,7 @@ class Appends(Operations):
         # `request.if_version` is not used, because storing the request's settings may have advanced
         # the version.
         attempt = partial(self._try_append, replica, context_id, request, if_version, Retry())
-        return await self.proposer.repeat(context_id, attempt)
+        return await self.write_locks.repeat(context_id, attempt)
 
     async def _try_append(
         self,

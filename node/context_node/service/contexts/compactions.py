@@ -98,7 +98,7 @@ class Compactions(Operations):
             return cast(Rewritten, accepted(await replica.propose(command)))
 
         async with self.writes.withdrawing(context_id):  # It may hide messages.
-            return await self.proposer.repeat(context_id, attempt)
+            return await self.write_locks.repeat(context_id, attempt)
 
     async def _rewrite_command(
         self, context_id: str, request: Compact

@@ -1,16 +1,14 @@
 """Changes a context's settings, such as its model, budget and policy.
 
 Any append or read can bring its own settings, and must get a window that matches them. Concurrent
-requests could overwrite each other's settings. So a request holds `settings.lock(context_id)` while
-it applies its settings and reads the window.
+requests could overwrite each other's settings. So a request holds the context's lock while it
+applies its settings and reads the window.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import cast
-from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -25,9 +23,9 @@ from context_node.service.preparation import (
     preamble_change,
     tools_in_force,
 )
-from context_node.service.routing import Proposer
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.withdrawals import Withdrawals
+from context_node.service.write_locks import WriteLocks
 from context_node.state.api.errors import (
     ArchiveUnavailable,
     PolicyDeleted,
@@ -72,7 +70,7 @@ class ContextSettings:
     """Changes a context's settings, such as its model and budget. Must run on the leader of the
     context's shard. Failures are raised as `ApiError`."""
 
-    proposer: Proposer
+    write_locks: WriteLocks
     withdrawals: Withdrawals
     loader: WindowLoader
     preparer: MessagePreparer
@@ -81,12 +79,6 @@ class ContextSettings:
     now_ms: Callable[[], int]
     before_override: Callable[[Replica, str], Awaitable[None]] | None = None
     """Called before a request's settings replace those that a context has in force."""
-    _locks: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
-
-    def lock(self, context_id: str) -> asyncio.Lock:
-        """Return the lock on a context's settings. A request that changes settings and then reads
-        the window must hold it throughout, so that no other request changes them in between."""
-        return self._locks.setdefault(context_id, asyncio.Lock())
 
     def command(self, context_id: str, request: PutContext) -> PutConfig:
         """Validate the context settings in `request`, and return a Raft command that stores them.
@@ -142,8 +134,11 @@ class ContextSettings:
                     raise  # With a key it may be a retry, which gets its first result.
             return cast(Put, accepted(await replica.propose(command))).created
 
-        async with self.lock(context_id), self.withdrawals.awaited(replica, [context_id]):
-            return await self.proposer.repeat(context_id, attempt)
+        async with (
+            self.withdrawals.awaited(replica, [context_id]),
+            self.write_locks.hold(context_id),
+        ):
+            return await self.write_locks.repeat(context_id, attempt)
 
     def are_in_force(
         self,
@@ -191,10 +186,10 @@ class ContextSettings:
             has_hash = call is None or not call.hash or _has_hash(context, call, read)
             if has_hash and self.are_in_force(replica, context_id, call, read):
                 return if_version
-        if self.before_override is not None and call is not None and call.given is not None:
-            await self.before_override(replica, context_id)
 
         async def attempt() -> int | None:
+            if self.before_override is not None and call is not None and call.given is not None:
+                await self.before_override(replica, context_id)
             await replica.read_barrier()
             context = replica.context(context_id)
             request, command = NO_CHANGE, self.command(context_id, NO_CHANGE)
@@ -220,7 +215,7 @@ class ContextSettings:
             return result.version if if_version == version else if_version
 
         async with self.withdrawals.awaited(replica, [context_id]):
-            return await self.proposer.repeat(context_id, attempt)
+            return await self.write_locks.repeat(context_id, attempt)
 
     def _override(self, context_id: str, request: PutContext, name: str) -> PutConfig:
         return replace(self.command(context_id, request), is_override=True, settings_hash=name)
@@ -299,7 +294,8 @@ class ContextSettings:
         if needs_refill:
             # If the old messages are in the archive and it is down, go on without the rebuild.
             with suppress(ArchiveUnavailable):
-                head = await self.loader.window_at(replica, context, meta, meta.head_seq, own)
+                async with self.write_locks.lent(context.id):
+                    head = await self.loader.window_at(replica, context, meta, meta.head_seq, own)
                 return replace(command, head=head, recounts=() if is_recounted else None)
         if not is_recounted:
             return unchanged

@@ -220,7 +220,7 @@ class Writes(Operations):
     async def pin(self, context_id: str, seq: int, pinned: bool) -> Rewritten:
         """Pin a message so that it stays in the window, or unpin it. Pinning a message that has
         already left the window brings it back, with its matching tool calls and results."""
-        return await self.proposer.repeat(context_id, lambda: self._pin(context_id, seq, pinned))
+        return await self.write_locks.repeat(context_id, lambda: self._pin(context_id, seq, pinned))
 
     async def _pin(self, context_id: str, seq: int, pinned: bool) -> Rewritten:
         replica = self.shards.replica_for(context_id)
@@ -243,7 +243,7 @@ class Writes(Operations):
         Raises `VersionConflict` if the request's `if_version` or `if_seq` precondition fails. May
         also raise `MessageNotFound`, `ContextTombstoned` or `ArchiveUnavailable`.
         """
-        return await self.proposer.repeat(context_id, lambda: self._switch(context_id, request))
+        return await self.write_locks.repeat(context_id, lambda: self._switch(context_id, request))
 
     async def _switch(self, context_id: str, request: ChooseBranch) -> ContextView:
         replica, context = await find_with_memory(self.shards, context_id)
@@ -292,7 +292,7 @@ class Writes(Operations):
             return new
 
         async with self.withdrawing(context_id):
-            return await self.proposer.repeat(context_id, lambda: self._hide(context_id, change))
+            return await self.write_locks.repeat(context_id, lambda: self._hide(context_id, change))
 
     @write(On.SHARD_LEADER)
     async def clear(
@@ -315,7 +315,7 @@ class Writes(Operations):
         use = key_use(key, encode_json(["clear", through]))
         async with self.withdrawing(context_id):
             attempt = partial(self._hide, context_id, change, use)
-            return await self.proposer.repeat(context_id, attempt)
+            return await self.write_locks.repeat(context_id, attempt)
 
     async def _hide(
         self,

@@ -108,7 +108,8 @@ class MessageErasures(Operations):
                 attempt = partial(
                     self._erase_message, replica, context_id, incarnation, each, actor
                 )
-                version = (await self.proposer.repeat(context_id, attempt)).version
+                erased = await self.write_locks.repeat(context_id, attempt, is_urgent=True)
+        version = erased.version
         if derived := await self.erase_derived(context_id, {context_id: seqs}, actor):
             version = require_context(replica, context_id).meta.version
         return Erasing(version, derived)
@@ -213,7 +214,7 @@ class MessageErasures(Operations):
         """
         attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
         with suppress(ContextNotFound):
-            await self.proposer.repeat(context_id, attempt)
+            await self.write_locks.repeat(context_id, attempt, is_urgent=True)
 
     async def _copies(self, replica: Replica, context: Context, seq: int) -> list[int]:
         """Return the other seqs under which a turn has stored the same message, or a part of it."""

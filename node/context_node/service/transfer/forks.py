@@ -165,7 +165,7 @@ class Forks(Operations):
                     return made  # A retry of the client was faster.
                 raise
 
-        return await self.proposer.repeat(fork_id, attempt)
+        return await self.write_locks.repeat(fork_id, attempt)
 
     async def _copy(
         self,

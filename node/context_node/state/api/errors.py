@@ -66,13 +66,6 @@ class TurnEnded(ApiError):
     code = "turn_ended"
 
 
-class TurnOutdated(ApiError):
-    """The context has changed since the leader decided about its turn. Nothing was stored, and the
-    leader usually decides again by itself."""
-
-    code = "turn_outdated"
-
-
 class SettingsNeeded(ApiError):
     """To save bandwidth, a client may send a hash in place of its settings (model, budget and so
     on). This error means that the server does not recognize the hash. Nothing was done, and the
@@ -179,11 +172,22 @@ class Stale(Unavailable):
     """
 
 
+class TurnOutdated(Stale):
+    """The state machine's `Stale` for an entry that changes a turn. It has a code of its own,
+    because the logs of release 0.4 must give the same results."""
+
+    code = "turn_outdated"
+
+
 _STALE = "stale"
 """The internal error code for a write that was rejected because its context changed while the write
 was passing through the Raft log. Clients see `unavailable` instead."""
 
-BY_RESULT_CODE: Mapping[str, type[ApiError]] = {**BY_CODE, _STALE: Stale}
+BY_RESULT_CODE: Mapping[str, type[ApiError]] = {
+    **BY_CODE,
+    _STALE: Stale,
+    TurnOutdated.code: TurnOutdated,
+}
 
 
 def to_result(error: ApiError) -> ErrorResult:
