@@ -249,6 +249,25 @@ def test_a_screenshot_in_each_step_begins_again_only_when_files_give_way() -> No
     assert caller.read(messages) == write_window(messages, "bedrock", CLAUDE)
 
 
+@pytest.mark.parametrize("is_given_up", [False, True])
+def test_a_request_names_claudes_container_while_its_program_waits(is_given_up: bool) -> None:
+    def response(*blocks: Json) -> Json:
+        fields = {"type": "message", "role": "assistant", "container": {"id": "box"}}
+        return {**fields, "content": list(blocks)}
+
+    program = {"type": "server_tool_use", "id": "p", "name": "code_execution", "input": {}}
+    use = {"type": "tool_use", "id": "a", "name": "f", "input": {}}
+    output = {"type": "code_execution_tool_result", "tool_use_id": "p", "content": {}}
+    last = text("user") if is_given_up else response(output)
+    steps = [response(program, use), result("a"), call("b"), result("b"), call("c"), result("c")]
+    messages = stored([text("user"), *steps, last, text("user")])
+    caller = Caller("anthropic", CLAUDE)
+
+    bodies = [caller.read(messages[:end]).body for end in range(1, len(messages) + 1)]
+
+    assert [each.get("container") for each in bodies] == [None, *["box"] * 6, None, None]
+
+
 def test_tools_and_instructions_are_settled_once() -> None:
     messages = numbered([text("user"), text("assistant"), text("user")])
 

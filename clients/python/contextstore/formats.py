@@ -49,6 +49,7 @@ class AnthropicRequest(TypedDict):
     system: NotRequired[list[Any]]
     messages: list[Any]
     tools: NotRequired[list[Any]]
+    container: NotRequired[str]
 
 
 class GeminiRequest(TypedDict):

@@ -7,7 +7,7 @@ import { toToolSet } from "./tools.js";
 export interface Requests {
   openai: { messages: any[]; tools?: any[] };
   "openai-responses": { instructions?: string; input: any[]; tools?: any[] };
-  anthropic: { system?: any[]; messages: any[]; tools?: any[] };
+  anthropic: { system?: any[]; messages: any[]; tools?: any[]; container?: string };
   gemini: { contents: any[]; config: { systemInstruction?: any; tools?: any[] } };
   bedrock: { system: any[]; messages: any[]; toolConfig?: { tools: any[] } };
   "ai-sdk": { messages: any[]; tools?: Record<string, any> };
@@ -56,11 +56,11 @@ export type Window<F extends Format = Format> = Omit<FormattedWindow, "messages"
 
 /** Build a `Window`, with the arguments for the SDK's call, from the server's response. */
 export function parseWindow<F extends Format>(format: F, body: any): Window<F> {
-  const { system, instructions, messages, input, contents, toolConfig } = body;
+  const { system, instructions, messages, input, contents, toolConfig, container } = body;
   const tools = body.tools && format.startsWith("ai-sdk") ? toToolSet(body.tools) : body.tools;
   const request: any = contents
     ? { contents, config: present({ systemInstruction: body.system_instruction, tools }) }
-    : present({ system, instructions, messages, input, tools, toolConfig });
+    : present({ system, instructions, messages, input, tools, toolConfig, container });
   // AI SDK 7 rejects system messages in `messages` without this option.
   if (format === "ai-sdk-model") request.allowSystemInMessages = true;
   return { ...body, messages: messages ?? input ?? contents, request };

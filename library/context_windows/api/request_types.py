@@ -47,6 +47,7 @@ class AnthropicRequest(TypedDict):
     system: NotRequired["list[TextBlockParam]"]
     messages: "list[MessageParam]"
     tools: NotRequired["list[ToolUnionParam]"]
+    container: NotRequired[str]
 
 
 class GeminiRequest(TypedDict):

@@ -18,7 +18,7 @@ OmissionCode = Removal | FormatChange
 """The machine-readable kind of an `Omission`. docs/using/library.md and docs/using/formats.md
 explain each code."""
 
-_ARGUMENTS = ("system", "instructions", "messages", "input", "tools", "toolConfig")
+_ARGUMENTS = ("system", "instructions", "messages", "input", "tools", "toolConfig", "container")
 
 
 class Omission(TypedDict):

@@ -306,6 +306,23 @@ def test_claudes_calls_inside_the_first_event_run(model: Model) -> None:
     assert list(model.chat.history("anthropic"))[1]["container"]["id"] == "container_1"
 
 
+def test_claudes_program_gets_its_container_until_it_has_ended(model: Model) -> None:
+    """ai: anthropic-programmatic-tool-calling.1.chunks.txt."""
+    program = {"type": "server_tool_use", "id": "p", "name": "code_execution", "input": {}}
+    output = {"type": "code_execution_tool_result", "tool_use_id": "p", "content": {}}
+    noon = {"type": "text", "text": "Noon."}
+    responses = [
+        message(program, USE, reason="tool_use"),
+        message(USE | {"id": "d"}, reason="tool_use"),
+        message(output, noon, reason="end_turn"),
+    ]
+
+    model.answer("anthropic", *(each | {"container": {"id": "box"}} for each in responses))
+    model.answer("anthropic", message(noon, reason="end_turn"))
+
+    assert [each.get("container") for each in model.requests] == [None, "box", "box", None]
+
+
 def test_claudes_cut_call_is_stored_and_does_not_run(model: Model) -> None:
     piece = {"type": "input_json_delta", "partial_json": '{"port": "Be'}
     stream = [

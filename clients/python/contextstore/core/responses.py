@@ -293,7 +293,7 @@ class Window(Generic[Request_co]):
         self.appended = appended
         """If this window came from `step`, which also appends messages, the result of that append.
         Otherwise None."""
-        names = ("system", "instructions", "messages", "input", "tools", "toolConfig")
+        names = ("system", "instructions", "messages", "input", "tools", "toolConfig", "container")
         self._arguments: dict[str, Any] = {name: body[name] for name in names if name in body}
         if "contents" in body:
             config = {

@@ -39,6 +39,7 @@ from context_windows.messages.shapes import (
     ParsedMessage,
     Part,
     decoded_object,
+    object_or_empty,
     require_text,
     string_or_empty,
     typed_objects,
@@ -109,11 +110,18 @@ class _Before(NamedTuple):
     half_runs: frozenset[str] = frozenset()
     """The ids of the calls of server tools (tools that Anthropic runs) that were dropped, because
     the window contains only the call or only its result."""
+    container: str = ""
+    """The id of the newest container in which Claude has run a program."""
 
 
 def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[str, Any]:
     """Write the turns as `{"system": […], "messages": […]}`, for `messages.create`. `system` is ""
-    if there is no system prompt."""
+    if there is no system prompt.
+
+    While a server tool waits for its result, the body also has the id of its `container`, if any.
+    A program that calls the app's tools cannot go on without that (Anthropic's page "Programmatic
+    tool calling"). Later requests leave it out, because a container expires.
+    """
     boundary = grouped.boundary
     before = msgspec.convert(boundary.of_dialect or (), _Before)
     unpaired, waiting = _unpaired_server_calls(grouped.turns, before, boundary)
@@ -126,8 +134,21 @@ def build_body(grouped: GroupedTurns, rules: Rules, omitted: Omissions) -> dict[
     if written:
         boundary.role, pieces, _ = written[-1]
         is_apart = _is_apart(pieces[-1], boundary.role)
-    boundary.of_dialect = _Before(is_apart, waiting, unpaired)
-    return {"system": system or "", "messages": messages}
+    container = _newest_container(grouped.turns) or before.container
+    boundary.of_dialect = _Before(is_apart, waiting, unpaired, container)
+    body = {"system": system or "", "messages": messages}
+    if container and waiting and not rules.is_history:
+        body["container"] = container
+    return body
+
+
+def _newest_container(turns: list[Turn]) -> str:
+    """Return the id of the last container that a response in these turns names, or else ""."""
+    for turn in reversed(turns):
+        for piece in reversed(turn.pieces):
+            if piece.original and (container := piece.original.get("container")):
+                return string_or_empty(object_or_empty(container).get("id"))
+    return ""
 
 
 def _write_turns(

@@ -270,6 +270,7 @@ class Writer(msgspec.Struct, frozen=True):
             fields, omitted = finalized.fields | tools.fields, tools.omitted + finalized.omitted
             finalized = Written(fields, finalized.elements, omitted)
         rest, unplaced = writer._written(end)
+        rest.fields.update({name: end.body[name] for name in _END_FIELDS if name in end.body})
         if unplaced:
             rest.omitted.extend(_listed(sorted(unplaced, key=str)))
         waits_for = [call.call_id for call in end.grouped.waiting]
@@ -308,13 +309,17 @@ class Writer(msgspec.Struct, frozen=True):
         # The other entries are sorted by message, so that their order does not depend on where the
         # window was split.
         elements = run.body.pop(self.list_name)
-        fields = {} if self._boundary.has_begun else run.body
+        names = () if self._boundary.has_begun else run.body
+        fields = {name: run.body[name] for name in names if name not in _END_FIELDS}
         if not (entries := run.omitted.entries()):
             return Written(fields, elements), self._unplaced
         unplaced = {each for each in entries if each[0] is None and not each[4]}
         placed = sorted((e for e in entries if e not in unplaced), key=lambda each: each[0] or 0)
         return Written(fields, elements, _listed(placed)), self._unplaced | unplaced
 
+
+_END_FIELDS = ("container",)
+"""The fields of a request that depend on how it ends, and so are never reused."""
 
 _WITH_BREAKPOINTS = ("anthropic", "bedrock")
 """The formats in which the app's own cache breakpoints are counted, and removed if they exceed the

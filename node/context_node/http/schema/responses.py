@@ -388,6 +388,8 @@ class FormattedWindow(WindowMetadata, frozen=True, kw_only=True):
     `contents`."""
     system: str | list[JsonObject] | UnsetType = UNSET
     """The system prompt, in the formats `anthropic` and `bedrock`."""
+    container: str | UnsetType = UNSET
+    """In the format `anthropic`, the container of a program that waits for the app's tools."""
     input: list[JsonObject] | UnsetType = UNSET
     """The messages, in the format `openai-responses`."""
     contents: list[JsonObject] | UnsetType = UNSET
