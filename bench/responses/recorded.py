@@ -75,6 +75,9 @@ def _in_cassette(name: str, path: Path) -> Iterator[Recording]:
         return
     for index, recorded in enumerate(interactions):
         url = urlsplit(recorded.url)
+        # Google's older SDKs ask for numbers in place of names, which the present SDK never gets.
+        if "enum-encoding=int" in unquote(url.query):
+            continue
         for pattern, format in FORMATS.items():
             match = re.search(pattern, url.path)
             if not match or recorded.status != 200 or recorded.method.upper() != "POST":
