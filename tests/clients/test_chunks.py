@@ -1,5 +1,6 @@
 """`Chunks` loses nothing that has arrived. frameworks/test_providers.py has the real SDKs."""
 
+import json
 from typing import Any
 
 import pytest
@@ -15,7 +16,7 @@ def chunk(**delta: Any) -> Json:
     return {"choices": [{"index": 0, "delta": delta}]}
 
 
-def call(arguments: str, name: str | None = None, **fields: Any) -> Json:
+def call(arguments: str | Json, name: str | None = None, **fields: Any) -> Json:
     function = {"name": name, "arguments": arguments}
     return chunk(tool_calls=[{"index": 0, "function": function, **fields}])
 
@@ -24,14 +25,20 @@ def thought(text: str) -> Json:
     return {"type": "thinking", "thinking": [{"type": "text", "text": text}]}
 
 
+def item(event: str, kind: str) -> Json:
+    return {"type": f"response.output_item.{event}", "item": {"type": kind}}
+
+
 def gemini(text: str, reason: str | None = "STOP") -> Json:
     return {"candidates": [{"content": {"parts": [{"text": text}]}, "finishReason": reason}]}
 
 
 END = {"choices": [{"index": 0, "delta": {}, "finish_reason": "stop"}]}
+USAGE = {"choices": [], "usage": {"completion_tokens": 1}}
 START = {"type": "message_start", "message": {"role": "assistant", "content": []}}
 BLOCK = {"type": "content_block_start", "index": 0, "content_block": {"type": "thinking"}}
 COMPLETED = {"type": "response.completed", "response": {"status": "completed", "output": []}}
+WITH_MESSAGE = COMPLETED | {"response": {"status": "completed", "output": [{"type": "message"}]}}
 
 
 def collected(*stream: Any) -> Chunks:
@@ -93,6 +100,50 @@ def test_signed_reasoning_is_not_joined_with_what_follows() -> None:
     assert signed == [("AB", "s"), ("C", "t")]
 
 
+def test_signed_thinking_blocks_without_an_index_stay_apart() -> None:
+    pieces = [{"thinking": "A"}, {"signature": "s"}, {"thinking": "B"}, {"signature": "t"}]
+
+    message = message_of(*(chunk(thinking_blocks=[{"type": "thinking"} | each]) for each in pieces))
+
+    signed = [(each["thinking"], each["signature"]) for each in message["thinking_blocks"]]
+    assert signed == [("A", "s"), ("B", "t")]
+
+
+def test_pictures_with_the_same_index_stay_apart() -> None:
+    images = [{"index": 0, "type": "image_url", "image_url": {"url": url}} for url in "ab"]
+
+    assert message_of(*(chunk(images=[each]) for each in images))["images"] == images
+
+
+def test_arguments_that_come_as_an_object_are_unchanged() -> None:
+    arguments = {"to": None, "lines": [{"type": "text", "text": text} for text in "ab"]}
+
+    (found,) = message_of(call(arguments, "f"))["tool_calls"]
+
+    assert json.loads(found["function"]["arguments"]) == arguments
+
+
+def test_a_message_in_the_last_chunk_adds_what_the_deltas_lack() -> None:
+    calls = [{"id": "1", "type": "function", "function": {"name": "f", "arguments": "{}"}}]
+    last = {"choices": [{"delta": {}, "message": {"content": "noon.", "tool_calls": calls}}]}
+
+    message = message_of(chunk(content="At noon."), last)
+
+    assert (message["content"], message["tool_calls"]) == ("At noon.", calls)
+
+
+def test_a_later_stop_does_not_hide_that_the_answer_was_cut() -> None:
+    cut = {"choices": [{"delta": {"content": "At"}, "finish_reason": "length"}]}
+
+    assert collected(cut, END).response()["choices"][0]["finish_reason"] == "length"
+
+
+def test_the_usage_ends_a_stream_that_has_no_finish_reason() -> None:
+    response = collected(chunk(role="assistant", content="At noon."), USAGE).response()
+
+    assert response["choices"][0]["finish_reason"] == "stop"
+
+
 def test_sources_that_come_one_by_one_are_all_kept() -> None:
     stream = (chunk() | {"citations": links} for links in (["a"], ["b"], ["b", "c"], []))
 
@@ -140,10 +191,11 @@ def test_strings_may_end_with_the_whole_response(whole: Json) -> None:
         (["At", " noon.", gemini(" noon.")], "lacks text"),
         (["At", chunk(content=" noon."), END], "lacks text"),
         ([{"type": "response.output_text.delta", "delta": "At"}, COMPLETED], "lacks text"),
-        (
-            [{"type": "response.output_item.added", "item": {"type": "function_call"}}, COMPLETED],
-            "a tool call",
-        ),
+        ([item("added", "function_call"), COMPLETED], "lacks a function_call"),
+        ([item("added", "custom_tool_call"), COMPLETED], "lacks a custom_tool_call"),
+        ([item("done", "reasoning"), WITH_MESSAGE], "lacks a reasoning"),
+        ([chunk(role="assistant"), USAGE, chunk(content="At")], "ended before"),
+        ([{"choices": [{"delta": {}, "error": {"message": "Out of tea."}}]}, END], "Out of tea"),
         ([gemini("At", None)], "ended before"),
         ([], "ended before"),
         ([call("", "f"), call("", "g")], "the names f and g"),

@@ -22,10 +22,13 @@ export class Chunks {
   /** The fields of a completion, without its choice. */
   private readonly completion: JsonObject = {};
   private readonly choice: JsonObject = { message: { content: null } };
+  /** The newest whole message that a chunk has besides its delta. */
+  private repeated: JsonObject = {};
+  private endsWithUsage = false;
   /** The finished items of the Responses API. */
   private readonly items: JsonObject[] = [];
-  /** How many calls of functions that API has announced. */
-  private begunCalls = 0;
+  /** The items that this API has announced. */
+  private readonly begun: JsonObject[] = [];
   private whole: JsonObject | undefined;
 
   /** Take a chunk, and return the text that it adds for the user. */
@@ -59,17 +62,21 @@ export class Chunks {
     const { choice } = this;
     update(this.completion, chunk, ["choices"]);
     const isUsageAlone = chunk.usage && !chunk.choices?.length;
-    // Such a chunk is the last. Snowflake's endpoint sends no finish reason before it.
-    if (isUsageAlone && choice.message.role) choice.finish_reason ??= "stop";
+    this.endsWithUsage = Boolean(isUsageAlone && choice.message.role);
     // Azure's first chunk has no choice either.
     const first = chunk.choices?.find((each: JsonObject) => !each.index);
     if (!first) return "";
+    if (!isEmpty(first.error)) throw reported(first.error);
+    if (!isEmpty(first.message)) this.repeated = first.message;
     const delta = { ...first.delta };
     if (delta.content != null && !["string", "list"].includes(kindOf(delta.content))) {
       // Cloudflare decodes text that is valid JSON, such as a number.
       delta.content = JSON.stringify(delta.content);
     }
-    update(choice, first, ["delta", "message", "logprobs"]);
+    const skipped = ["delta", "message", "logprobs"];
+    // A proxy may close each stream with `stop`, whatever the model's own reason was.
+    if (choice.finish_reason && first.finish_reason === "stop") skipped.push("finish_reason");
+    update(choice, first, skipped);
     merge(choice.message, delta);
     const parts = asParts(isEmpty(delta.content) ? delta.refusal : delta.content);
     return parts.map((part) => (part.type === "text" ? part.text : "")).join("");
@@ -81,7 +88,7 @@ export class Chunks {
       case "response.refusal.delta":
         return event.delta;
       case "response.output_item.added":
-        if (isCall(event.item)) this.begunCalls++;
+        this.begun.push(event.item);
         break;
       case "response.output_item.done":
         this.items.push(event.item);
@@ -99,16 +106,21 @@ export class Chunks {
     // ChatGPT's backend for Codex does not repeat the items in its last event.
     const repeated: JsonObject[] = response.output ?? [];
     const output = repeated.length < this.items.length ? this.items : repeated;
-    const lacksCall = output.filter(isCall).length < this.begunCalls;
-    if (lacksCall && response.status === "completed") {
-      throw new BrokenStream("The model has begun a tool call that its response lacks.");
+    const lacking = lackingType(output, this.begun) ?? lackingType(output, this.items);
+    if (lacking && response.status === "completed") {
+      throw new BrokenStream(`The whole response lacks a ${lacking} that was streamed.`);
     }
     return { ...response, object: "response", output };
   }
 
   private wholeCompletion(): JsonObject | undefined {
-    if (!this.choice.finish_reason) return undefined;
-    const { tool_calls: calls, ...message } = this.choice.message;
+    // Snowflake's endpoint sends no finish reason before its last chunk, which has the usage.
+    if (!this.choice.finish_reason && !this.endsWithUsage) return undefined;
+    const said = { ...this.choice.message };
+    for (const name of ["content", "reasoning", "reasoning_content", "tool_calls"]) {
+      if (isEmpty(said[name]) && !isEmpty(this.repeated[name])) said[name] = this.repeated[name];
+    }
+    const { tool_calls: calls, ...message } = said;
     if (calls?.length) {
       message.tool_calls = calls.map(({ index: _, ...call }: JsonObject) => ({
         type: "function",
@@ -117,7 +129,7 @@ export class Chunks {
     } else if (!message.refusal) {
       message.content ??= "";
     }
-    return { ...this.completion, choices: [{ ...this.choice, message }] };
+    return { ...this.completion, choices: [{ finish_reason: "stop", ...this.choice, message }] };
   }
 }
 
@@ -125,8 +137,13 @@ function reported(error: unknown): BrokenStream {
   return new BrokenStream(`The model has reported an error: ${JSON.stringify(error)}`);
 }
 
-function isCall(item: JsonObject | undefined): boolean {
-  return item?.type === "function_call";
+/** Return a type of which `output` has fewer items than were streamed. */
+function lackingType(output: JsonObject[], streamed: JsonObject[]): string | undefined {
+  const count = (items: JsonObject[], type: string) =>
+    items.filter((item) => item?.type === type).length;
+  const types = new Set<string>(streamed.map((item) => item?.type));
+  types.delete("message"); // A server may join messages, so `hasText` checks those.
+  return [...types].find((type) => count(output, type) < count(streamed, type));
 }
 
 function kindOf(value: unknown): string {
@@ -189,6 +206,9 @@ function merge(whole: JsonObject, delta: JsonObject): void {
   for (let [name, value] of ownFields(delta)) {
     let old = whole[name];
     if (value == null || (isEmpty(value) && old != null)) continue;
+    if (name === "arguments" && typeof value === "object" && !isEmpty(value)) {
+      value = JSON.stringify(value); // The rules below are not for their data.
+    }
     if (name === "content" && Array.isArray(old) !== Array.isArray(value)) {
       // Mistral sends parts while it thinks, and then strings.
       old = asParts(old);
@@ -255,10 +275,11 @@ function isSame(old: JsonObject, item: JsonObject): boolean {
 /** Whether an item is the next one, although it has the index of `old` and no id of its own. */
 function isFinished(old: JsonObject, item: JsonObject): boolean {
   if (item.id) return false;
+  if ("image_url" in item) return true; // A picture comes whole.
   if ("function" in item) {
     const isBegun = Boolean(item.function?.name && item.function.arguments);
     return isBegun && isJsonObject(old.function?.arguments);
   }
   // A signature, or encrypted reasoning, is valid only for the text that came before it.
-  return Boolean((old.signature || old.data) && (item.text || item.data));
+  return Boolean((old.signature || old.data) && (item.text || item.thinking || item.data));
 }

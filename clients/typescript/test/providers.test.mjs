@@ -185,3 +185,58 @@ test("a stream that would lose something says why", async () => {
   await assert.rejects(read("responses", [failed]), /Out of tea/);
   await assert.rejects(read("chat", [{ type: "message_start" }]), /no chunk of OpenAI/);
 });
+
+test("a stream fails if its end lacks an item, or is no end", async () => {
+  const item = (event = "", type = "") => ({
+    type: `response.output_item.${event}`,
+    item: { type },
+  });
+  const response = { status: "completed", output: [{ type: "message" }] };
+  const last = { type: "response.completed", response };
+  const [first, second] = chunksOf([{ role: "assistant" }, { content: "At" }]);
+  const usage = { choices: [], usage: { completion_tokens: 1 } };
+  const failed = { choices: [{ delta: {}, error: { message: "Out of tea." } }] };
+
+  await assert.rejects(read("responses", [item("done", "reasoning"), last]), /lacks a reasoning/);
+  await assert.rejects(read("responses", [item("added", "custom_tool_call"), last]), /a custom/);
+  await assert.rejects(read("chat", [first, usage, second]), /ended before/);
+  await assert.rejects(read("chat", [first, failed]), /Out of tea/);
+  assert.equal((await read("chat", [first, second, usage])).turn.ending, "completed");
+});
+
+test("a later stop does not hide that the answer was cut", async () => {
+  const { turn } = await read("chat", [
+    ...chunksOf([{ content: "At" }], "length"),
+    ...chunksOf([]),
+  ]);
+
+  assert.equal(turn.ending, "length");
+});
+
+test("pictures and signed thinking stay apart", async () => {
+  const images = ["a", "b"].map((name) => ({
+    index: 0,
+    type: "image_url",
+    image_url: { url: `${LINK}/${name}` },
+  }));
+  const blocks = ["s", "t"].map((signature) => ({ type: "thinking", thinking: "Hm", signature }));
+  const deltas = [0, 1].map((at) => ({ images: [images[at]], thinking_blocks: [blocks[at]] }));
+
+  const { turn } = await read("chat", chunksOf([...deltas, { content: "Here." }]));
+
+  assert.doesNotMatch(JSON.stringify(turn.messages), /ahttps|HmHm/);
+});
+
+test("a call runs unchanged if it comes as an object, or only in a whole message", async () => {
+  const input = { to: null, constructor: "Ada" };
+  const calls = (/** @type {unknown} */ given) => [
+    { id: "a", type: "function", function: { name: "tide", arguments: given } },
+  ];
+  const message = { tool_calls: calls(JSON.stringify(input)) };
+  const whole = [{ choices: [{ message, finish_reason: "stop" }] }];
+  for (const events of [chunksOf([{ tool_calls: calls(input) }]), whole]) {
+    const { turn } = await read("chat", events);
+
+    assert.deepEqual(turn.calls[0]?.arguments, input);
+  }
+});

@@ -9,6 +9,7 @@ raised. A call that is cut stays as it is, because the node decides whether it m
 """
 
 import json
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any
@@ -43,14 +44,17 @@ class Chunks:
         """What `add` has returned."""
         self._is_only_text = True
         self._completion: JsonObject | None = None
+        self._repeated: JsonObject = {}
+        """The newest whole message that a chunk of that completion has besides its delta."""
+        self._ends_with_usage = False
         self._message: JsonObject | None = None
         """Anthropic's message."""
         self._blocks: dict[int, JsonObject] = {}
         """Its content, by the index that the events use."""
         self._items: list[JsonObject] = []
         """The finished items of the Responses API."""
-        self._begun_calls = 0
-        """How many calls of functions that API has announced."""
+        self._begun: Counter[str] = Counter()
+        """How many items of each type that API has announced."""
         self._whole: Any = None
 
     def add(self, chunk: Any) -> str:
@@ -89,8 +93,11 @@ class Chunks:
             return self._whole if has_ended else None
         if self._message is not None and self._message.get("stop_reason"):
             return _whole_message(self._message)
-        if self._completion is not None and self._completion["choices"][0]["finish_reason"]:
-            return _whole_completion(self._completion)
+        if self._completion is None:
+            return None
+        # Snowflake's endpoint sends no finish reason before its last chunk, which has the usage.
+        if self._completion["choices"][0]["finish_reason"] or self._ends_with_usage:
+            return _whole_completion(self._completion, self._repeated)
         return None
 
     def _add_object(self, chunk: Any) -> str:
@@ -132,15 +139,20 @@ class Chunks:
             self._completion = {"choices": [{"message": {"content": None}, "finish_reason": None}]}
         _update(self._completion, chunk, "choices")
         (whole,) = self._completion["choices"]
-        if chunk.get("usage") and not chunk["choices"] and "role" in whole["message"]:
-            # Such a chunk is the last. Snowflake's endpoint sends no finish reason before it.
-            whole["finish_reason"] = whole["finish_reason"] or "stop"
+        is_usage_alone = bool(chunk.get("usage")) and not chunk["choices"]
+        self._ends_with_usage = is_usage_alone and "role" in whole["message"]
         # Azure's first chunk and the one with the usage have no choice.
         for choice in (each for each in chunk["choices"] or () if not each.get("index")):
+            if error := choice.get("error"):
+                raise BrokenStream(f"The model has reported an error: {error}")
+            self._repeated = choice.get("message") or self._repeated
             delta = choice.get("delta") or {}
             if not isinstance(delta.get("content"), str | list | None):
                 # Cloudflare decodes text that is valid JSON, such as a number.
                 delta = {**delta, "content": json.dumps(delta["content"], ensure_ascii=False)}
+            # A proxy may close each stream with `stop`, whatever the model's own reason was.
+            if whole["finish_reason"] and choice.get("finish_reason") == "stop":
+                choice = {**choice, "finish_reason": None}
             _update(whole, choice, "delta", "message", "logprobs")
             _merge(whole["message"], delta)
             self.reasoning += _reasoning_in(delta)
@@ -157,7 +169,7 @@ class Chunks:
             case "reasoning_summary_part.added" if self.reasoning:
                 self.reasoning += "\n\n"
             case "output_item.added":
-                self._begun_calls += _is_call(_field(event, "item"))
+                self._begun[_field(_field(event, "item"), "type")] += 1
             case "output_item.done":
                 self._items.append(json_value(_field(event, "item")))
             case "completed" | "incomplete" | "failed":
@@ -169,8 +181,10 @@ class Chunks:
             raise BrokenStream(f"The model has reported an error: {error}")
         # ChatGPT's backend for Codex does not repeat the items in its last event.
         output = max(response.get("output") or [], self._items, key=len)
-        if sum(map(_is_call, output)) < self._begun_calls and response["status"] == "completed":
-            raise BrokenStream("The model has begun a tool call that its response lacks.")
+        lacking = (self._begun | _types(self._items)) - _types(output)
+        del lacking["message"]  # A server may join messages, so `_has_text` checks those.
+        if lacking and response["status"] == "completed":
+            raise BrokenStream(f"The whole response lacks a {min(lacking)} that was streamed.")
         return {**response, "object": "response", "output": output}
 
     def _add_event(self, event: JsonObject) -> str:
@@ -221,8 +235,8 @@ def _has_any(chunk: Any, names: Iterable[str]) -> bool:
     return any(name in chunk if isinstance(chunk, dict) else hasattr(chunk, name) for name in names)
 
 
-def _is_call(item: Any) -> bool:
-    return bool(_field(item, "type") == "function_call")
+def _types(items: list[JsonObject]) -> Counter[str]:
+    return Counter(_field(item, "type") for item in items)
 
 
 def _has_text(response: Any, streamed: str) -> bool:
@@ -282,6 +296,8 @@ def _merge(whole: JsonObject, delta: JsonObject) -> None:
         old = whole.get(name)
         if value is None or (value in ("", [], {}) and old is not None):
             continue
+        if name == "arguments" and value and isinstance(value, dict):
+            value = json.dumps(value, ensure_ascii=False)  # The rules below are not for their data.
         if name == "content" and isinstance(old, list) != isinstance(value, list):
             # Mistral sends parts while it thinks, and then strings.
             old, value = _as_parts(old), _as_parts(value)
@@ -338,14 +354,15 @@ def _is_finished(old: JsonObject, item: JsonObject) -> bool:
     """Whether an item is the next one, although it has the index of `old` and no id of its own."""
     if item.get("id"):
         return False
+    if "image_url" in item:  # A picture comes whole.
+        return True
     if "function" in item:
         function, earlier = item["function"] or {}, old.get("function") or {}
         is_begun = function.get("name") and function.get("arguments")
         return bool(is_begun) and _is_object(earlier.get("arguments"))
     # A signature, or encrypted reasoning, is valid only for the text that came before it.
-    return bool(old.get("signature") or old.get("data")) and bool(
-        item.get("text") or item.get("data")
-    )
+    is_signed = old.get("signature") or old.get("data")
+    return bool(is_signed and (item.get("text") or item.get("thinking") or item.get("data")))
 
 
 def _whole_message(message: JsonObject) -> JsonObject:
@@ -359,9 +376,13 @@ def _whole_message(message: JsonObject) -> JsonObject:
     return {**message, "content": blocks or [{"type": "text", "text": ""}]}
 
 
-def _whole_completion(completion: JsonObject) -> JsonObject:
+def _whole_completion(completion: JsonObject, repeated: JsonObject) -> JsonObject:
+    """`repeated` is a whole message from a chunk. It gives the content that no delta has had."""
     (choice,) = completion["choices"]
     message = {**choice["message"], "role": "assistant"}
+    for name in "content", "reasoning", "reasoning_content", "tool_calls":
+        if repeated.get(name) and not message.get(name):
+            message[name] = repeated[name]
     if calls := message.pop("tool_calls", None):
         message["tool_calls"] = [
             {"type": "function"} | {name: each for name, each in call.items() if name != "index"}
@@ -369,4 +390,5 @@ def _whole_completion(completion: JsonObject) -> JsonObject:
         ]
     elif message["content"] is None and not message.get("refusal"):
         message["content"] = ""
-    return {**completion, "choices": [{**choice, "message": message}]}
+    reason = choice["finish_reason"] or "stop"
+    return {**completion, "choices": [{**choice, "message": message, "finish_reason": reason}]}
