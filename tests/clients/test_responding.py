@@ -214,6 +214,26 @@ def test_the_sync_client_refuses_an_async_model(chat: Context) -> None:
     assert "use `AsyncStore`" in str(chat.respond(QUESTION, async_model).result().error)
 
 
+def test_the_sync_client_reads_a_stream_that_is_async_too(chat: Context) -> None:
+    class Stream:
+        """Has both protocols, as `CustomStreamWrapper` of litellm 1.115.1."""
+
+        words = iter(["He", "re."])
+
+        def __iter__(self) -> Iterator[str]:
+            return self
+
+        def __next__(self) -> str:
+            return next(self.words)
+
+        def __aiter__(self) -> AsyncIterator[str]:
+            raise AssertionError("There is no event loop.")
+
+    answer = chat.respond(QUESTION, lambda window: Stream()).result()
+
+    assert answer == Answer("Here.", "completed", is_new=True)
+
+
 def test_a_stop_closes_the_stream_and_keeps_its_text(chat: Context) -> None:
     has_spoken, is_closed = threading.Event(), threading.Event()
 

@@ -460,7 +460,9 @@ async def _awaited(result: Any) -> Any:
 
 
 def _plain(result: Any) -> Any:
-    if inspect.isawaitable(result) or hasattr(result, "__aiter__"):
+    # LiteLLM's streams can be read in both ways.
+    is_async_stream = hasattr(result, "__aiter__") and not hasattr(result, "__next__")
+    if inspect.isawaitable(result) or is_async_stream:
         getattr(result, "close", lambda: None)()
         raise TypeError("`Store` runs plain functions. For async ones, use `AsyncStore`.")
     return result
