@@ -125,6 +125,8 @@ export interface components {
             messages?: Record<string, unknown>[];
             /** @description The system prompt, in the formats `anthropic` and `bedrock`. */
             system?: string | Record<string, unknown>[];
+            /** @description In the format `anthropic`, the container of a program that waits for the app's tools. */
+            container?: string;
             /** @description The messages, in the format `openai-responses`. */
             input?: Record<string, unknown>[];
             /** @description The messages, in the format `gemini`. */
