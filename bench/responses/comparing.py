@@ -75,6 +75,7 @@ def _in_history(reading: Reading, outcome: Outcome) -> dict[str, bool]:
         "stored text": text != reading.text,
         "stored reasoning": not _has(thoughts, reading.reasoning),
         "stored calls": not {call.name for call in reading.calls} <= names,
+        "stored ids": not {*filter(None, reading.call_ids)} <= {each for _, each in walk(parts)},
         "usage": reading.has_usage and not any(each.get("usage") for each in outcome.stored),
         "links": not reading.links <= links,
         "documents": reading.cites_documents and "source-document" not in kinds,
@@ -110,8 +111,12 @@ def _in_request(reading: Reading, outcome: Outcome, format: str) -> dict[str, bo
 
 
 def _has_reasoning(messages: list[Json], text: str) -> bool:
-    fields = _THOUGHT_FIELDS, ("reasoning",), ("reasoning_content",)
-    return any(_has(messages, text, each) for each in fields)
+    """Whether the reasoning is there once, and exactly, because a signature covers its spaces."""
+    for fields in _THOUGHT_FIELDS, ("reasoning",), ("reasoning_content",):
+        found = "".join(str(each) for name, each in walk(messages) if name in fields)
+        if text.strip() in found and not (text.strip() and text * 2 in found):
+            return True
+    return False
 
 
 def _has(value: Any, text: str, fields: tuple[str, ...] = _THOUGHT_FIELDS) -> bool:

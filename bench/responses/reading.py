@@ -44,6 +44,7 @@ class Reading:
     reasoning: str = ""
     calls: list[Call] = field(default_factory=list)
     """The calls that the app has to run."""
+    call_ids: set[str | None] = field(default_factory=set)
     signatures: list[str] = field(default_factory=list)
     links: set[str] = field(default_factory=set)
     cites_documents: bool = False
@@ -156,6 +157,7 @@ def _chat_call(reading: Reading, piece: Json, by_index: dict[Any, tuple[Any, Cal
     id, call = by_index.get(piece.get("index"), (None, None))
     if call is None or (piece.get("id") and piece["id"] != id):
         call = Call("")
+        reading.call_ids.add(piece.get("id"))
         by_index[piece.get("index")] = piece.get("id"), call
         reading.calls.append(call)
     call.name = call.name or function.get("name") or ""
@@ -188,6 +190,7 @@ def _responses(reading: Reading, events: list[Json]) -> None:
             reading.signatures.append(item.get("encrypted_content"))
         elif kind == "function_call":
             reading.calls.append(Call(item["name"], item.get("arguments") or ""))
+            reading.call_ids.add(item.get("call_id"))
         elif kind == "custom_tool_call" and item["name"] in custom_tools:
             reading.calls.append(Call(item["name"], item["input"]))
             reading.is_free_text = True
@@ -211,6 +214,7 @@ def _anthropic(reading: Reading, events: list[Json]) -> None:
             if piece.get("type") == "tool_use":
                 by_index[event.get("index")] = Call(piece["name"], piece.get("input") or "")
                 reading.calls.append(by_index[event.get("index")])
+                reading.call_ids.add(piece.get("id"))
         if delta.get("partial_json") and (call := by_index.get(event["index"])):
             call.arguments = call.arguments if isinstance(call.arguments, str) else ""
             call.arguments += delta["partial_json"]
@@ -256,6 +260,7 @@ def _bedrock(reading: Reading, events: list[Json]) -> None:
             if use.get("name") and use.get("type") != "server_tool_use":
                 by_index[index] = Call(use["name"], use.get("input") or "")
                 reading.calls.append(by_index[index])
+                reading.call_ids.add(use.get("toolUseId"))
             elif use.get("input") and not is_whole and index in by_index:
                 by_index[index].arguments += use["input"]
 
