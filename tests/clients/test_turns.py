@@ -342,6 +342,16 @@ def test_another_try_waits_for_the_end_of_a_streamed_answer(
         assert other.result().answer == "It is cold."
 
 
+def test_the_last_chunk_does_not_replace_the_streamed_text(chat: Context) -> None:
+    content = {"role": "model", "parts": [{"text": " cold."}]}
+
+    with pytest.raises(Exception, match="lacks text"), chat.turn(QUESTION) as turn:
+        turn.write("It is cold.")
+        turn.append({"candidates": [{"content": content, "finishReason": "STOP"}]})
+
+    assert (turn.ending, chat.message(2).text) == ("failed", "It is cold.")
+
+
 def test_streamed_text_does_not_bring_back_a_purged_context(chat: Context) -> None:
     with chat.turn(QUESTION) as turn:
         turn.write("It is")

@@ -26,6 +26,7 @@ from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from typing import Any, Protocol, TypeVar
 
 from contextstore.core.answering import Answer, AskModel, Job, RunTool, Work, take_steps
+from contextstore.core.chunks import STREAM_ADVICE
 from contextstore.core.contexts import current_answer
 from contextstore.core.errors import Stopped
 from contextstore.core.exchange import Steps, logger
@@ -474,6 +475,11 @@ def _whole(response: Any) -> Any:
             "Return the model's response, its stream, or its text. `AsyncStore` needs the async"
             " client of your SDK."
         )
+    # Bedrock's response has its events in a field.
+    stream: Any = response.get("stream") if isinstance(response, dict) else response
+    if hasattr(stream, "__iter__") and hasattr(stream, "close"):
+        stream.close()
+        raise TypeError(f"`respond` cannot read this SDK's stream. {STREAM_ADVICE}")
     return {"role": "assistant", "content": response} if isinstance(response, str) else response
 
 

@@ -52,9 +52,7 @@ export class Chunks {
   response(): JsonObject {
     const response = this.whole ?? this.wholeCompletion();
     if (!response) throw new BrokenStream("The model's stream has ended before its answer did.");
-    if (!hasText(response, this.text)) {
-      throw new BrokenStream("The whole response lacks text that was streamed before it.");
-    }
+    checkHasText(response, this.text);
     return response;
   }
 
@@ -142,7 +140,7 @@ function lackingType(output: JsonObject[], streamed: JsonObject[]): string | und
   const count = (items: JsonObject[], type: string) =>
     items.filter((item) => item?.type === type).length;
   const types = new Set<string>(streamed.map((item) => item?.type));
-  types.delete("message"); // A server may join messages, so `hasText` checks those.
+  types.delete("message"); // A server may join messages, so only their text is checked.
   return [...types].find((type) => count(output, type) < count(streamed, type));
 }
 
@@ -160,17 +158,21 @@ function asParts(content: any): JsonObject[] {
 }
 
 /**
- * Whether a response has each streamed character, in order. It may have more between them, such as
- * reasoning, and other white space.
+ * Throw `BrokenStream` unless a response has each streamed character, in order. It may have more
+ * between them, such as reasoning, and other white space.
  */
-function hasText(response: JsonObject, streamed: string): boolean {
+export function checkHasText(response: object, streamed: string): void {
   const stored = textIn(response);
   let position = 0;
   for (const character of streamed.replace(/\s/g, "")) {
     position = stored.indexOf(character, position) + 1;
-    if (!position) return false;
+    if (!position) {
+      throw new BrokenStream(
+        "The whole response lacks text that was streamed before it. If you make the response" +
+          " yourself, put it together from all chunks.",
+      );
+    }
   }
-  return true;
 }
 
 function textIn(value: unknown, name = ""): string {

@@ -1,7 +1,7 @@
 /** `Turn`, with which an app answers a question once, however often it is sent. */
 
 import type { Message, ToolCall } from "./api.js";
-import { Chunks } from "./chunks.js";
+import { checkHasText, Chunks } from "./chunks.js";
 import { type Ending, reasonsIn } from "./endings.js";
 import { Conflict, Stopped, TurnTaken, Unavailable } from "./errors.js";
 import { extractMessages } from "./messages.js";
@@ -186,6 +186,7 @@ export class Turn {
    * Append what the model answered, or results of tools. It replaces the text from `write`.
    *
    * @param messages - As in `Context.append`.
+   * @throws `BrokenStream` if a provider's whole response lacks text from `write`.
    * @throws `TurnTaken` if another worker has continued the turn.
    * @throws `Stopped` if the answer was stopped, or its chat was cleared or erased.
    * @throws `Conflict` if the turn has its final answer already, or was left.
@@ -249,6 +250,9 @@ export class Turn {
 
   private output(given: object): object {
     const messages = extractMessages(given);
+    // Gemini's last chunk looks like a whole response. A message may have any text.
+    const isResponse = ["choices", "candidates", "output"].some((name) => name in given);
+    if (this.text && isResponse) checkHasText(messages, this.text);
     const reasons = reasonsIn([given].flat().at(-1));
     return { messages, finish_reason: reasons.length ? reasons : this.finishReason };
   }

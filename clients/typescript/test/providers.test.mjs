@@ -240,3 +240,14 @@ test("a call runs unchanged if it comes as an object, or only in a whole message
     assert.deepEqual(turn.calls[0]?.arguments, input);
   }
 });
+
+test("the last chunk does not replace the streamed text", async () => {
+  const content = { role: "model", parts: [{ text: " noon." }] };
+  const turn = await newChat().turn(QUESTION);
+  turn.write("At noon.");
+
+  const appended = turn.append({ candidates: [{ content, finishReason: "STOP" }] });
+
+  await assert.rejects(appended, /lacks text/);
+  await turn.leave();
+});

@@ -38,7 +38,7 @@ class Model:
     def __init__(self, chat: Context, server: HTTPServer) -> None:
         self.chat, self.requests, self.ran = chat, list[Json](), list[tuple[str, Any]]()
         self.format, self.responses = "", list[Any]()
-        self._url = f"http://127.0.0.1:{server.server_port}"
+        self.url = f"http://127.0.0.1:{server.server_port}"
 
     def answer(self, format: str, *responses: Any) -> Answer:
         self.format, self.responses = format, list(responses)
@@ -60,16 +60,16 @@ class Model:
         is_streamed = isinstance(self.responses[0], list)
         request = {"model": "m", "stream": is_streamed, **window.request}
         if self.format == "anthropic":
-            client = anthropic.Anthropic(base_url=self._url)
+            client = anthropic.Anthropic(base_url=self.url)
             return client.beta.messages.create(max_tokens=9, **request)
         if self.format.startswith("openai"):
-            sdk = openai.OpenAI(base_url=self._url)
+            sdk = openai.OpenAI(base_url=self.url)
             return (sdk.chat.completions if self.format == "openai" else sdk.responses).create(
                 **request
             )
         names = {
-            "gemini": genai.Client(api_key="-", http_options={"base_url": self._url}),
-            "bedrock": boto3.client("bedrock-runtime", "us-east-1", endpoint_url=self._url),
+            "gemini": genai.Client(api_key="-", http_options={"base_url": self.url}),
+            "bedrock": boto3.client("bedrock-runtime", "us-east-1", endpoint_url=self.url),
         }
         if not is_streamed:
             return names["gemini"].models.generate_content(model="m", **window.request)
@@ -341,7 +341,7 @@ def test_claudes_cut_call_is_stored_and_does_not_run(model: Model) -> None:
 # Gemini and Bedrock
 
 
-def candidate(*parts: Json, **fields: Any) -> Json:
+def candidate(*parts: Any, **fields: Any) -> Json:
     return {"candidates": [{"content": {"role": "model", "parts": list(parts)}, **fields}]}
 
 
@@ -388,6 +388,39 @@ def test_a_stream_of_gemini_that_breaks_off_fails(model: Model) -> None:
     answer = model.answer("gemini", [candidate({"text": "At"})])
 
     assert (answer.text, answer.ending) == ("At", "failed")
+
+
+def test_a_response_may_be_made_of_the_sdks_own_parts(model: Model) -> None:
+    def ask(window: Window[Any]) -> Iterator[Any]:
+        yield "Noon."
+        yield candidate(genai.types.Part(text="Noon."), finishReason="STOP")
+
+    question = {"id": "q", "role": "user", "content": "When?"}
+
+    answer = model.chat.respond(question, ask, format="gemini").result()
+
+    assert (answer.text, answer.ending) == ("Noon.", "completed")
+
+
+def test_the_raw_streams_of_gemini_and_bedrock_are_refused_with_advice(model: Model) -> None:
+    gemini = genai.Client(api_key="-", http_options={"base_url": model.url})
+    bedrock = boto3.client("bedrock-runtime", "us-east-1", endpoint_url=model.url)
+    start = {"messageStart": {"role": "assistant"}}
+    cases = [
+        (
+            "gemini",
+            lambda window: gemini.models.generate_content_stream(model="m", **window.request),
+        ),
+        ("bedrock", lambda window: bedrock.converse_stream(modelId="m", **window.request)),
+    ]
+    model.responses = [[candidate({"text": "At"}), candidate(finishReason="STOP")], [start]]
+    for format, ask in cases:
+        model.format = format
+        question = {"id": format, "role": "user", "content": "When?"}
+
+        answer = model.chat.respond(question, ask, format=format).result()
+
+        assert "text of each chunk instead, and then the whole response" in str(answer.error)
 
 
 def test_bedrock_streams_with_tools_and_reasoning(model: Model) -> None:

@@ -17,6 +17,8 @@ from typing import Any
 from contextstore.core.endings import reasons_in
 from contextstore.core.messages import JsonObject, json_value
 
+STREAM_ADVICE = "Yield the text of each chunk instead, and then the whole response, once."
+
 _ANTHROPIC_EVENTS = frozenset(
     {"message_start", "content_block_start", "content_block_delta", "message_delta"}
 )
@@ -77,13 +79,14 @@ class Chunks:
         if self._texts and self._is_only_text:
             return {"role": "assistant", "content": text}
         response = self._ended_response()
+        if response is None and self._whole is not None:
+            raise BrokenStream(
+                "The response has no finish reason, so its stream has ended before its answer did,"
+                f" or it is only a chunk. {STREAM_ADVICE}"
+            )
         if response is None:
             raise BrokenStream("The model's stream has ended before its answer did.")
-        if not _has_text(json_value(response), text):
-            raise BrokenStream(
-                "The whole response lacks text that was streamed before it. If you yield the"
-                " response yourself, put it together from all chunks."
-            )
+        check_has_text(response, text)
         return response
 
     def _ended_response(self) -> Any:
@@ -116,8 +119,8 @@ class Chunks:
             self._whole = chunk
         elif not (isinstance(kind, str) and self._repeats(kind)):
             raise TypeError(
-                f"A {type(chunk).__name__} is no chunk of OpenAI's or Anthropic's SDK. Yield the"
-                " text of each chunk instead, and then the whole response, once."
+                f"A {type(chunk).__name__} is no chunk of OpenAI's or Anthropic's SDK."
+                f" {STREAM_ADVICE}"
             )
         return ""
 
@@ -182,7 +185,7 @@ class Chunks:
         # ChatGPT's backend for Codex does not repeat the items in its last event.
         output = max(response.get("output") or [], self._items, key=len)
         lacking = (self._begun | _types(self._items)) - _types(output)
-        del lacking["message"]  # A server may join messages, so `_has_text` checks those.
+        del lacking["message"]  # A server may join messages, so only their text is checked.
         if lacking and response["status"] == "completed":
             raise BrokenStream(f"The whole response lacks a {min(lacking)} that was streamed.")
         return {**response, "object": "response", "output": output}
@@ -227,6 +230,17 @@ class Chunks:
         return str(delta["text"]) if delta["type"] == "text_delta" else ""
 
 
+def check_has_text(response: Any, streamed: str) -> None:
+    """Raise `BrokenStream` unless a response has each streamed character, in order. It may have
+    more between them, such as reasoning, and other white space."""
+    stored = iter("".join(_texts_in(json_value(response), "text", "content", "refusal")))
+    if not all(character in stored for character in "".join(streamed.split())):
+        raise BrokenStream(
+            "The whole response lacks text that was streamed before it. If you make the response"
+            " yourself, put it together from all chunks."
+        )
+
+
 def _field(chunk: Any, name: str) -> Any:
     return chunk.get(name) if isinstance(chunk, dict) else getattr(chunk, name, None)
 
@@ -239,15 +253,10 @@ def _types(items: list[JsonObject]) -> Counter[str]:
     return Counter(_field(item, "type") for item in items)
 
 
-def _has_text(response: Any, streamed: str) -> bool:
-    """Whether a response has each streamed character, in order. It may have more between them, such
-    as reasoning, and other white space."""
-    stored = iter("".join(_texts_in(response, "text", "content", "refusal")))
-    return all(character in stored for character in "".join(streamed.split()))
-
-
 def _texts_in(value: Any, *names: str) -> Iterator[str]:
     """Yield the strings that fields with these names have, at any depth."""
+    if hasattr(value, "model_dump"):  # An app may put a response together from its SDK's parts.
+        value = json_value(value)
     if isinstance(value, list):
         for each in value:
             yield from _texts_in(each, *names)

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Literal, TypeVar
 from urllib.parse import unquote
 
+from contextstore.core.chunks import check_has_text
 from contextstore.core.contexts import ContextCalls, MessageName, WindowRead, new_key
 from contextstore.core.drafts import Bill, Draft
 from contextstore.core.endings import Ending, reasons_in, word_of
@@ -27,6 +28,7 @@ from contextstore.core.errors import (
     Unavailable,
 )
 from contextstore.core.exchange import Pause, Spawn, Steps, logger
+from contextstore.core.items import is_response
 from contextstore.core.live import TIMEOUT_S, LiveChannel
 from contextstore.core.messages import JsonObject, encode, extract_messages
 from contextstore.core.pages import ChatRequest
@@ -266,6 +268,9 @@ class TurnCalls:
         """Store the model's output or tool results, in place of any streamed text."""
         body: JsonObject = {}
         if messages:
+            # Gemini's last chunk looks like a whole response. A message may have any text.
+            if self.draft.text and len(messages) == 1 and is_response(messages[0]):
+                check_has_text(messages[0], self.draft.text)
             reasons = reasons_in(messages[-1])
             if not reasons and self._finish_reason:
                 reasons = [word_of(self._finish_reason)]
