@@ -20,6 +20,7 @@ SAME = """
     support-bot gpt-5.2-2025-12-11
     gemini-flash-latest gemini-3.5-flash
     gemini-2.5-flash models/gemini-2.5-flash-preview-09-2025
+    gemini-3-pro-preview gemini-3.1-pro-preview
     grok-4 grok-4-0709
     magistral-medium-latest magistral-medium-2509
     qwen3 Qwen/Qwen3-8B

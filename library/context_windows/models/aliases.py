@@ -23,11 +23,16 @@ _OPTIONAL_WORDS = frozenset({"beta", "exp", "instruct", "it", "latest", "preview
 _MODES = frozenset({"chat", "reasoner"})
 """In a name without a version, these words choose a mode of the maker's current model."""
 
+_SUCCESSORS = {"gemini-3-pro-preview": "gemini-3.1-pro-preview"}
+"""Retired names for which a provider answers with another model, as its responses show."""
+
 
 def are_known_to_differ(one: ModelProfile, other: ModelProfile) -> bool:
     """Whether the two cannot be the same model. False if either name may be an alias of the other,
     or does not say what model it is."""
     if one.name == other.name or not (_is_recognized(one) and _is_recognized(other)):
+        return False
+    if _SUCCESSORS.get(one.name) == other.name or _SUCCESSORS.get(other.name) == one.name:
         return False
     if _is_named_after(one, other) or _is_named_after(other, one):
         return False
