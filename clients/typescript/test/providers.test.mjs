@@ -251,3 +251,17 @@ test("the last chunk does not replace the streamed text", async () => {
   await assert.rejects(appended, /lacks text/);
   await turn.leave();
 });
+
+test("a program of Claude that waits for a tool gets its container", async () => {
+  const content = [
+    { type: "server_tool_use", id: "p", name: "code_execution", input: {} },
+    { type: "tool_use", id: "c", name: "tide", input: {} },
+  ];
+  const turn = await newChat().turn(QUESTION);
+  await turn.append({ type: "message", role: "assistant", content, container: { id: "box" } });
+
+  const window = await turn.step("anthropic", { role: "tool", tool_call_id: "c", content: "12" });
+
+  assert.equal(window.request.container, "box");
+  await turn.leave();
+});
