@@ -204,6 +204,19 @@ def test_a_last_chunk_with_the_usage_ends_a_stream_without_a_finish_reason(chat:
     assert (chat.message(2).usage or {})["output_tokens"] == 5
 
 
+def test_an_event_with_the_output_of_openais_shell_is_no_response(chat: Context) -> None:
+    content = [{"type": "output_text", "text": "Here."}]
+    output = [{"type": "message", "role": "assistant", "content": content}]
+    events = [
+        {"type": "response.shell_call_output_content.done", "output": [{"stdout": "a.txt"}]},
+        {"type": "response.completed", "response": {"status": "completed", "output": output}},
+    ]
+
+    answer = chat.respond(QUESTION, lambda window: iter(events)).result()
+
+    assert answer == Answer("Here.", "completed", is_new=True)
+
+
 def test_a_model_that_never_ends_its_turn_fails(chat: Context) -> None:
     answer = chat.respond(QUESTION, model, run_tool=lambda call: "here.", steps_max=1).result()
 

@@ -97,6 +97,8 @@ def is_message(item: Any) -> bool:
 
 def is_response(item: Any) -> bool:
     """Whether an item has the shape of a provider's whole response."""
+    if str(_field(item, "type")).startswith("response."):  # An event may have a tool's `output`.
+        return False
     if choices := _field(item, "choices"):
         return _field(choices[0], "delta") is None and _field(choices[0], "message") is not None
     return any(_field(item, name) is not None for name in ("candidates", "output"))
