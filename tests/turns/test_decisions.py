@@ -5,7 +5,10 @@ from typing import Any
 import pytest
 
 from context_node.service.answers.decisions import Standing, decide
+from context_node.service.answers.late_writes import classify
 from context_node.service.answers.responses import FINISH_REASONS, judge
+from context_node.state.api.requests import Append
+from context_node.state.api.turns import Write
 from context_windows.preparation.new_messages import NewMessage
 
 TEXT = {"type": "text", "text": "Cold."}
@@ -79,3 +82,29 @@ def test_h11_the_model_hears_of_arguments_that_are_no_json_object(arguments: str
 def test_each_finish_reason_has_one_meaning() -> None:
     groups = [{*" ".join(each.values()).split()} for each in FINISH_REASONS.values()]
     assert sum(map(len, groups)) == len(set().union(*groups))
+
+
+RESULT = NewMessage("tool", [{"type": "tool_result", "tool_call_id": "c", "output": "Paid."}])
+SAID = NewMessage("assistant", [TEXT])
+PAID = {"type": "tool-pay", "toolCallId": "c", "state": "output-available", "output": "Paid."}
+
+
+@pytest.mark.parametrize(
+    ("messages", "fields", "after_a_stop", "after_a_death"),
+    [
+        ([], {"ending": "stopped"}, "nothing", "nothing"),
+        ([], {}, "refused", "refused"),
+        ([RESULT], {}, "results", "results"),
+        ([RESULT], {"start": ["d"]}, "refused", "refused"),
+        ([RESULT, SAID], {}, "refused", "refused"),
+        ([SAID], {"ending": "stopped"}, "seen_text", "refused"),
+        ([SAID], {}, "refused", "refused"),
+        ([NewMessage("assistant", [PAID])], {}, "refused", "results_in_draft"),
+    ],
+)
+def test_h10_what_is_taken_from_a_writer_whose_turn_has_ended(
+    messages: list[NewMessage], fields: Any, after_a_stop: str, after_a_death: str
+) -> None:
+    request = Write("token", Append(messages), **fields)
+    found = [classify(request, ["c"], is_stopped) for is_stopped in (True, False)]
+    assert found == [after_a_stop, after_a_death]

@@ -12,7 +12,7 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from context_node.service.answers import calls, marks, owners
+from context_node.service.answers import calls, late_writes, marks, owners
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.questions import Questions
@@ -303,46 +303,38 @@ class Turns(Operations):
         return replace(append, messages=[replace(calls.with_late_results(draft, parts), open=True)])
 
     async def _write_late(self, ref: ContextRef, request: Write) -> TurnResult:
-        """Take from a turn that has ended only what has a place waiting for it: the results of
-        tools that were running, and after a stop the text that the user has seen. Raises
-        `TurnEnded` for all else."""
+        """Store what a turn that has ended still takes. Raises `TurnEnded` for all else."""
         token, messages = request.token, request.append.messages
         state = "stopped" if ref.newest is None else ref.turn.state_for(token)
         open_messages = _left_open(ref, token)
-        if request.start and not request.ending:
-            raise turn_ended(state)
         stopped = [each for each in open_messages if each["metadata"].get(ENDING) == "stopped"]
-        if not messages and (request.ending or request.pause or request.hands_over):
-            # The writer has no text to add. A tool that it has given up on may still return.
-            for stored in stopped:
-                draft = replace(marks.as_new(stored), open=True)
-                await self.log.finalize_open_message(ref, stored["seq"], draft)
-            return await self._late_result(ref, state, open_messages)
-        if not (messages and open_messages):
-            raise turn_ended(state)
-        if await StoredAnswers(self.histories, ref).is_withdrawn(open_messages[-1]["seq"]):
-            raise turn_ended(state)
-
         seq_by_call = {
             id: stored["seq"]
             for stored in open_messages
             for id in calls.with_outcome(stored["metadata"], "unknown")
         }
-        answered = [calls.result_ids(each.parts) for each in messages]
-        parts = [part for each in messages for part in each.parts]
-        is_one_answer = [each.role for each in messages] == ["assistant"]
-        if all(ids and seq_by_call.keys() >= {*ids} for ids in answered):
-            for message in messages:
-                await self._store_late_result(ref, message, seq_by_call)
-        elif stopped and request.ending == "stopped" and is_one_answer:
-            await self.log.finalize_open_message(ref, stopped[0]["seq"], messages[0])
-        elif not stopped and (results := calls.results_in_tool_parts(parts, seq_by_call)):
-            # A writer that was frozen saves its message before it learns that it has lost the turn.
-            await self._store_late_result(ref, NewMessage("tool", results), seq_by_call)
-            text = f"This token's turn is {state}, so only the results of its tools were stored."
-            raise TurnEnded(text, state=state)
-        else:
+        history = StoredAnswers(self.histories, ref)
+        if messages and open_messages and await history.is_withdrawn(open_messages[-1]["seq"]):
             raise turn_ended(state)
+
+        match late_writes.classify(request, seq_by_call, bool(stopped)):
+            case "nothing":
+                for stored in stopped:  # A tool that the writer has given up on may still return.
+                    draft = replace(marks.as_new(stored), open=True)
+                    await self.log.finalize_open_message(ref, stored["seq"], draft)
+            case "results":
+                for message in messages:
+                    await self._store_late_result(ref, message, seq_by_call)
+            case "seen_text":
+                await self.log.finalize_open_message(ref, stopped[0]["seq"], messages[0])
+            case "results_in_draft":
+                parts = [part for each in messages for part in each.parts]
+                results = calls.results_in_tool_parts(parts, seq_by_call)
+                await self._store_late_result(ref, NewMessage("tool", results), seq_by_call)
+                text = f"This token's turn is {state}, so only its tools' results were stored."
+                raise TurnEnded(text, state=state)
+            case "refused":
+                raise turn_ended(state)
         return await self._late_result(ref, state, open_messages)
 
     async def _late_result(

@@ -84,6 +84,10 @@ lost although the append succeeded.
 """
 
 
+_NOT_APPENDED = Appended(first_seq=0, last_seq=0, version=0, token_estimate=0)
+"""Stands in a turn's `Stepped`, where nobody reads it. A node of 0.4 could not decode None."""
+
+
 class Stepped(msgspec.Struct, frozen=True, array_like=True):
     """The result of `step`, which appends messages and then reads the window. If only the read
     failed, `error` is set instead of `window`."""
@@ -244,7 +248,7 @@ class Appends(Operations):
             timeout_s = min(timeout_s, self.router.wait_s_max)
         until_s = asyncio.get_running_loop().time() + timeout_s
         window = self._window(replica, context_id, request.settings, read)
-        return await self._stepped(context_id, Appended(0, 0, 0, 0), window, until_s)
+        return await self._stepped(context_id, _NOT_APPENDED, window, until_s)
 
     async def _window(
         self, replica: Replica, context_id: str, settings: CallSettings | None, read: ReadWindow

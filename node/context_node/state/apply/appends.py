@@ -169,8 +169,8 @@ def append(state: ShardState, index: int, command: AppendMessages, found: Found)
         check_not_withdrawn(state, context, command.recall.shared)
     if command.key is not None:
         known = state.known_key(context, command.key, command.rules, found)
-    if command.turn is not None and command.turn.fills:
-        return _revise(state, context, command, _filling(context, command.turn.fills))
+    if command.turn is not None and command.turn.replaces_seq:
+        return _revise(state, context, command, _replacing(context, command.turn.replaces_seq))
     if known is None and (found.ids or context.fresh_ids):
         rows = known_rows(context, command.messages, found)
         if rows:
@@ -202,7 +202,7 @@ def append_draft(
     return _carry_out_append(state, context, alone, [])
 
 
-def _filling(context: Context, seq: int) -> Growth:
+def _replacing(context: Context, seq: int) -> Growth:
     """Describe an append whose first message replaces the open message `seq`, whatever its id."""
     info = info_decoder.decode(context.recent_row(seq)[2])
     return Growth([IdRow(seq, info.version, info.tokens, bytes(DIGEST_BYTES))], 0)
@@ -526,7 +526,7 @@ def _add_messages(
     for message in command.messages:
         precedes = 0
         if command.turn is not None:
-            precedes = _unseen_question(context, command.turn.precedes, message, replaced)
+            precedes = _unseen_question(context, command.turn.before_seq, message, replaced)
         elif replaced is not None:
             precedes = replaced.info.precedes
         elif message.window_version is not None and message.window_version < meta.version - 1:

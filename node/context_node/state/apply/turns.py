@@ -85,12 +85,12 @@ def _check_change(
 ) -> None:
     meta = context.meta
     check_active(context)
-    is_closed = change.fills and meta.open_message(change.fills) is None
+    is_closed = change.replaces_seq and meta.open_message(change.replaces_seq) is None
     if (meta.version, meta.turn) != (change.version, change.old) or is_closed:
         raise TurnOutdated("Another write came first.")
     rows = known_rows(context, with_draft(command), found)
     ids = [message.id for message in with_draft(command) if message.id is not None]
-    used = [id for id, row in rows.items() if row.seq != change.fills]
+    used = [id for id, row in rows.items() if row.seq != change.replaces_seq]
     if used or len(set(ids)) < len(ids):
         raise IdempotencyConflict(
             "Other messages have these ids; nothing was stored. Give each message its own.",

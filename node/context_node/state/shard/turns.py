@@ -169,15 +169,15 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class TurnChange(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """What an append does to its context's turn."""
+    """What an append does to its context's turn. Two fields are stored under their old names."""
 
     version: int
     """The version of the context on which the leader has decided."""
     old: Turn | None
     new: Turn
-    fills: int = 0
+    replaces_seq: int = msgspec.field(default=0, name="fills")
     """The open message that the append's first message replaces, or 0."""
-    precedes: int = 0
+    before_seq: int = msgspec.field(default=0, name="precedes")
     """The first question that the model has not seen, or 0. The answer belongs before it."""
     draft: PreparedMessage | None = None
     """An empty answer to append last. It keeps the place for the model's next output."""

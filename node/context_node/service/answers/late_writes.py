@@ -1,0 +1,42 @@
+"""Decides what is taken from a writer whose turn has ended. This module is pure.
+
+The end of a turn leaves messages open for what that writer may still have: the results of tools
+that were running, and after a stop the text that its user has seen. All else is refused.
+"""
+
+from collections.abc import Collection
+from typing import Literal
+
+from context_node.service.answers import calls
+from context_node.state.api.turns import Write
+
+LateWrite = Literal["nothing", "results", "seen_text", "results_in_draft", "refused"]
+"""- `nothing`: the writer only says that it is done.
+- `results`: each message has real results for calls whose outcome was unknown.
+- `seen_text`: the answer as it was at the stop.
+- `results_in_draft`: a save of a UI message that has such results. A writer that was frozen sends
+  it before it learns that it has lost the turn.
+"""
+
+
+def classify(request: Write, unknown_calls: Collection[str], has_stopped_draft: bool) -> LateWrite:
+    """Return what a late write brings.
+
+    Args:
+        unknown_calls: The ids of the calls whose results are open for this writer.
+        has_stopped_draft: Whether a stop has left the draft open for it.
+    """
+    messages = request.append.messages
+    if request.start and not request.ending:
+        return "refused"
+    if not messages:
+        is_done = request.ending or request.pause or request.hands_over
+        return "nothing" if is_done else "refused"
+    answered = [set(calls.result_ids(each.parts)) for each in messages]
+    if all(ids and ids.issubset(unknown_calls) for ids in answered):
+        return "results"
+    if has_stopped_draft:
+        is_one_answer = [each.role for each in messages] == ["assistant"]
+        return "seen_text" if request.ending == "stopped" and is_one_answer else "refused"
+    parts = [part for each in messages for part in each.parts]
+    return "results_in_draft" if calls.results_in_tool_parts(parts, unknown_calls) else "refused"
