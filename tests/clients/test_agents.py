@@ -256,6 +256,22 @@ def test_ui_chunks_pause_for_approvals_and_go_on_in_the_same_step(chat: Context)
     assert not chat.respond(Decision("a", True), yielding(OSError())).result().is_new
 
 
+@pytest.mark.parametrize("is_ui", [False, True])
+def test_an_ask_that_only_runs_the_approved_call_is_called_again(
+    chat: Context, is_ui: bool
+) -> None:
+    asking = {"type": "tool-approval-request", "toolCallId": "a", "approvalId": "a"}
+    first = [START, STEP, ui_call("a"), asking] if is_ui else [calling("a")]
+    last = [START, STEP, *ui_text("Done.")] if is_ui else ["Done."]
+    chat.respond(QUESTION, yielding(*first)).result()
+
+    def ask(window: Window[Any]) -> Iterator[Any]:
+        yield from [result("a", "Oslo")] if window.waiting_calls else last
+
+    assert chat.respond(Decision("a", True), ask).result().text == "Done."
+    assert sent(chat)[1:] == ["CALL", "Oslo", "Done."]
+
+
 @pytest.mark.parametrize("items", [["Look", calling("c")], [START, *ui_text("Look"), ui_call("c")]])
 async def test_a_stop_cancels_the_run_and_its_call_ends_as_unknown(
     node: RunningNode, chat: Context, items: list[Any]

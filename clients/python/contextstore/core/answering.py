@@ -119,7 +119,8 @@ def take_steps(job: Job) -> Generator[Work, Any, None]:
             turn.check_not_leaving()
             asked += 1
             window = yield turn.window(job.read)
-            output = Output(turn, runs_tools=job.run_tool is not None)
+            is_resuming = bool(window.waiting_calls)
+            output = Output(turn, runs_tools=job.run_tool is not None, is_resuming=is_resuming)
             whole = yield AskModel(window, output)
             yield output.finish(whole)
 

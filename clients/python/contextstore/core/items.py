@@ -5,7 +5,7 @@ import re
 from dataclasses import dataclass
 from typing import Any
 
-from contextstore.core.messages import JsonObject
+from contextstore.core.messages import JsonObject, json_value
 
 
 @dataclass(frozen=True)
@@ -93,6 +93,27 @@ def is_message(item: Any) -> bool:
         return True
     has_id = _field(item, "id") or _field(item, "call_id")
     return bool(has_id and isinstance(kind, str) and _RESPONSES_ITEM.fullmatch(kind))
+
+
+def is_candidate(item: Any) -> bool:
+    """Whether an item has the shape of one of Gemini's candidates, as ADK's events do."""
+    return hasattr(item, "content") and hasattr(item, "grounding_metadata")
+
+
+def items_in(candidate: Any) -> list[Any]:
+    """Return a candidate as other items: the texts of a partial one, or else its whole message.
+    Raises `RuntimeError` if it only reports an error."""
+    parts = _field(candidate.content, "parts") or []
+    if _field(candidate, "partial"):
+        return [Reasoning(each.text) if each.thought else each.text for each in parts if each.text]
+    if parts and candidate.content.role != "model":
+        return [candidate.content]
+    if parts or candidate.finish_reason:
+        fields = json_value(candidate)
+        return [{"candidates": [fields], "usage_metadata": fields.get("usage_metadata")}]
+    if code := _field(candidate, "error_code"):
+        raise RuntimeError(f"{code}: {_field(candidate, 'error_message')}")
+    return []
 
 
 def is_response(item: Any) -> bool:

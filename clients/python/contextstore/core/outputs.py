@@ -17,8 +17,10 @@ from contextstore.core.items import (
     Reasoning,
     Usage,
     is_by_model,
+    is_candidate,
     is_message,
     is_response,
+    items_in,
     ui_chunks_in,
 )
 from contextstore.core.messages import JsonObject, encode, extract_messages, json_value
@@ -33,7 +35,7 @@ half as much again as the draft has, plus so much for each second."""
 class Output:
     """Takes the items of one call of `ask`. Call `finish` after the last."""
 
-    def __init__(self, turn: TurnCalls, runs_tools: bool) -> None:
+    def __init__(self, turn: TurnCalls, runs_tools: bool, is_resuming: bool) -> None:
         self._turn, self._runs_tools, self._clock = turn, runs_tools, turn.clock
         self._chunks: Chunks | None = None
         """The model's response so far, since the last whole message."""
@@ -42,6 +44,8 @@ class Output:
         self._reasons: list[str] = []
         """The finish reasons of the newest message."""
         self._has_stored = False
+        self._is_resuming = is_resuming
+        """Whether `ask` was given approved calls, and the model has said nothing since."""
         self._error: AnswerError | None = None
         self._asks_again = False
         self._is_empty = True
@@ -67,6 +71,9 @@ class Output:
             self._check_keep_alive(item)
         elif isinstance(item, Reasoning):
             yield from self._add_text(self._turn.draft.last_text("reasoning"), item.text)
+        elif is_candidate(item):
+            for each in items_in(item):
+                yield from self.add(each)
         elif is_message(item):
             yield from self._add_messages(item)
         else:
@@ -121,6 +128,7 @@ class Output:
         """Store whole messages in place of the text that was shown for them."""
         turn, messages = self._turn, extract_messages([whole])
         self._reasons = reasons_in(whole[-1] if isinstance(whole, list | tuple) else whole)
+        self._is_resuming &= not (turn.draft.text or any(map(is_by_model, messages)))
         data = [part for part in turn.draft.parts if "text" not in part]
         earlier = [Draft(data).message()] if data else []
         messages = [*turn.draft.held, *earlier, *messages]
@@ -140,7 +148,9 @@ class Output:
         messages = [*draft.held, draft.message()] if draft.parts else draft.held
         if turn.state != "running":
             return
-        if turn.calls or (self._asks_again and not messages):
+        # The results of approved calls are no answer yet, so the model has to read them.
+        has_only_results = self._is_resuming and self._has_stored and not draft.text
+        if turn.calls or has_only_results or (self._asks_again and not messages):
             if messages := turn.unreported.attached_to(messages):
                 yield from turn.add_step(messages, [])
             return

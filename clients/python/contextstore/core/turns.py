@@ -28,7 +28,7 @@ from contextstore.core.errors import (
     Unavailable,
 )
 from contextstore.core.exchange import Pause, Spawn, Steps, logger
-from contextstore.core.items import is_response
+from contextstore.core.items import is_by_model, is_response
 from contextstore.core.live import TIMEOUT_S, LiveChannel
 from contextstore.core.messages import JsonObject, encode, extract_messages
 from contextstore.core.pages import ChatRequest
@@ -312,7 +312,10 @@ class TurnCalls:
             self._take_role("streaming")
             raise
         if "draft" in response:
-            draft = Draft(held=body["messages"][-1:], live=None)
+            # The node puts the result of a UI message's call into that message.
+            last = body["messages"][-1]
+            held = last if is_by_model(last) else _to_send_again(response["draft"])
+            draft = Draft(held=[held], live=None)
         if body.get("messages"):
             self.draft, self._finish_reason = draft or Draft(), None
         self._note(response)
