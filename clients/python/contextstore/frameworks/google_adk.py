@@ -44,6 +44,7 @@ from contextstore.frameworks.blanks import ERASED_TEXT, blank_seqs
 from contextstore.frameworks.metadata import Metadata, metadata_for
 from contextstore.frameworks.model_calls import (
     AsyncCalledContext,
+    check_outside_answer,
     needs_claude_breakpoints,
     stale_seqs,
 )
@@ -261,6 +262,8 @@ class ContextStoreSessionService(BaseSessionService):
         session.events[:] = _with_blocks(kept, window)
 
     def _context(self, session: Session) -> AsyncCalledContext:
+        # A session has a context of its own, which would be a second copy of the chat with its id.
+        check_outside_answer(self._store.context(session.id))
         if (key := id(session)) not in self._contexts:
             self._contexts[key] = AsyncCalledContext(
                 self._store,

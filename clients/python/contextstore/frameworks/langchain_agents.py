@@ -47,7 +47,7 @@ from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import ERASED_TEXT, blank_seqs
 from contextstore.frameworks.langgraph import ContextStoreSaver
 from contextstore.frameworks.metadata import Metadata, metadata_for
-from contextstore.frameworks.model_calls import stale_seqs
+from contextstore.frameworks.model_calls import check_outside_answer, stale_seqs
 from contextstore.policies import Policy
 from contextstore.store import PAGE, Context, Store
 
@@ -399,6 +399,7 @@ def _save(
     New messages are appended, and changed ones are stored as edits. `skills` lists the paths of the
     agent's instruction files, so that messages which load one can be tagged.
     """
+    check_outside_answer(chat)
     stored = _stored(messages, skills)
     lengths = {_digest_in(each["data"]): count for count, each in enumerate(stored, 1)}
     append = partial(chat.append, create=create)

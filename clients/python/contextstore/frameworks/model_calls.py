@@ -12,12 +12,23 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from contextstore.async_store import AsyncContext, AsyncStore
+from contextstore.core.contexts import current_answer
 from contextstore.core.errors import NotFound
 from contextstore.core.messages import JsonObject
 from contextstore.core.responses import Window
 from contextstore.store import Context, Store
 
 ContextT = TypeVar("ContextT", Context, AsyncContext)
+
+
+def check_outside_answer(chat: Context | AsyncContext) -> None:
+    """Raise `RuntimeError` if this code runs inside `respond` for the same chat."""
+    if current_answer.get() == chat._calls.path:
+        raise RuntimeError(
+            f"`respond` stores the messages of {chat.id!r} itself, so this adapter would store them"
+            " twice. Remove the adapter, and give your agent the window that `ask` gets. See"
+            " docs/clients/python-agents.md."
+        )
 
 
 class _Calls(Generic[ContextT]):
@@ -42,6 +53,7 @@ class _Calls(Generic[ContextT]):
 
         Pass "" for no system prompt, [] for no tools, or None for the policy's default.
         """
+        check_outside_answer(self.plain)
         call = {"model": self._model or model, "instructions": instructions, "tools": tools}
         if self._latest is None or call != self._call:
             self._latest, self._call = self._open(**call), call
@@ -79,6 +91,7 @@ class AsyncCalledContext(_Calls[AsyncContext]):
         """Return a client for this chat, configured with the model, system prompt and tools that
         the agent last used. These settings are fetched from the server if they are not known
         locally."""
+        check_outside_answer(self.plain)
         if self._latest is not None:
             return self._latest
         try:  # Only a read at a version changes no settings.
@@ -98,6 +111,7 @@ class CalledContext(_Calls[Context]):
     def latest(self) -> Context:
         """Return a client for the chat that uses the same model, system prompt and tools as the
         agent's latest model call. May fetch those settings from the server."""
+        check_outside_answer(self.plain)
         if self._latest is not None:
             return self._latest
         try:
