@@ -48,6 +48,8 @@ nav:
   - Reference:
       - For apps:
           - Recipes: using/chat.md
+          - Agent frameworks in Python: clients/python-agents.md
+          - A React page on Python: clients/python-react.md
           - Deploys and crashes: using/deploys.md
           - Python client: reference/python.md
           - TypeScript client: reference/typescript.md

@@ -1,9 +1,13 @@
 """The manual's recipes for web frameworks run as they stand there, in servers of two workers."""
 
 import signal
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import Any
 from uuid import uuid4
 
+import httpx
 import pytest
 
 from contextstore import Context
@@ -13,6 +17,7 @@ from support.machine.manual import block_with
 from support.machine.ports import free_port
 from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode
+from support.pages.tabs import chunks_in, outline, rebuilt
 from support.turns.puppet import running_puppet
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
@@ -39,7 +44,7 @@ FOR_CLAUDE = {
 }
 
 SYNC = f"""
-from contextstore import SSE_HEADERS, NotFound, Store
+from contextstore import NotFound, Store
 from openai import OpenAI
 
 MODEL, store, model = "gpt-5.2", Store(), OpenAI()
@@ -136,3 +141,107 @@ def test_an_answer_outlives_its_tab_and_a_shutdown_of_gunicorn(
     answer = chat.message(2)
     assert (answer.text.split(), answer.ending) == (["Cold", "and", "wet."], "completed")
     assert "Traceback" not in (log := "".join(server.errors)), log
+
+
+def for_react(words: str) -> str:
+    return block_with(words, "docs/clients/python-react.md", "python")
+
+
+PAYING = """
+TOOLS = [{"name": "pay", "parameters": {"type": "object"}}]
+run_tool = lambda call: "Paid."
+"""
+
+FOR_REACT = {
+    "fastapi": FASTAPI + PAYING + for_react("from fastapi"),
+    "django": f"""{SYNC}{PAYING}
+from django.conf import settings
+from django.core.wsgi import get_wsgi_application
+
+current_user = lambda request: request.COOKIES["user"]
+{for_react("from django")}
+settings.configure(ROOT_URLCONF="recipe", ALLOWED_HOSTS=["*"], MIDDLEWARE=["recipe.Refusals"])
+app = get_wsgi_application()
+""",
+    "flask": FLASK + PAYING + for_react("from flask"),
+}
+
+OWN_PROTOCOL = f"""{FASTAPI}
+async def ask(window):
+    yield "Cold"
+    yield "."
+
+to_event = lambda item: getattr(item, "ending", item) + "|"
+{for_react("def stream_answer")}
+@app.post("/own/{{chat_id}}")
+def own(chat_id: str):
+    question = dict(id="q", role="user", content="Oslo?")
+    return StreamingResponse(stream_answer(store.context(chat_id), question, "openai"))
+"""
+
+
+def post_as_use_chat(http: httpx.Client, id: str, *messages: Any) -> Iterator[dict[str, Any]]:
+    """Send the request at once, and return the chunks of its response."""
+    body = {"id": id, "messages": messages, "trigger": "submit-message"}
+    response = http.send(http.build_request("POST", "/api/chat", json=body), stream=True)
+    assert response.raise_for_status().headers["Content-Type"].startswith("text/event-stream")
+
+    def chunks() -> Iterator[dict[str, Any]]:
+        with closing(response):
+            yield from chunks_in(response.iter_bytes())
+
+    return chunks()
+
+
+def asking(id: str) -> dict[str, Any]:
+    return {"id": id, "role": "user", "parts": [{"type": "text", "text": "Pay!"}]}
+
+
+@pytest.mark.parametrize("framework", FOR_REACT)
+def test_use_chat_gets_an_approval_a_reload_and_a_stop(
+    node: RunningNode, tmp_path: Path, framework: str
+) -> None:
+    port, id = free_port(), uuid4().hex
+    live, server = f"/api/chat/{id}/live", "uvicorn" if framework == "fastapi" else "gunicorn"
+    (tmp_path / "recipe.py").write_text(FOR_REACT[framework])
+    with ExitStack() as stack:
+        puppet = stack.enter_context(running_puppet())
+        model = {"OPENAI_BASE_URL": f"{puppet.url}/v1", "OPENAI_API_KEY": "none"}
+        environment = {"CONTEXTSTORE_URL": node.url, **model}
+        stack.enter_context(serving(server, "recipe:app", port, tmp_path, **environment))
+        http, other = stack.enter_context(browser(port)), stack.enter_context(browser(port, "bob"))
+        calls = puppet.calls["", "model"]
+
+        chunks = post_as_use_chat(http, id, asking("1"))
+        calls.get(timeout=60).call_tool("pay")
+        paused = rebuilt(chunks)
+        assert outline(paused) == ["tool-pay approval-requested"]
+
+        paused["parts"][-1]["state"] = "approval-responded"
+        paused["parts"][-1]["approval"]["approved"] = True
+        chunks = post_as_use_chat(http, id, asking("1"), paused)
+        (call := calls.get(timeout=60)).finish("Done.")
+        assert outline(rebuilt(chunks, paused)) == ["tool-pay output-available", "Done."]
+        assert call.window == ["user: Pay!", "call", "tool: Paid."]
+
+        chunks = post_as_use_chat(http, id, asking("2"))
+        calls.get(timeout=60).say("Wait")
+        with open_tab(http, live) as tab:
+            tab.read_text("Wait")
+            assert other.delete(live).status_code == other.get(live).status_code == 404
+            assert http.delete(live).is_success
+            assert tab.read_ending(4) == ("Wait", "stopped")
+        assert outline(rebuilt(chunks)) == ["Wait"]
+
+        assert len(http.get(f"{live}?tree").json()["messages"]) == 4
+        forged = {"id": id, "messages": [{**asking("3"), "role": "system"}]}
+        assert http.post("/api/chat", json=forged).status_code == 400
+
+
+def test_a_page_keeps_a_protocol_of_its_own(node: RunningNode, tmp_path: Path) -> None:
+    port, path = free_port(), f"/own/{uuid4().hex}"
+    (tmp_path / "recipe.py").write_text(OWN_PROTOCOL)
+    environment = {"CONTEXTSTORE_URL": node.url, "OPENAI_API_KEY": "none"}
+    with serving("uvicorn", "recipe:app", port, tmp_path, **environment), browser(port) as http:
+        assert http.post(path).text == "Cold|.|completed|"
+        assert http.post(path).text == "completed|"
