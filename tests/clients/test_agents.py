@@ -345,3 +345,12 @@ def test_what_cannot_be_stored_fails_the_answer_with_advice(
 
     assert answer.ending == "failed" and advice in str(answer.error)
     wait_until(lambda: answer_of(chat)["metadata"].get("ending") == "failed", "the ending")
+
+
+def test_run_tool_is_refused_once_ask_has_run_a_tool_itself(chat: Context) -> None:
+    ask = yielding(calling("c"), result("c", "Oslo"), "Done.")
+
+    answer = chat.respond(QUESTION, ask, run_tool=lambda _: "twice").result()
+
+    assert answer.ending == "failed" and "leave `run_tool` out" in str(answer.error)
+    assert sent(chat)[1:] == ["CALL", "Oslo"]

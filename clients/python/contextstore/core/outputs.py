@@ -122,7 +122,11 @@ class Output:
         is_result = not is_by_model(extract_messages([item])[-1])
         if self._has_sdk_chunks and self._chunks is not None and is_result:
             yield from self._store(self._chunks.response(), has_more=True)
+        waiting = {call.id for call in self._turn.calls}
         yield from self._store(item, has_more=True)
+        # With `run_tool`, a call counts as not started until we start it, so a retry would run it.
+        if self._runs_tools and waiting - {call.id for call in self._turn.calls}:
+            raise TypeError("`ask` has run a tool itself, so leave `run_tool` out.")
 
     def _store(self, whole: Any, has_more: bool) -> Steps[None]:
         """Store whole messages in place of the text that was shown for them."""
