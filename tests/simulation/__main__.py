@@ -292,9 +292,10 @@ def hunt(seeds: int, events: int, index: int) -> None:
 
     line: dict[str, Any] = {"index": index, "seeds": seeds, "rule": "", "raised": ""}
     raised = 0
+    needs_turns = "H10" in MUTANTS[index].cites
     for seed in range(1, seeds + 1):
         try:
-            violation = simulate(seed, events).violation
+            violation = simulate(seed, events, turns=needs_turns).violation
         except Exception as error:
             raised += 1
             line["raised"] = f"; {raised} runs raised an error, the last was {error!r}"

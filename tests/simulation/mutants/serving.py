@@ -11,8 +11,20 @@ ENDPOINT = "context_node.cluster.nodes.endpoint"
 COMMAND_NEEDS = "context_node.cluster.replication.command_needs"
 WINDOW = "context_windows.window.window"
 CONTEXT_CACHE = "context_node.cluster.replication.maintenance.context_cache"
+TURNS = "context_node.state.apply.turns"
 
 MUTANTS = (
+    Mutant(
+        "a turn's entry is applied although another write came first",
+        "H10",
+        (
+            (
+                TURNS,
+                "if (meta.version, meta.turn) != (change.version, change.old) or is_closed:",
+                "if is_closed:",
+            ),
+        ),
+    ),
     Mutant(
         "a leader serves reads without asking a majority",
         "H5; etcd #7331, ra #342",
