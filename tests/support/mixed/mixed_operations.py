@@ -454,6 +454,7 @@ class Chats:
         path = f"/v1/contexts/{context_id}"
         version = (await self.api.get(path)).json["version"]
         reads = ["", "/messages?branch=all&limit=1000", "/tail", "/export?branch=all"]
+        reads += ["/ui/messages?limit=200", "/ui/tree"]
         reads += [f"/context?at_version={at}&explain=true" for at in range(version + 1)]
         reads += [
             f"/search?q={marker}+Oslo+ऑर्डर&branch=all" for marker in sorted(self.erased[context_id])
