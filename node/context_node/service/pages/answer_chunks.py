@@ -59,6 +59,8 @@ class AnswerChunks:
             case "message" | "delta":
                 change = self.tail.read(frame)
                 if isinstance(change, Row):
+                    if self._is_replaced_by(change):
+                        return self._leave()
                     self._note_row(change)
                 elif chunk := self._more_text(change):
                     return [chunk]
@@ -101,6 +103,11 @@ class AnswerChunks:
     @property
     def _last_seq(self) -> int:
         return self.tail.rows[-1].seq if self.tail.rows else self._first_seq
+
+    def _is_replaced_by(self, row: Row) -> bool:
+        """Whether the branch has another question in place of the first message, as after an edit.
+        The answer to that one is not the page's."""
+        return row.is_question and row.parent < self._first_seq < row.seq
 
     def _note_row(self, row: Row) -> None:
         rows = self.tail.rows
