@@ -233,3 +233,14 @@ async def test_each_takeover_has_the_user_and_settings_of_its_own_request(chat: 
         await take(chat, token, offer)
         await chat.write(token, MODEL.answer(f"For {user}"))
     assert await chat.page() == ["A", "For ann", "B", "For bob"]
+
+
+@in_virtual_time
+async def test_a_worker_with_newer_settings_gets_the_turn_that_it_was_offered(chat: Chat) -> None:
+    await chat.ask("A", **OWN, settings={"instructions": "Be brief."})
+    (offer,) = await claim(chat)
+
+    fields = {**OWN, **READ, "question": offer["question_seq"], "takeover": True}
+    told = await chat.call("POST", "/turns", **fields, settings={"instructions": "Be kind."})
+
+    assert "token" in told and told["window"]["messages"][0]["content"] == "Be kind."

@@ -209,17 +209,18 @@ class Service:
         turn_log = TurnLog(
             self.appends, self.writes, histories, self.answers, common["write_locks"]
         )
+        self.takeovers = Takeovers(
+            **common, log=turn_log, histories=histories, answers=self.answers
+        )
         self.turns = Turns(
             **common,
             log=turn_log,
             questions=Questions(turn_log, self.appends, histories, self.answers, common["now_ms"]),
+            takeovers=self.takeovers,
             appends=self.appends,
             histories=histories,
             answers=self.answers,
             feature_level=feature_level,
-        )
-        self.takeovers = Takeovers(
-            **common, log=turn_log, histories=histories, answers=self.answers
         )
         settings.before_override = self.takeovers.keep_preamble
         self.drafts = Drafts(

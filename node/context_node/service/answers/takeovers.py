@@ -166,6 +166,13 @@ class Takeovers(Operations):
             live.offer, self.answers.offered[live.id] = offer, live
             self._announce()
 
+    async def renew_offer(self, context_id: str) -> None:
+        """Review an orphan now if a write has withdrawn its offer. A takeover's own settings are
+        such a write, if a deploy has changed them. Hold the context's lock."""
+        live = self.answers.contexts.get(context_id)
+        if live is not None and live.offer is None and self.needs_review(live):
+            await self.review(live)
+
     async def keep_preamble(self, replica: Replica, context_id: str) -> None:
         """Copy a context's instructions and tools into its turn's record, if a takeover would need
         them. Call this before another request's settings replace them, and hold the lock."""

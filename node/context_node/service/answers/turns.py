@@ -19,6 +19,7 @@ from context_node.service.answers.questions import Questions
 from context_node.service.answers.responses import Verdict, judge, stored_ids
 from context_node.service.answers.steps import Change
 from context_node.service.answers.stored_answers import Stored, StoredAnswers
+from context_node.service.answers.takeovers import Takeovers
 from context_node.service.answers.turn_log import TurnLog
 from context_node.service.appends.appends import Appends, Stepped
 from context_node.service.feature_level import FeatureLevel
@@ -60,6 +61,7 @@ class Turns(Operations):
 
     log: TurnLog
     questions: Questions
+    takeovers: Takeovers
     appends: Appends
     histories: HistoryReader
     answers: LiveAnswers
@@ -92,6 +94,9 @@ class Turns(Operations):
             if request.question is not None:  # A purged context's successor must keep its settings.
                 find_seq(*await find_context(self.shards, context_id), request.question)
             append = await self.appends.with_settings(ref.replica, context_id, append, read)
+            if request.is_takeover:
+                renew = partial(self.takeovers.renew_offer, context_id)
+                await self.write_locks.repeat(context_id, renew)
             if append.if_version is not None and not ref.is_run_by(request.token):
                 check_version((await find_context(self.shards, context_id))[1], append.if_version)
             incarnation = None
