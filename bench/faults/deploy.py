@@ -41,7 +41,7 @@ async def idle_cpu_s(nodes: list[PlainNode], workers: int, seconds: float) -> fl
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--answers", type=int, default=200, help="before each fault; 0 for none")
-    parser.add_argument("--ways", nargs="+", choices=[*WAYS], default=[*WAYS])
+    parser.add_argument("--ways", nargs="+", choices=[*WAYS], default=["async", "sync"])
     parser.add_argument("--idle-seconds", type=float, default=40, help="of each round; 0 for none")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as name, plain_cluster(Path(name)) as nodes:

@@ -23,7 +23,7 @@ from support.nodes.processes import RunningNode, running_node
 
 pytestmark = pytest.mark.slow  # npm installs the SDKs that the client is tested with
 
-SIZE_MAX = 23_000
+SIZE_MAX = 24_000
 """Bytes of the client, minified and compressed."""
 
 
@@ -91,6 +91,18 @@ def test_the_history_tools_are_those_of_the_python_client(chat: Context, node: R
     tools, results = json.loads(npm(*command, stdin=script, CONTEXTSTORE_URL=node.url).stdout)
     assert tools == [history_tools(format, profile=True) for format in formats]
     assert results == [chat.run_history_tool(*call) for call in calls]
+
+
+@pytest.mark.parametrize("calls_in_step", [1, 30])
+def test_an_answer_writes_at_most_three_times_its_size_to_the_log(
+    node: RunningNode, calls_in_step: int
+) -> None:
+    script = "exec", "--", "node", "test/long-answer.mjs", str(calls_in_step)
+    result = npm(*script, CONTEXTSTORE_URL=node.url)
+    assert result.returncode == 0, result.stdout
+    written_bytes, answer_bytes = json.loads(result.stdout)
+    print(f"{written_bytes:,} bytes in the log, for an answer of {answer_bytes:,}")
+    assert 30 * 12_000 < answer_bytes < written_bytes <= 3 * answer_bytes
 
 
 def test_a_profile_is_kept_by_the_app_and_by_the_model(node: RunningNode) -> None:

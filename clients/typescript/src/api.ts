@@ -874,6 +874,25 @@ export interface components {
             stopped: number;
         };
         /**
+         * TakeoversResponse
+         * @description Turns that are reserved for you.
+         */
+        TakeoversResponse: {
+            takeovers: components["schemas"]["Takeover"][];
+        };
+        /**
+         * Takeover
+         * @description A turn that needs a worker, with the `recovery` of the request that has begun it.
+         */
+        Takeover: {
+            context_id: string;
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            question_seq: number;
+            user: unknown;
+            data: unknown;
+            settings: Record<string, unknown>;
+        };
+        /**
          * TicketResponse
          * @description A short-lived token that opens a context's stream without an API key, for clients that cannot
          *         set headers. Send it as `?ticket=`.
@@ -881,6 +900,28 @@ export interface components {
         TicketResponse: {
             ticket: string;
             expires_in_s: number;
+        };
+        /**
+         * UiPageResponse
+         * @description A page of a chat, as the AI SDK's UI messages.
+         */
+        UiPageResponse: {
+            messages: Record<string, unknown>[];
+            /** @description The `before` for older messages, or null if there are none. */
+            previous: number | null;
+            turn: components["schemas"]["TurnView"] | null;
+            chat: components["schemas"]["ChatState"];
+        };
+        /**
+         * ChatState
+         * @description What a page may know about its chat.
+         */
+        ChatState: {
+            title: unknown;
+            /** @description These fields of the context's metadata, or null. */
+            visibility: unknown;
+            /** @description The last message that a clear has hidden from the model, or 0. */
+            cleared_seq: number;
         };
         /**
          * TurnResponse
@@ -1058,7 +1099,11 @@ export type SearchResult = components['schemas']['SearchResult'];
 export type ShardMap = components['schemas']['ShardMap'];
 export type MappedNode = components['schemas']['MappedNode'];
 export type StopResponse = components['schemas']['StopResponse'];
+export type TakeoversResponse = components['schemas']['TakeoversResponse'];
+export type Takeover = components['schemas']['Takeover'];
 export type TicketResponse = components['schemas']['TicketResponse'];
+export type UiPageResponse = components['schemas']['UiPageResponse'];
+export type ChatState = components['schemas']['ChatState'];
 export type TurnResponse = components['schemas']['TurnResponse'];
 export type ToolCall = components['schemas']['ToolCall'];
 export type LiveStatus = components['schemas']['LiveStatus'];

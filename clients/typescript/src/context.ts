@@ -322,6 +322,18 @@ export class Context {
     return context;
   }
 
+  /** @internal Return a copy with these settings, which have the names of the HTTP API. */
+  withFields(fields: Record<string, unknown>): Context {
+    const context = this.forCall({});
+    context.settings = fields;
+    return context;
+  }
+
+  /** @internal The settings, by their names in the HTTP API. */
+  get fields(): Readonly<Record<string, any>> {
+    return this.settings;
+  }
+
   /** @internal The query of all requests. With a visitor's, the node refuses most calls. */
   view: Record<string, string> = {};
   /** @internal The context whose owner `openChat` has checked. */

@@ -33,6 +33,8 @@ export interface Request {
   timeoutMs?: number;
   /** The context whose leader is to get the request, if `path` names none. */
   contextId?: string;
+  /** Ends the request and its retries, which then throws the signal's reason. */
+  signal?: AbortSignal;
 }
 
 /** The parts of a request before they are encoded. */
@@ -121,7 +123,7 @@ export class Exchange {
 
   /** Send a request with retries, and return the response. Throws a `ContextStoreError`. */
   async send(request: Request): Promise<Received> {
-    const { method, path, body, key, isBinary, withinMs = Infinity } = request;
+    const { method, path, body, key, isBinary, signal, withinMs = Infinity } = request;
     const headers = { ...this.headers, ...request.headers };
     if (body !== undefined) headers["Content-Type"] = "application/json";
     if (key !== undefined) headers["Idempotency-Key"] = key;
@@ -131,6 +133,7 @@ export class Exchange {
     const contextId = request.contextId ?? contextInPath(path);
     let triesLeader = true;
     for (;;) {
+      signal?.throwIfAborted();
       const given = this.current;
       const leader: Node | undefined = triesLeader ? this.map.leader(contextId) : undefined;
       const node = leader ?? this.spare();
@@ -138,9 +141,11 @@ export class Exchange {
       let received: Received | undefined;
       let error: ContextStoreError | undefined;
       try {
-        received = await this.fetch(url + path, { method, headers, body }, timeoutMs, isBinary);
+        const init = { method, headers, body, signal };
+        received = await this.fetch(url + path, init, timeoutMs, isBinary);
         if (!received.response.ok) error = responseError(received.response, received.text);
       } catch (reason) {
+        signal?.throwIfAborted();
         error = lost(url, reason);
       }
       if (contextId && this.discovers) this.map.note(!!leader, received?.headers);
@@ -159,7 +164,7 @@ export class Exchange {
       if (!(error instanceof Unavailable)) throw error;
       error.key = key;
       const busyMs = received ? retryAfterMs(received.response) : 0;
-      await this.runtime.sleep(retries.after(node ? undefined : given, error, busyMs));
+      await this.runtime.sleep(retries.after(node ? undefined : given, error, busyMs), signal);
     }
   }
 
@@ -177,6 +182,8 @@ export class Exchange {
     const stop = new AbortController();
     const start = () => setTimeout(() => stop.abort(new Error("timeout")), timeoutMs);
     let timer = start();
+    const abort = () => stop.abort();
+    init.signal?.addEventListener("abort", abort);
     try {
       const response = await this.runtime.fetch(url, {
         ...init,
@@ -200,6 +207,7 @@ export class Exchange {
       return { response, text: await piped.text(), headers };
     } finally {
       clearTimeout(timer);
+      init.signal?.removeEventListener("abort", abort);
     }
   }
 

@@ -8,7 +8,7 @@ import { withBytes } from "./messages.js";
 import type { Format, Formatted } from "./window.js";
 
 /** Time without a byte after which a stream is opened again. Nodes send a heartbeat after 15 s. */
-const SILENCE_MS = 40_000;
+export const SILENCE_MS = 40_000;
 /** Maximum number of growing messages whose revisions are tracked. A node resends at most 100. */
 const REVISIONS_MAX = 256;
 
@@ -216,8 +216,8 @@ export class Events {
   private rest = "";
   private fields: Record<string, string> = {};
 
-  /** The name and data of each event that these bytes complete. */
-  *in(bytes: Uint8Array): Generator<[string, string]> {
+  /** The name, data and id, if it has one, of each event that these bytes complete. */
+  *in(bytes: Uint8Array): Generator<[string, string, string | undefined]> {
     // Only the new text is searched: a line with a file has thousands of chunks.
     const lines = this.decoder.decode(bytes, { stream: true }).split("\n");
     lines[0] = this.rest + lines[0];
@@ -227,9 +227,9 @@ export class Events {
       if (name) {
         this.fields[name] = value ?? "";
       } else if (value === undefined) {
-        const { event = "message", data } = this.fields;
+        const { event = "message", data, id } = this.fields;
         this.fields = {};
-        if (data !== undefined) yield [event, data];
+        if (data !== undefined) yield [event, data, id];
       }
     }
   }

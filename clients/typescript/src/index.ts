@@ -41,6 +41,7 @@ export type { AuditFilter, Receipt, Selector } from "./privacy.js";
 export type { SearchOptions, SearchResults } from "./search.js";
 export type { Settings } from "./settings.js";
 export { createClient, type ListOptions, Store, type StoreOptions } from "./store.js";
+export type { Takeover, TakeoverOptions } from "./takeovers.js";
 export type { Tools } from "./tools.js";
 export type { TurnState } from "./turn-calls.js";
 export type { Decision, Turn, TurnOptions } from "./turn.js";

@@ -4,9 +4,11 @@ import type { ContextResponse } from "./api.js";
 import type { WindowCache } from "./cache.js";
 import type { Exchange } from "./exchange.js";
 import { LiveChannel } from "./live.js";
+import { Worker } from "./worker.js";
 
 export class Shared {
   readonly live: LiveChannel;
+  readonly worker: Worker;
 
   constructor(
     readonly exchange: Exchange,
@@ -14,8 +16,10 @@ export class Shared {
     /** What the client adds before each id that it sends. */
     readonly prefix: string,
     readonly ticket?: (contextId: string) => Promise<string>,
+    app?: string,
   ) {
     this.live = new LiveChannel(exchange);
+    this.worker = new Worker(exchange.runtime, app);
   }
 
   /** Return a context's info with the store's prefix removed from its id. */

@@ -13,6 +13,7 @@ import { profileCalls, type User } from "./profiles.js";
 import { ownId, type SearchOptions, type SearchResults, searchQuery, toResults } from "./search.js";
 import type { Settings } from "./settings.js";
 import { Shared } from "./shared.js";
+import { type Resume, type TakeoverOptions, Takeovers } from "./takeovers.js";
 import type { TurnState } from "./turn-calls.js";
 
 export interface StoreOptions {
@@ -50,6 +51,13 @@ export interface StoreOptions {
    * the authorities in `CONTEXTSTORE_CA_CERT` (PEM text), if that is set.
    */
   fetch?: typeof fetch;
+  /**
+   * The name of your app, the same in all its workers. With it, one of them can take over an answer
+   * of `respond` whose own worker has gone. See `keepTakingOver`.
+   */
+  app?: string;
+  /** Milliseconds for which `close` waits for the running answers; by default 20,000. */
+  shutdownMs?: number;
 }
 
 const STORE_OPTIONS = [
@@ -62,6 +70,8 @@ const STORE_OPTIONS = [
   "windowCacheBytes",
   "discover",
   "fetch",
+  "app",
+  "shutdownMs",
 ] as const;
 
 export interface ListOptions {
@@ -96,6 +106,7 @@ export interface ListOptions {
  */
 export class Store {
   private readonly shared: Shared;
+  private readonly shutdownMs: number;
 
   /**
    * Create a client, without sending a request.
@@ -126,7 +137,42 @@ export class Store {
     const runtime: Partial<Runtime> = own ? { fetch: own } : {};
     const discover = options.discover ?? !("document" in globalThis);
     const exchange = new Exchange(urls, headers, timeoutMs, retryMs, runtime, discover);
-    this.shared = new Shared(exchange, new WindowCache(windowCacheBytes), prefix, ticket);
+    const windows = new WindowCache(windowCacheBytes);
+    this.shared = new Shared(exchange, windows, prefix, ticket, options.app);
+    this.shutdownMs = options.shutdownMs ?? 20_000;
+  }
+
+  /**
+   * Go on with the answers of this app's workers that die or shut down, in the background until
+   * `close` (`POST /takeovers`). Call it once in each worker, when that starts.
+   *
+   *     store.keepTakingOver((takeover) => respond(takeover.chat, takeover, ask, { tools }));
+   *
+   * An answer is left to its user if a call has an unknown outcome, unless its tool is among the
+   * `safeTools` of `respond`. One whose worker dies for the third time fails.
+   *
+   * @param resume - Gets each answer. If it throws, another worker may try.
+   * @throws `TypeError` if the store has no `app`, or `ageMaxMs` is more than an hour.
+   */
+  keepTakingOver(resume: Resume, options: TakeoverOptions = {}): void {
+    new Takeovers(this.shared, resume).keepTakingOver(options);
+  }
+
+  /**
+   * As `keepTakingOver`, but only for the answers that need a worker now. This returns their number
+   * when they have ended. Call it from a serverless app's scheduled route.
+   */
+  async takeOver(resume: Resume, options: TakeoverOptions = {}): Promise<number> {
+    return new Takeovers(this.shared, resume).takeOver(options);
+  }
+
+  /**
+   * Shut down: wait up to `shutdownMs` for the answers of `respond`, and then give them up. With an
+   * `app`, each finishes only its present step, and another worker goes on. Call it at SIGTERM, and
+   * end the process when it resolves. Afterwards `respond` and `follow` give the status 503.
+   */
+  close(): Promise<void> {
+    return this.shared.worker.close(this.shutdownMs);
   }
 
   /**

@@ -6,16 +6,27 @@
  */
 
 import type { LiveStatus, Progress, TurnResponse, TurnView } from "./api.js";
-import { AccessDenied, InvalidRequest, NotFound, parseError, Stopped } from "./errors.js";
-import { contextInPath, newKey, type RequestOptions } from "./exchange.js";
+import {
+  AccessDenied,
+  InvalidRequest,
+  NotFound,
+  parseError,
+  Stopped,
+  Unavailable,
+} from "./errors.js";
+import { contextInPath, type Exchange, newKey, type RequestOptions } from "./exchange.js";
 import type { LiveChannel } from "./live.js";
 import type { Format, Window, WindowOptions } from "./window.js";
+import type { Worker } from "./worker.js";
 
 /** How long a request may wait at the node for another worker's turn to end. */
 const WAIT_S = 2;
 /** The errors for streamed text with which sending it again does not help, and their statuses. */
 const REFUSALS: Record<string, number> = { too_large: 413, storage_limit_exceeded: 429 };
 const BATCH_CHARS_MAX = 8192;
+/** What a turn that waits for the store is taken to hold besides its request. */
+const WAITING_TURN_BYTES = 64 * 2 ** 10;
+const OUTAGE_PAUSE_MS = 1_000;
 const OLD_NODE =
   "The node is older than this client. Upgrade the nodes and finalize, and then the app.";
 
@@ -30,7 +41,7 @@ export type Step = Omit<TurnResponse, "window"> & { window?: Window<any> };
 /** The calls that a turn makes on its context. */
 export interface TurnContext {
   path: string;
-  shared: { live: LiveChannel };
+  shared: { live: LiveChannel; worker: Worker; exchange: Exchange };
   postTurn(path: string, request: RequestOptions, wanted?: WindowRead): Promise<Step>;
   window<F extends Format>(format: F, options?: WindowOptions): Promise<Window<F>>;
 }
@@ -64,7 +75,8 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   /**
    * @param idleMs - The turn is given up after this time without progress, so that a hung app
    *   blocks no question.
-   * @param isBackground - Whether the client runs the answer, and not the app's own code.
+   * @param isBackground - Whether the client runs the answer, and not the app's own code. Its
+   *   writes then outlast an outage of the store.
    */
   constructor(
     public context: Context,
@@ -89,14 +101,16 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
 
   /**
    * Wait until this worker has the turn of a stored `question`, or another worker has ended it.
-   * With `follow`, it is enough that another worker has a draft.
+   * With `follow`, it is enough that another worker has begun it, or that this one shuts down.
    */
   async wait(step: Step, body: Record<string, unknown>, window?: WindowRead): Promise<Step> {
-    const isBusy = () => step.state === "running" && !step.token && !(body.follow && step.seq);
+    const { worker } = this.context.shared;
+    // A worker that waits may begin the next turn, but it never retries one.
+    const again = { ...body, retry: false, wait_s: WAIT_S };
+    const isBusy = () => step.state === "running" && !step.token && !body.follow;
     while (step.state === "waiting" || isBusy()) {
-      // A worker that waits may begin the next turn, but it never retries one.
-      const again = { ...body, follow: body.follow && !isBusy(), retry: false, wait_s: WAIT_S };
-      step = await this.begin(again, {}, window).catch((error) => {
+      if (body.follow && (worker.handsOver || worker.isClosed)) break;
+      step = await this.patiently(again, () => this.begin(again, {}, window)).catch((error) => {
         if (!(error instanceof NotFound)) throw error; // The chat was purged during the wait.
         return { state: (this.state = "stopped"), messages: [] };
       });
@@ -110,19 +124,45 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
     this.isWriting = true;
     try {
       const request = { body, query: { format }, key: newKey() };
-      return await this.post(`/turns/${this.token}/messages`, request, window);
+      const path = `/turns/${this.token}/messages`;
+      return await this.patiently(body, () => this.post(path, request, window));
     } catch (error: any) {
       if (error.code === "turn_ended") this.interrupt(error.details.state);
       throw error;
     } finally {
       this.isWriting = false;
+      this.keepAlive();
     }
   }
 
   /** Store the result of a tool that was still running when the turn ended. */
   async writeResult(result: object): Promise<void> {
     const body = { messages: [{ role: "tool", parts: [result] }] };
-    await this.context.postTurn(`/turns/${this.token}/messages`, { body, key: newKey() });
+    const request = { body, key: newKey() };
+    await this.patiently(body, () =>
+      this.context.postTurn(`/turns/${this.token}/messages`, request),
+    );
+  }
+
+  /** In the background, repeat a request until the store is back, as long as memory allows. */
+  private async patiently<T>(body: object, send: () => Promise<T>): Promise<T> {
+    const { worker, exchange } = this.context.shared;
+    let reserved = 0;
+    try {
+      for (;;) {
+        try {
+          return await send();
+        } catch (error) {
+          if (!(error instanceof Unavailable && this.isBackground) || worker.isClosed) throw error;
+          const bytes = reserved || JSON.stringify(body).length + WAITING_TURN_BYTES;
+          if (!reserved && !worker.reserve(bytes)) throw error;
+          reserved = bytes;
+        }
+        await exchange.runtime.sleep(OUTAGE_PAUSE_MS);
+      }
+    } finally {
+      worker.reserve(-reserved);
+    }
   }
 
   /** Let the heartbeats carry `text`, the whole text so far of a part of the draft. */
@@ -166,6 +206,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   /** Return the turn's next report, unless that can wait. */
   progress(isHeartbeat: boolean): Progress | undefined {
     const { seq, shown, sent, token } = this;
+    if (this.isWriting) this.idleAt = performance.now() + this.idleMs; // It waits for the store.
     if (this.isOwn && performance.now() > this.idleAt) this.giveUp();
     if (!this.isOwn || performance.now() > this.idleAt) return void this.live.remove(this);
     const isHeld = this.isWriting || this.error || !seq;

@@ -9,7 +9,6 @@ import {
   DefaultChatTransport,
   isStepCount,
   lastAssistantMessageIsCompleteWithApprovalResponses,
-  readUIMessageStream,
   streamText,
   tool,
 } from "ai";
@@ -17,8 +16,7 @@ import { MockLanguageModelV4 } from "ai/test";
 import { load, respond, resume, stop } from "contextstore-client/ai-sdk";
 import { z } from "zod";
 
-import { chunksBetween } from "../dist/esm/frameworks/replay.js";
-import { mockModel, toStream } from "./models.mjs";
+import { mockModel } from "./models.mjs";
 import { newChat, store } from "./support.mjs";
 
 /** @param {any} value */
@@ -254,8 +252,8 @@ test("the answer continues after an approval, and after a denial", async () => {
     const reloaded = await open(chat.id, model, { sendAutomaticallyWhen });
     await until(() => reloaded.current.status === "ready");
     reloaded.current.addToolApprovalResponse({ id: part.approval.id, approved });
-    await until(async () => joinText((await stored(chat))[1]) === "As you like.");
-    assert.equal((await stored(chat)).length, 2);
+    await until(async () => joinText((await load(chat))[1]) === "As you like.");
+    assert.equal((await load(chat)).length, 2);
     assert.equal(reloaded.paid.count, approved ? 1 : 0);
     page.close();
     reloaded.close();
@@ -273,8 +271,8 @@ test("the answer continues after a tool in the browser", async () => {
   const { toolCallId } = /** @type {any} */ (await until(called));
   await until(() => page.current.status === "ready");
   page.current.addToolOutput({ tool: "place", toolCallId, output: "Bergen" });
-  await until(async () => joinText((await stored(chat))[1]) === "Then it rains.");
-  assert.equal((await stored(chat)).length, 2);
+  await until(async () => joinText((await load(chat))[1]) === "Then it rains.");
+  assert.equal((await load(chat)).length, 2);
   page.close();
 });
 
@@ -312,52 +310,5 @@ test("another answer can be asked for while one is written, or waits", async () 
     const { messages } = await chat.window("ai-sdk");
     assert.deepEqual(messages.map(joinText), ["Where is it?", "Here."]);
     other.close();
-  }
-});
-
-test("any form of an answer leads to the next one", async () => {
-  const meta = { providerMetadata: { acme: { id: "m" } } };
-  const call = { toolCallId: "c1", toolName: "refund" };
-  const chunks = [
-    { type: "start", messageId: "a", messageMetadata: { mood: "good" } },
-    { type: "start-step" },
-    { type: "reasoning-start", id: "r" },
-    { type: "reasoning-delta", id: "r", delta: "Hm" },
-    { type: "reasoning-delta", id: "r", delta: "m." },
-    { type: "reasoning-end", id: "r", ...meta },
-    { type: "source-url", sourceId: "s", url: "https://example.com" },
-    { type: "data-chart", id: "d", data: [1] },
-    { type: "data-chart", id: "d", data: [1, 2] },
-    { type: "tool-input-start", ...call },
-    { type: "tool-input-delta", toolCallId: "c1", inputTextDelta: '{"a"' },
-    { type: "tool-input-available", ...call, input: { a: 1 }, ...meta },
-    { type: "tool-approval-request", toolCallId: "c1", approvalId: "p", signature: "s" },
-    { type: "tool-approval-response", approvalId: "p", approved: true },
-    { type: "tool-output-available", toolCallId: "c1", output: 1, preliminary: true },
-    { type: "tool-output-available", toolCallId: "c1", output: 12 },
-    { type: "tool-input-available", toolCallId: "c2", toolName: "x", input: {}, dynamic: true },
-    { type: "tool-output-error", toolCallId: "c2", errorText: "No.", dynamic: true },
-    { type: "tool-input-available", toolCallId: "c3", toolName: "x", input: {} },
-    { type: "tool-approval-request", toolCallId: "c3", approvalId: "q" },
-    { type: "tool-approval-response", approvalId: "q", approved: false, reason: "Why?" },
-    { type: "tool-output-denied", toolCallId: "c3" },
-    { type: "finish-step" },
-    { type: "start-step" },
-    { type: "file", url: "https://example.com/a.png", mediaType: "image/png" },
-    { type: "text-start", id: "t" },
-    { type: "text-delta", id: "t", delta: "Do" },
-    { type: "text-delta", id: "t", delta: "ne." },
-    { type: "text-end", id: "t" },
-  ];
-  const forms = [];
-  for await (const form of readUIMessageStream({ stream: toStream(chunks) }))
-    forms.push(plain(form));
-  const last = forms.at(-1);
-  assert(forms.length > 20);
-  for (const form of forms) {
-    const sent = [...chunksBetween(undefined, form), ...chunksBetween(form, last)];
-    let built;
-    for await (built of readUIMessageStream({ stream: toStream(plain(sent)) }));
-    assert.deepEqual(plain(built), last);
   }
 });

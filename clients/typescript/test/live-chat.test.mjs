@@ -6,11 +6,11 @@ import { test } from "node:test";
 
 import { useChat } from "@ai-sdk/react";
 import { DefaultChatTransport, streamText } from "ai";
-import { follow, respond, stop } from "contextstore-client/ai-sdk";
+import { follow, openChat, respond, stop } from "contextstore-client/ai-sdk";
 import { useLiveChat } from "contextstore-client/react";
 
 import { mockModel } from "./models.mjs";
-import { ANSWER, newChat, QUESTION } from "./support.mjs";
+import { ANSWER, newChat, QUESTION, store } from "./support.mjs";
 
 /**
  * @param {import("node:test").TestContext} context
@@ -18,23 +18,35 @@ import { ANSWER, newChat, QUESTION } from "./support.mjs";
  * @param {any} [model]
  */
 async function openTab(context, chat, model, status = 200) {
+  /** `cut` breaks the response to the newest question off. */
+  const network = { isDown: false, cut: () => {} };
   /** @type {typeof globalThis.fetch} */
   const fetch = async (url, init) => {
     const request = new Request(`http://page${url}`, init);
+    if (network.isDown) throw new TypeError("Failed to fetch");
     if (request.method === "GET" && status !== 200) return new Response(null, { status });
     if (request.method === "GET") return follow(chat, request, { limit: 4 });
     if (request.method === "DELETE") return stop(chat);
-    return respond(chat, await request.json(), (window) => streamText({ model, ...window }));
+    const ask = (/** @type {any} */ window) => streamText({ model, onError() {}, ...window });
+    const response = await respond(chat, await request.json(), ask);
+    const wire = new TransformStream({
+      start: (each) => void (network.cut = () => each.error(new TypeError("network error"))),
+    });
+    return new Response(response.body?.pipeThrough(wire), response);
   };
   const transport = new DefaultChatTransport({ fetch });
-  const tab = render(() => useLiveChat(useChat({ transport }), "/live", { fetch }));
+  const statuses = new Set();
+  const tab = render(
+    () => useLiveChat(useChat({ transport }), "/live", { fetch }),
+    ({ status }) => void statuses.add(status),
+  );
   context.after(tab.close);
   await until(() => tab.current);
   const texts = () =>
     tab.current.messages.map((/** @type {any} */ { parts }) => parts.at(-1)?.text);
   const shows = (/** @type {string[]} */ expected, status = "ready") =>
     until(() => `${texts()}` === `${expected}` && tab.current.status === status);
-  return Object.assign(tab, { shows });
+  return /** @type {any} */ (Object.assign(tab, { shows, network, statuses }));
 }
 
 test("a second tab sees an answer grow, and stops it for both", async (context) => {
@@ -77,18 +89,112 @@ test("older messages are loaded on demand", async (context) => {
   assert.equal(tab.current.hasOlder, false);
 });
 
-test("who follows a chat before it has an owner gets none of its messages", async () => {
-  const chat = newChat();
-  const response = await follow(chat, new Request("http://page/live?cursor=0"));
-  await chat.append(QUESTION);
-  assert.doesNotMatch(await response.text(), /order/);
+test("older messages come while the page's own answer streams, and stay", async (context) => {
+  const [chat, messages] = [newChat(), Array(3).fill([QUESTION, ANSWER]).flat()];
+  await chat.append(messages);
+  const texts = messages.map(({ content }) => content);
+  const tab = await openTab(context, chat, mockModel(["1 2 3 4 5"], new Promise(() => {})));
+  await tab.shows(texts.slice(2));
+  tab.current.sendMessage({ text: "Count." });
+  await tab.shows([...texts.slice(2), "Count.", "1 2"], "streaming");
+
+  await tab.current.loadOlder();
+
+  await tab.shows([...texts, "Count.", "1 2"], "streaming");
+  await tab.current.stop();
+  await until(() => tab.current.messages.at(-1).metadata?.stored);
+  await tab.shows([...texts, "Count.", "1 2"]);
 });
 
-test("a stream ends after a minute, so that the app checks its reader again", async (context) => {
+test("a question that was not sent stays, until it is sent or discarded", async (context) => {
   const chat = newChat();
-  await chat.append(ANSWER);
-  const response = await follow(chat, new Request("http://page/live?cursor=0"));
-  context.mock.timers.enable({ apis: ["Date"], now: Date.now() + 61_000 });
-  await chat.append(QUESTION);
-  assert.doesNotMatch(await response.text(), /order/);
+  const tab = await openTab(context, chat, mockModel(["For how many?", "Booked."]));
+  tab.network.isDown = true;
+  await tab.current.sendMessage({ text: "A table for six" });
+  await tab.current.sendMessage({ text: "Hello?" });
+  tab.network.isDown = false;
+
+  await tab.current.sendMessage({ text: "at eight" });
+
+  await until(() => tab.current.messages.at(-1).metadata?.stored);
+  await tab.shows(["A table for six", "Hello?", "at eight", "For how many?"]);
+  const [six, hello] = tab.current.unsent;
+  await tab.current.regenerate({ messageId: six.id });
+  await tab.shows(["at eight", "For how many?", "A table for six", "Booked.", "Hello?"]);
+  await until(() => tab.current.unsent.length === 1);
+  tab.current.discard(hello.id);
+  await tab.shows(["at eight", "For how many?", "A table for six", "Booked."]);
+  assert.deepEqual(tab.current.unsent, []);
+});
+
+test("an edit that was not sent stays for a retry", async (context) => {
+  const chat = newChat();
+  const tab = await openTab(context, chat, mockModel(["Cold.", "Warm."]));
+  await tab.current.sendMessage({ text: "Oslo?" });
+  await until(() => tab.current.messages[0]?.metadata?.stored);
+  tab.network.isDown = true;
+  await tab.current.sendMessage({ text: "Rome?", messageId: tab.current.messages[0].id });
+  tab.network.isDown = false;
+  await chat.patchMessageMetadata(2, { rating: "up" });
+  await until(() => tab.current.unsent.length && !tab.current.isOffline);
+  await tab.shows(["Rome?"], "error");
+
+  await tab.current.regenerate();
+
+  await tab.shows(["Rome?", "Warm."]);
+  await until(() => !tab.current.unsent.length);
+});
+
+test("after a cut stream the answer goes on, and no error shows", async (context) => {
+  let goOn = () => {};
+  const model = mockModel(["1 2 3 4 5"], new Promise((done) => (goOn = done)));
+  const tab = await openTab(context, newChat(), model);
+  const sent = tab.current.sendMessage({ text: "Count." });
+  await tab.shows(["Count.", "1 2"], "streaming");
+
+  tab.network.cut();
+  await sent;
+  goOn();
+
+  await tab.shows(["Count.", "1 2 3 4 5"]);
+  assert.deepEqual([tab.current.error, tab.statuses.has("error")], [undefined, false]);
+});
+
+test("the error of an answer that has failed stays", async (context) => {
+  const model = mockModel([]);
+  model.doStream = () => Promise.reject(new Error("The model is down."));
+  const tab = await openTab(context, newChat(), model);
+  await tab.current.sendMessage({ text: "Count." });
+  await until(() => tab.current.messages[1]?.metadata?.stored);
+  await tab.shows(["Count.", ""], "error");
+});
+
+test("a tab waits for the first question, and its reader is then checked again", async () => {
+  const { id } = newChat();
+  const get = async (/** @type {string} */ user, query = "") => {
+    const chat = await openChat(store, id, user, "follow");
+    return chat && follow(chat, new Request(`http://page/live${query}`));
+  };
+  const early = await openChat(store, id, "eve", "follow");
+  const waiting = await get("eve");
+
+  await (await openChat(store, id, "ada", "create"))?.append(QUESTION);
+
+  assert.match(`${await waiting?.text()}`, /^(?!.*order).*event: page/s);
+  await assert.rejects(async () => early?.page());
+  assert.equal(await get("eve"), undefined);
+  assert.match(`${await (await get("ada", "?before="))?.text()}`, /order/);
+});
+
+test("a file comes as a link to the route, which serves it", async (context) => {
+  const chat = newChat();
+  const url = `data:application/zip;base64,${btoa("a".repeat(100_000))}`;
+  const file = { type: "file", mediaType: "application/zip", url };
+  await chat.append({ id: "q", role: "user", parts: [file] });
+  const tab = await openTab(context, chat);
+  const link = await until(() => tab.current.messages[0]?.parts[0].url);
+  assert.match(link, /^\/live\?file=[0-9a-f]{64}$/);
+  const get = (/** @type {string} */ path) => follow(chat, new Request(`http://page${path}`));
+  assert.equal((await (await get(link)).text()).length, 100_000);
+  assert.equal((await get("/live?file=..")).status, 404);
 });

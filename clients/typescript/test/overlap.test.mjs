@@ -165,22 +165,22 @@ test("an approval takes effect although an earlier answer grows", async () => {
   assert.match(await (await post(chat, model, { message }, tools)).text(), /Paid\..*Done\./s);
 });
 
-test("the steps of an answer keep the budget behind the next question", async () => {
-  // The long question takes the answer's place in the window.
-  for (const question of ["Never mind.", "Never mind. ".repeat(600)]) {
-    const counted = { model: "gpt-4o" };
-    const chat = newChat({ budget: 2000, ...counted });
-    const execute = async () => {
-      await chat.append({ ...said(question), id: "B" });
-      return "The sun shines over the town. ".repeat(80);
-    };
-    const model = mockModel([...Array(5).fill({ toolName: "weather" }), "Yes."]);
-    const tools = { weather: tool({ inputSchema, execute }) };
-    await (await post(chat, model, { message: said("Is it warm?") }, tools)).text();
-    const { prompt } = model.doStreamCalls[5];
-    const { token_estimate } = await newChat(counted).append(prompt, { format: "ai-sdk-model" });
-    assert(token_estimate <= 2000, `${token_estimate}`);
-    assert.match(JSON.stringify(prompt[0]), /Is it warm/);
-    assert.doesNotMatch(JSON.stringify(prompt), /Never mind/);
-  }
+test("the next step of an answer reads a question that has come, and answers it too", async () => {
+  const chat = newChat();
+  const model = mockModel([{ toolName: "weather" }, "Warm, and dry."]);
+  /** @type {any} */
+  let second;
+  const execute = async () => {
+    second = await post(chat, model, { message: said("And dry?") });
+    return "Sunny.";
+  };
+  const tools = { weather: tool({ inputSchema, execute }) };
+
+  const first = await (await post(chat, model, { message: said("Warm?") }, tools)).text();
+
+  for (const text of [first, await second.text()]) assert.match(text, /dry\..*finish/s);
+  const roles = model.doStreamCalls[1].prompt.map(({ role }) => role);
+  assert.deepEqual(roles, ["user", "assistant", "tool", "user"]);
+  assert.deepEqual((await load(chat)).map(joinText), ["Warm?", "", "And dry?", "Warm, and dry."]);
+  assert.equal(model.doStreamCalls.length, 2);
 });

@@ -133,11 +133,26 @@ for (const [index, section] of read("using/chat.md").split("\n## ").entries()) {
   if (code) test(`the recipe ${section.split("\n")[0]}`, () => run(`recipe-${index}`, code));
 }
 
+test("the app that outlives a deploy answers, and names itself", async () => {
+  const app = await run(
+    "deploys",
+    `const model = (await import("./models.mjs")).mockModel(["On its way."]), toolsOf = () => ({});
+     ${examples(read("using/deploys.md"))}`,
+  );
+  const message = { id: "q", role: "user", parts: [{ type: "text", text: "Where is it?" }] };
+  const response = await app.answer(app.store.context(`deployed-${Date.now()}`), { message });
+  assert.match(await response.text(), /way/);
+  await app.store.close();
+});
+
 test("the chat with useChat, and the recipes for moving an app", async () => {
   const model = mockModel(["On its way."]);
   const usage = { inputTokens: {}, outputTokens: {} };
   const title = { content: [{ type: "text", text: "An order" }], finishReason: {}, usage };
-  model.doGenerate = async () => /** @type {any} */ (title);
+  model.doGenerate = async () => {
+    await chat.update({ metadata: { title: "Mine" } }); // The user is faster than the model.
+    return /** @type {any} */ (title);
+  };
   Object.assign(globalThis, { AI_SDK_DEFAULT_PROVIDER: { languageModel: () => model } });
   const app = await run(
     "moving",
@@ -155,13 +170,15 @@ test("the chat with useChat, and the recipes for moving an app", async () => {
   ];
   const body = JSON.stringify({ id, message: { id: "q", role: "user", parts } });
   const post = () => app.POST(new Request("http://page", { method: "POST", body }));
-  const get = (/** @type {string} */ id) => app.GET(new Request("http://page"), { params: { id } });
-  assert.equal((await get(id)).status, 403);
+  const get = (/** @type {string} */ id) =>
+    app.GET(new Request("http://page?before="), { params: { id } });
+  assert.deepEqual((await (await get(id)).json()).messages, []);
   assert.match(await (await post()).text(), /way/);
 
   const chat = store.context(id);
   await app.nameChat(chat);
-  assert.equal((await chat.info()).metadata.title, "An order");
+  const { metadata } = await chat.info();
+  assert.deepEqual([metadata.title, metadata.suggested_title], ["Mine", "An order"]);
   assert.equal(await app.questionsSince("mia", new Date(0)), 1);
   const [question] = (await chat.page({ format: "ai-sdk", media: "reference" })).messages;
   assert.equal((await (await app.download(chat, question.parts[1].url)).text()).length, 100_000);

@@ -184,7 +184,7 @@ async function reloaded(app, { approved } = {}) {
 
 /** A value without generated ids, and without what only a store adds. */
 function comparable(value) {
-  const own = ["id", "stored", "ending", "providerOptions"];
+  const own = ["id", "stored", "ending", "error", "providerOptions"];
   const text = JSON.stringify(value, (name, each) => (own.includes(name) ? undefined : each));
   return JSON.parse(text, (name, each) =>
     name === "metadata" && !Object.keys(each).length ? undefined : each,
@@ -254,7 +254,7 @@ test("a page that resumes a day later gets the whole answer, once", async (conte
 test("an answer in the app's own stream keeps its usage", async () => {
   const app = createApp(PATTERNS["the app's own stream"]);
   await asked(app.stored);
-  assert.equal((await app.chat.page()).messages[1].usage.input_tokens, 6);
+  assert.equal((await app.chat.info()).usage["mock-model-id"].input_tokens, 6);
 });
 
 test("load gives the app's ids, times and older pages", async () => {

@@ -336,7 +336,8 @@ test("a repeated edit is stored once, and an old tab can regenerate its question
   for (const text of [...(await Promise.all([edit(), edit()])), await edit()]) {
     assert.match(text, /Two\./);
   }
-  assert.match(await ask({ message: first }), /One\./); // A late repeat undoes no edit.
+  // A late repeat undoes no edit, and does not get the answer of the edit.
+  assert.match(await ask({ message: first }), /^(?!.*Two).*interrupted/s);
   assert.equal((await chat.info()).head_seq, 4);
   assert.match(await ask({ message: first, trigger: "regenerate-message" }), /Three\./);
   assert.deepEqual((await chat.page()).siblings, { 1: [1, 3], 5: [2, 5] });
@@ -362,17 +363,17 @@ test("a question with a file is asked again, inline or by reference, until it is
   assert.equal((await chat.info()).last_seq, 4);
 });
 
-test("an answer has the usage of all its steps, also across an approval", async () => {
+test("each step of an answer has its usage, also across an approval", async () => {
   const chat = newChat();
   const model = mockModel([{ toolName: "weather" }, { toolName: "refund" }, "Done."]);
   await (await post(chat, model, { message: said("A refund, please.") })).text();
   const message = /** @type {any} */ ((await load(chat)).at(-1));
   message.parts.at(-1).approval.approved = true;
   await (await post(chat, model, { message })).text();
-  const { usage } = (await chat.page()).messages[1];
+  const steps = (await chat.page()).messages.slice(1);
   assert.deepEqual(
-    [usage?.model, usage?.input_tokens, usage?.output_tokens],
-    [model.modelId, 3, 3],
+    steps.map(({ usage }) => [usage?.model, usage?.input_tokens, usage?.output_tokens]),
+    Array(3).fill([model.modelId, 1, 1]),
   );
   assert.equal((await chat.info()).usage[model.modelId]?.input_tokens, 3);
 });

@@ -76,11 +76,6 @@ export async function forgetFact(id: number) {
   await (await myChats()).forget(id);
 }
 
-/** End the answers that are being written. */
-export async function stopAnswer(id: string) {
-  await stop(await openChat(id));
-}
-
 /** Show another version of a message, with what followed it. */
 export async function showVersion(id: string, seq: number) {
   const chat = await openChat(id);
@@ -93,10 +88,10 @@ export async function rateMessage(id: string, seq: number, rating: "up" | "down"
   return (await openChat(id)).patchMessageMetadata(Number(seq), { rating });
 }
 
-/** Hide a message from the model, or show it again. */
-export async function setHidden(id: string, seq: number, isHidden: boolean) {
+/** Hide a message from the model, or show it again. An answer has a seq for each of its steps. */
+export async function setHidden(id: string, seqs: number[], isHidden: boolean) {
   const chat = await openChat(id);
-  await (isHidden ? chat.hide(Number(seq)) : chat.unhide(Number(seq)));
+  for (const seq of seqs.map(Number)) await (isHidden ? chat.hide(seq) : chat.unhide(seq));
 }
 
 /** The model starts afresh. The user still sees all messages. */
@@ -110,8 +105,9 @@ export async function unclearContext(id: string) {
   await (await openChat(id)).unclear();
 }
 
-export async function eraseMessage(id: string, seq: number) {
-  await (await openChat(id)).eraseMessage(Number(seq));
+export async function eraseMessage(id: string, seqs: number[]) {
+  const chat = await openChat(id);
+  for (const seq of seqs.map(Number)) await chat.eraseMessage(seq);
 }
 
 /** What the model sees now, and the tokens that the chat has used on all branches. */

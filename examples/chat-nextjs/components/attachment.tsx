@@ -5,9 +5,10 @@ import { FileText } from "lucide-react";
 const PICTURES = /^image\/(png|jpeg|gif|webp|avif)$/;
 
 /** A picture is shown, and any other file can only be downloaded. */
-export function Attachment({ chatId, file }: { chatId: string; file: FileUIPart }) {
+export function Attachment({ file }: { file: FileUIPart }) {
   const name = file.filename ?? "File";
-  const url = toAppUrl(chatId, file.url);
+  // A message has a small file itself, and a link to a larger one. Other URLs are not used.
+  const url = /^(data:|\/api\/chats\/[\w-]+\?file=)/.test(file.url) ? file.url : undefined;
   return (
     <a className="attachment" href={url} download={name}>
       {url && PICTURES.test(file.mediaType) ? (
@@ -19,11 +20,4 @@ export function Attachment({ chatId, file }: { chatId: string; file: FileUIPart 
       )}
     </a>
   );
-}
-
-/** A message has a small file itself, and a reference to a larger one. Other URLs are not used. */
-function toAppUrl(chatId: string, url: string): string | undefined {
-  if (url.startsWith("data:")) return url;
-  const sha256 = /^\/v1\/contexts\/.+\/files\/([0-9a-f]{64})$/.exec(url)?.[1];
-  return sha256 && `/api/chats/${chatId}/files/${sha256}`;
 }

@@ -5,7 +5,8 @@ import type { ChatRequest } from "contextstore-client/ai-sdk";
 import { type ChatPage, useMessages } from "contextstore-client/react";
 import { ListRestart, Menu, PanelRight, Square } from "lucide-react";
 import { Fragment, useEffect, useRef, useState } from "react";
-import { clearContext, stopAnswer, unclearContext } from "@/app/actions";
+import { clearContext, unclearContext } from "@/app/actions";
+import { type Message, storedOf } from "@/lib/message";
 import { IconButton } from "./buttons";
 import { Composer } from "./composer";
 import { MessageView } from "./message";
@@ -21,10 +22,11 @@ export function Chat({
 }: {
   id: string;
   consoleUrl: string;
-  first: ChatPage;
+  first: ChatPage<Message>;
 }) {
   const live = useMessages(`/api/chats/${id}`, { first });
-  const { messages, siblings, previous, clearedSeq, isOffline, loadOlder } = live;
+  const { messages, previous, turn, isOffline, loadOlder } = live;
+  const isCleared = (message: Message) => storedOf(message).seq <= live.chat.cleared_seq;
   const { chats, refresh, attempt, setNotice } = useShell();
   const [isSending, setSending] = useState(false);
   /** A new question, until it comes from the store. */
@@ -33,7 +35,7 @@ export function Chat({
   const list = useRef<HTMLDivElement>(null);
   const top = useRef<HTMLDivElement>(null);
   const last = messages.at(-1);
-  const lastCleared = messages.findLast(({ seq }) => seq <= clearedSeq);
+  const lastCleared = messages.findLast(isCleared);
   if (pending && messages.some((each) => each.id === pending.id)) setPending(undefined);
 
   useEffect(() => {
@@ -62,12 +64,18 @@ export function Chat({
     }).catch(() => undefined);
     setSending(false);
     if (response?.ok) {
+      response.body?.cancel(); // All tabs get the answer from the store, this one too.
       refresh().catch(() => {}); // The next message mends the sidebar.
       return true;
     }
     const isExplained = response?.headers.get("Content-Type")?.startsWith("text/plain");
     setNotice(`Not sent. ${(isExplained && (await response?.text())) || "Try again."}`);
     return false;
+  }
+
+  async function stop() {
+    const { ok } = await fetch(`/api/chats/${id}`, { method: "DELETE", redirect: "error" });
+    if (!ok) throw new Error("The answer was not stopped.");
   }
 
   async function ask(question: UIMessage) {
@@ -115,14 +123,13 @@ export function Chat({
             )}
             {messages.map((message, index) => (
               // Versions of a message share a key, so the switcher keeps the focus.
-              <Fragment key={siblings[message.seq]?.[0] ?? message.seq}>
+              <Fragment key={storedOf(message).siblings?.[0] ?? storedOf(message).seq}>
                 <MessageView
                   chatId={id}
                   message={message}
                   before={messages[index - 1]}
-                  versions={siblings[message.seq]}
                   isLast={message === last}
-                  isCleared={message.seq <= clearedSeq}
+                  isCleared={isCleared(message)}
                   isSending={isSending}
                   send={send}
                 />
@@ -142,7 +149,7 @@ export function Chat({
             ))}
             {pending && (
               <div className="user pending">
-                <Parts chatId={id} message={pending} />
+                <Parts message={pending} />
               </div>
             )}
           </div>
@@ -150,13 +157,13 @@ export function Chat({
         <p className="status" role="status">
           {isOffline && "No connection to the store. Trying again…"}
         </p>
-        <Composer chatId={id} onSend={ask}>
-          {messages.some((each) => each.metadata?.unfinished) && (
+        <Composer onSend={ask}>
+          {(turn?.state === "running" || turn?.state === "waiting") && (
             <IconButton
               label="Stop"
               icon={Square}
               className="icon stop"
-              onClick={() => attempt("stop the answer", () => stopAnswer(id))}
+              onClick={() => attempt("stop the answer", stop)}
             />
           )}
         </Composer>

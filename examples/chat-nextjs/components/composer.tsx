@@ -11,7 +11,6 @@ import { useShell } from "./shell";
 const FILE_BYTES_MAX = 32 * 2 ** 20;
 
 interface Props {
-  chatId: string;
   /** The question to edit. Without one, this writes a new question. */
   edited?: UIMessage;
   /** Returns whether the question is stored. */
@@ -22,7 +21,7 @@ interface Props {
 }
 
 /** A question with attachments. If it cannot be sent, it returns to the field. */
-export function Composer({ chatId, edited, onSend, onCancel, children }: Props) {
+export function Composer({ edited, onSend, onCancel, children }: Props) {
   const { setNotice } = useShell();
   const field = useRef<HTMLTextAreaElement>(null);
   const picker = useRef<HTMLInputElement>(null);
@@ -95,7 +94,7 @@ export function Composer({ chatId, edited, onSend, onCancel, children }: Props) 
         <ul aria-label="Attachments">
           {files.map((file, index) => (
             <li key={index}>
-              <Attachment chatId={chatId} file={file} />
+              <Attachment file={file} />
               <IconButton
                 label={`Remove ${file.filename ?? "file"}`}
                 icon={X}

@@ -1,7 +1,6 @@
 "use client";
 
 import { isToolUIPart, type UIMessage } from "ai";
-import type { Message } from "contextstore-client";
 import type { ChatRequest } from "contextstore-client/ai-sdk";
 import {
   ChevronLeft,
@@ -16,6 +15,7 @@ import {
 } from "lucide-react";
 import { useEffect, useState } from "react";
 import { eraseMessage, rateMessage, setHidden, showVersion, whyUnseen } from "@/app/actions";
+import { type Message, storedOf } from "@/lib/message";
 import { ConfirmButton, CopyButton, IconButton } from "./buttons";
 import { Composer } from "./composer";
 import { Parts } from "./parts";
@@ -26,8 +26,6 @@ interface Props {
   message: Message;
   /** The message before it. */
   before: Message | undefined;
-  /** The seqs of all its versions, if it has several. */
-  versions: number[] | undefined;
   isLast: boolean;
   /** Whether it stands above the line of "Clear context". */
   isCleared: boolean;
@@ -38,17 +36,18 @@ interface Props {
 
 /** One message with its buttons. */
 export function MessageView(props: Props) {
-  const { chatId, message, before, versions, isLast, isCleared, isSending, send } = props;
-  const { seq, role, metadata, erased, hidden, usage } = message;
+  const { chatId, message, before, isLast, isCleared, isSending, send } = props;
+  const { role, parts } = message;
+  const { stored, unfinished, ending, rating, usage } = message.metadata!;
+  const { seq, seqs = [seq], siblings: versions, hidden } = stored;
   const { attempt, refresh } = useShell();
   const [isEditing, setEditing] = useState(false);
-  const shown = toUIMessage(message);
-  const isWritten = Boolean(message.metadata?.unfinished);
+  const isWritten = Boolean(unfinished);
   // An answer takes no decision before its last form is stored.
   const mayDecide = isLast && !isWritten && !isSending && !hidden;
-  const isEmpty = message.parts.every(({ type, text }) => type === "step-start" || text === "");
-  const hasFile = role === "user" && !hidden && message.parts.some(({ type }) => type === "file");
-  const text = shown.parts.flatMap((part) => (part.type === "text" ? part.text : [])).join("\n\n");
+  const isEmpty = parts.every((part) => ("text" in part ? !part.text : part.type === "step-start"));
+  const hasFile = role === "user" && !hidden && parts.some(({ type }) => type === "file");
+  const text = parts.flatMap((part) => (part.type === "text" ? part.text : [])).join("\n\n");
   const question = role === "user" ? isLast && message : before?.role === "user" && before;
 
   async function edit(edited: UIMessage) {
@@ -63,30 +62,30 @@ export function MessageView(props: Props) {
   }
 
   function decide(id: string, approved: boolean) {
-    const parts = shown.parts.map((part) =>
+    const decided = parts.map((part) =>
       isToolUIPart(part) && part.approval?.id === id
         ? { ...part, state: "approval-responded", approval: { id, approved } }
         : part,
     );
-    send({ message: { ...shown, parts } as UIMessage });
+    send({ message: { ...message, parts: decided } as UIMessage });
   }
 
   function rate(chosen: "up" | "down") {
-    const rating = metadata.rating === chosen ? null : chosen;
-    attempt("save your rating", () => rateMessage(chatId, seq, rating));
+    const next = rating === chosen ? null : chosen;
+    attempt("save your rating", () => rateMessage(chatId, seq, next));
   }
 
   const toggleHidden = () =>
-    attempt(`${hidden ? "show" : "hide"} the message`, () => setHidden(chatId, seq, !hidden));
+    attempt(`${hidden ? "show" : "hide"} the message`, () => setHidden(chatId, seqs, !hidden));
 
   const erase = () =>
     attempt("erase the message", async () => {
-      await eraseMessage(chatId, seq);
+      await eraseMessage(chatId, seqs);
       await refresh(); // It may be the title.
     });
 
-  if (isEditing && !erased) {
-    return <Composer chatId={chatId} edited={shown} onSend={edit} onCancel={endEdit} />;
+  if (isEditing) {
+    return <Composer edited={message} onSend={edit} onCancel={endEdit} />;
   }
   return (
     <article
@@ -94,54 +93,53 @@ export function MessageView(props: Props) {
       aria-label={role === "user" ? "You" : "Assistant"}
       aria-busy={isWritten}
     >
-      <Parts chatId={chatId} message={shown} onDecide={mayDecide ? decide : undefined} />
+      <Parts message={message} onDecide={mayDecide ? decide : undefined} />
       {hasFile && <Unseen chatId={chatId} seq={seq} />}
-      {erased && <p className="note">This message was erased.</p>}
-      {hidden && !isCleared && !erased && <p className="note">Hidden from the model</p>}
-      {metadata?.ending === "failed" || metadata?.ending === "abandoned" ? (
+      {hidden && !isCleared && <p className="note">Hidden from the model</p>}
+      {ending === "failed" || ending === "abandoned" ? (
         <p className="note failed">The model has failed. Regenerate to try again.</p>
       ) : (
-        isEmpty && !erased && !isWritten && <p className="note">No answer.</p>
+        isEmpty && !isWritten && <p className="note">No answer.</p>
       )}
       {isWritten && <span className="writing" />}
       <footer>
         {versions && <Switcher chatId={chatId} seq={seq} versions={versions} />}
         {text && !isWritten && <CopyButton label="Copy" getText={() => text} />}
-        {role === "user" && !erased && (
+        {role === "user" && (
           <IconButton label="Edit" icon={Pencil} onClick={() => setEditing(true)} />
         )}
-        {question && !question.erased && !question.hidden && !isWritten && (
+        {question && !storedOf(question).hidden && !isWritten && (
           <IconButton
             label="Regenerate"
             icon={RefreshCw}
             disabled={isSending}
-            onClick={() => send({ message: toUIMessage(question), trigger: "regenerate-message" })}
+            onClick={() => send({ message: question, trigger: "regenerate-message" })}
           />
         )}
-        {role === "assistant" && !erased && !isWritten && (
+        {role === "assistant" && !isWritten && (
           <>
             <IconButton
               label="Good answer"
               icon={ThumbsUp}
-              aria-pressed={metadata.rating === "up"}
+              aria-pressed={rating === "up"}
               onClick={() => rate("up")}
             />
             <IconButton
               label="Bad answer"
               icon={ThumbsDown}
-              aria-pressed={metadata.rating === "down"}
+              aria-pressed={rating === "down"}
               onClick={() => rate("down")}
             />
           </>
         )}
-        {!erased && !isWritten && !isCleared && (
+        {!isWritten && !isCleared && (
           <IconButton
             label={hidden ? "Show to the model" : "Hide from the model"}
             icon={hidden ? Eye : EyeOff}
             onClick={toggleHidden}
           />
         )}
-        {!erased && !isWritten && (
+        {!isWritten && (
           <ConfirmButton
             label="Erase message"
             icon={Eraser}
@@ -151,7 +149,7 @@ export function MessageView(props: Props) {
         )}
         {usage && (
           <small>
-            {usage.input_tokens} tokens in · {usage.output_tokens} out
+            {usage.input} tokens in · {usage.output} out
           </small>
         )}
       </footer>
@@ -184,9 +182,4 @@ function Switcher({ chatId, seq, versions }: { chatId: string; seq: number; vers
       <IconButton label="Next version" icon={ChevronRight} {...button(versions[index + 1])} />
     </span>
   );
-}
-
-/** The store keeps the parts of the AI SDK's messages as they are. */
-function toUIMessage({ id, seq, role, parts }: Message): UIMessage {
-  return { id: id ?? `seq-${seq}`, role, parts } as UIMessage;
 }

@@ -11,7 +11,6 @@ import { Attachment } from "./attachment";
 import { CopyButton } from "./buttons";
 
 interface Props {
-  chatId: string;
   message: UIMessage;
   /** Allows or denies a tool call. Only the newest answer has it. */
   onDecide?: (approvalId: string, approved: boolean) => void;
@@ -25,9 +24,9 @@ const TOOL_STATES: Record<string, string> = {
 };
 
 /** The content of a message. Add your own kinds of parts here. */
-export function Parts({ chatId, message, onDecide }: Props) {
+export function Parts({ message, onDecide }: Props) {
   return message.parts.map((part, index) => {
-    if (part.type === "file") return <Attachment key={index} chatId={chatId} file={part} />;
+    if (part.type === "file") return <Attachment key={index} file={part} />;
     if (part.type === "text") {
       if (message.role === "user")
         return (

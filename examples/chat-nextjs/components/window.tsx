@@ -1,9 +1,9 @@
 "use client";
 
-import type { Message } from "contextstore-client";
 import { ExternalLink, X } from "lucide-react";
 import { useEffect, useState } from "react";
 import { inspect } from "@/app/actions";
+import type { Message } from "@/lib/message";
 import { IconButton } from "./buttons";
 
 interface Props {

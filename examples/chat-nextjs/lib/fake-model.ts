@@ -9,8 +9,8 @@ type Prompt = Parameters<Model["doStream"]>[0]["prompt"];
 const OPENINGS = ["Gladly.", "Good question.", "Let me see.", "Of course.", "Here you are."];
 let calls = 0;
 const WORD_MS = Number(process.env.FAKE_WORD_MS ?? 30);
-/** The answer to "Count", which takes minutes. */
-const NUMBERS = Array.from({ length: 1_000 }, (_, index) => index + 1).join(" ");
+/** The answer to "Count", which takes minutes. "Count to 20" has only its beginning. */
+const NUMBERS = Array.from({ length: 1_000 }, (_, index) => index + 1);
 
 export const fakeModel: Model = {
   specificationVersion: "v4",
@@ -27,8 +27,9 @@ export const fakeModel: Model = {
     if (/^remember: /i.test(question) && tools?.some(({ name }) => name === "remember")) {
       return call(prompt, "remember", { text: question.slice("Remember: ".length) });
     }
-    const isCounting = question === "Count";
-    const words = (isCounting ? NUMBERS : compose(prompt)).split(/(?= )/);
+    const [isCounting, last = NUMBERS.length] = /^Count(?: to (\d+))?$/.exec(question) ?? [];
+    const text = isCounting ? NUMBERS.slice(0, Number(last)).join(" ") : compose(prompt);
+    const words = text.split(/(?= )/);
     const deltas = words.map((delta) => ({ type: "text-delta", id: "1", delta }));
     const parts = [{ type: "text-start", id: "1" }, ...deltas, { type: "text-end", id: "1" }];
     return toStream(prompt, parts, "stop", isCounting ? 250 : WORD_MS);

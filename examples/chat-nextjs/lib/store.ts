@@ -2,17 +2,27 @@
 
 import "server-only";
 import { createHash } from "node:crypto";
-import { type Context, historyToolSet, Store } from "contextstore-client";
+import { type Context, historyToolSet, Store, type Takeover } from "contextstore-client";
+import { type ChatRequest, respond } from "contextstore-client/ai-sdk";
 import { cookies } from "next/headers";
 import { notFound } from "next/navigation";
-import { chooseModel, tools } from "./model";
+import { ask, chooseModel, tools } from "./model";
 import { currentUser } from "./user";
 
 /** Reads CONTEXTSTORE_URL and CONTEXTSTORE_API_KEY. */
-const store = new Store();
+export const store = new Store({
+  app: "shop",
+  shutdownMs: Number(process.env.SHUTDOWN_MS ?? 20_000),
+});
 
-/** How a page reads messages. It loads their files one by one. */
-export const PAGE = { limit: 30, media: "reference" } as const;
+// Next.js loads this module once for each of its bundles, and each copy has answers of its own.
+const stores: Store[] = ((globalThis as { chatStores?: Store[] }).chatStores ??= []);
+stores.push(store);
+
+export const closeStores = () => Promise.all(stores.map((each) => each.close()));
+
+/** How a page reads messages. */
+export const PAGE = { limit: 30 };
 
 const recall = { scope: "user" };
 
@@ -36,15 +46,38 @@ export async function openChat(id: string) {
   // With the tools, the window that a page shows is the one that the model gets.
   return store.context(contextId, {
     ...settings,
-    tools: await toolsOf(store.context(contextId)),
+    tools: toolsOf(store.context(contextId), await hasMemory()),
     policy,
     metadata: { user: user.id },
   });
 }
 
 /** The model's tools in a chat. */
-export async function toolsOf(chat: Context) {
-  return { ...tools, ...((await hasMemory()) && historyToolSet(chat, { profile: true })) };
+function toolsOf(chat: Context, remembers: boolean) {
+  return { ...tools, ...(remembers && historyToolSet(chat, { profile: true })) };
+}
+
+/**
+ * Answer a page's request, or go on with the answer of a server that has gone. A takeover has no
+ * cookies, so `data` has all that the answer needs of them.
+ */
+export function answer(
+  chat: Context,
+  request: ChatRequest | Takeover,
+  data: { remembers: boolean },
+  waitUntil?: (stored: Promise<unknown>) => void,
+) {
+  return respond(chat, request, ask, {
+    tools: toolsOf(chat, data.remembers),
+    safeTools: ["search_history", "read_message"], // Never a refund.
+    data,
+    waitUntil,
+    messageMetadata({ part }) {
+      if (part.type !== "finish") return undefined;
+      const { inputTokens: input = 0, outputTokens: output = 0 } = part.totalUsage;
+      return { usage: { input, output } };
+    },
+  });
 }
 
 /** All chats of the current user. */

@@ -222,7 +222,7 @@ test("an erased message leaves the page, the title, the model and its file", asy
   const other = await open({ url: page.url(), other: page });
   await confirm(page, answer, "Erase message");
   await confirm(page, page.locator("article.user"), "Erase message");
-  await eventually(() => other.getByText("This message was erased.").count(), 2);
+  await eventually(() => other.locator("article").count(), 0);
   await eventually(() => page.getByText("marmalade").count(), 0);
   await reload(page);
   await ask(page, "What is my PIN?");
@@ -374,9 +374,9 @@ test("a user reaches, exports and erases only their own chats", async () => {
   assert.doesNotMatch(await bob.content(), /Ada/);
   assert.match(await (await ask(bob, "I am Bob.")).innerText(), /Questions that I see: 1/);
   assert.equal((await bob.request.get(url)).status(), 404);
-  const path = `/v1/contexts/${PREFIX}${chat.id}/files/${url.split("/").at(-1)}`;
-  for (const url of [path, servers.storeUrl + path]) {
-    const parts = [{ type: "file", mediaType: "application/pdf", url }];
+  const path = `/v1/contexts/${PREFIX}${chat.id}/files/${url.split("=").at(-1)}`;
+  for (const each of [path, servers.storeUrl + path, url.replace(servers.chatUrl, "")]) {
+    const parts = [{ type: "file", mediaType: "application/pdf", url: each }];
     const data = { message: { id: "stolen", role: "user", parts } };
     const response = await bob.request.post(bob.url().replace("/chat/", "/api/chats/"), { data });
     assert.equal(response.status(), 400);
@@ -405,7 +405,7 @@ test("text that is typed during a send stays, and a failed send loses nothing", 
   async function hold() {
     let onRequest;
     held = new Promise((done) => (onRequest = done));
-    await page.route("**/api/chats/*", onRequest, { times: 1 });
+    await page.route(/\/api\/chats\/[\w-]+$/, onRequest, { times: 1 });
   }
   await hold();
   await send(page, "One");

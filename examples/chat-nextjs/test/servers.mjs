@@ -21,7 +21,7 @@ process.on("exit", () => processes.forEach((each) => each.kill("SIGKILL")));
 process.on("SIGTERM", () => process.exit(1));
 
 /** Both are open at once, so they differ. */
-async function twoFreePorts() {
+export async function twoFreePorts() {
   const servers = [0, 1].map(() => createServer().listen(0, "127.0.0.1"));
   await Promise.all(servers.map((server) => once(server, "listening")));
   const ports = servers.map((server) => server.address().port);
@@ -69,23 +69,41 @@ export async function start(variables = {}) {
     if (process.kill("SIGKILL")) await ended;
   }
 
+  /** Start a server of the chat, or of another backend, and return its process. */
+  async function startServer(program, command, url) {
+    const own = { ...env, NEXT_MANUAL_SIG_HANDLE: "true" };
+    const server = spawn(program, command, { env: own, stdio: "ignore" });
+    processes.push(server);
+    await answers(url);
+    return server;
+  }
+  function startChat(port) {
+    const command = [
+      resolve("node_modules/next/dist/bin/next"),
+      "start",
+      "-H",
+      "localhost",
+      "-p",
+      port,
+    ];
+    return startServer(process.execPath, command, `http://localhost:${port}/icon.svg`);
+  }
+
   await startStore();
-  const next = resolve("node_modules/next/dist/bin/next");
-  const command = [next, "start", "-H", "localhost", "-p", chatPort];
-  const chat = spawn(process.execPath, command, { env, stdio: "ignore" });
-  processes.push(chat);
-  await answers(`${chatUrl}/icon.svg`);
+  const chat = await startChat(chatPort);
   return {
     store: new Store({ baseUrl: storeUrl, apiKey: KEY, prefix: PREFIX }),
     storeUrl,
     chatUrl,
     browser,
+    chat,
+    startChat,
+    startServer,
     startStore,
     killStore: () => kill(store),
     async stop() {
       await browser.close();
-      await kill(chat);
-      await kill(store);
+      for (const each of processes.splice(0)) await kill(each);
       rmSync(data, { recursive: true });
     },
   };

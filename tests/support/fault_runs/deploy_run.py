@@ -19,8 +19,10 @@ WORKER = Path(__file__).with_name("deploy_worker.py")
 WAYS = {
     "async": [sys.executable, str(WORKER), "async"],
     "sync": [sys.executable, str(WORKER), "sync"],
+    "typescript": ["node", str(WORKER.with_suffix(".mjs")), "respond"],
 }
-"""The command of each kind of worker."""
+"""The command of each kind of worker. The workers of one app have the same language, and those in
+TypeScript need the built client."""
 
 ASKING_S = 6.0
 """A wave of questions is spread over this time, so that a fault finds answers at every step."""

@@ -13,7 +13,6 @@ import {
   createUIMessageStream,
   createUIMessageStreamResponse,
   generateId,
-  getToolName,
   isToolUIPart,
   type ModelMessage,
   type ToolSet,
@@ -27,45 +26,25 @@ import type { Context } from "../context.js";
 import { Conflict, ContextStoreError, Deleted, NotFound, TooLarge } from "../errors.js";
 import { checkOptions } from "../options.js";
 import { type Step as TurnStep, TurnCalls } from "../turn-calls.js";
-import { BadRequest, continued, parseQuestion } from "./browser.js";
+import type { Takeover } from "../takeovers.js";
 import { withCall } from "./calls.js";
-import {
-  ENDING,
-  lastCalls,
-  markOf,
-  OF_TURN,
-  storable,
-  STORED,
-  UNFINISHED,
-  without,
-} from "./forms.js";
-import { findChat } from "./history.js";
-import { placeQuestion } from "./questions.js";
-import { replayed } from "./resume.js";
+import { KEEP_ALIVE_MS } from "./follow.js";
+import { ENDING, markOf, OF_NODE, storable, without } from "./forms.js";
+import { HANDED_OVER, type Position, relayChunks } from "./relay.js";
+import { type ChatRequest, pageRequest, recoveryOf } from "./requests.js";
 import { definitionsOf, type Step, type StepInput } from "./steps.js";
 import { ToolRuns } from "./tool-runs.js";
-import { AnswerWriter, type Begun } from "./writer.js";
+import { type Answer, AnswerWriter, type Begun } from "./writer.js";
 
-export { type ChatPage, follow, type FollowRouteOptions, loadPage } from "./follow.js";
-export { load, loadInfo, type LoadOptions, loadTree, type Stored, type Tree } from "./history.js";
+export { follow, type FollowRouteOptions, resume } from "./follow.js";
+export type { ChatPage, LoadOptions, Stored, Tree } from "./history.js";
+export { load, loadInfo, loadPage, loadTree } from "./history.js";
 export { openChat } from "./owners.js";
-export { resume } from "./resume.js";
+export type { ChatRequest } from "./requests.js";
 export { type WindowHooks, withWindow } from "./steps.js";
+export type { Answer } from "./writer.js";
 
-/** Maximum attempts to continue an answer while other writes keep changing the version. */
-const ATTEMPTS_MAX = 10;
-/** The time between two comments in a response that waits, so that no proxy takes it for dead. */
-const KEEP_ALIVE_MS = 10_000;
 const WINDOW = { format: "ai-sdk" } as const;
-
-/** The request body of `useChat`: a single `message`, or `messages`, of which the last is used. */
-export interface ChatRequest {
-  messages?: UIMessage[];
-  message?: UIMessage;
-  trigger?: string;
-  /** The question that was edited, or the answer that is asked for again. */
-  messageId?: string;
-}
 
 /** The options of `respond`, including the SDK's stream options such as `sendSources`. */
 export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
@@ -91,6 +70,18 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   ifBusy?: "wait" | "stop";
   /** The answer fails if a tool, or the next chunk, takes longer than this. By default 600,000. */
   answerMs?: number;
+  /**
+   * The tools that do no harm if they run twice. Another worker takes an answer over only if each
+   * call of unknown outcome is one of these. The store needs an `app`.
+   */
+  safeTools?: readonly string[];
+  /** JSON of a few kilobytes that a takeover gets, such as the thread in which a bot answers. */
+  data?: unknown;
+  /**
+   * Called in the worker that has ended the answer, so a bot can send it from here. It is not called
+   * for a repeated request, a pause or a handover.
+   */
+  onAnswer?: (answer: Answer) => unknown;
 };
 
 /** Adds data parts and other chunks to the answer, as in the SDK's `createUIMessageStream`. */
@@ -101,6 +92,9 @@ const OWN_OPTIONS = [
   "branches",
   "ifBusy",
   "answerMs",
+  "safeTools",
+  "data",
+  "onAnswer",
   "waitUntil",
   "generateMessageId",
   "onError",
@@ -139,54 +133,93 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
  * answer. An edit or `regenerate` starts a branch.
  *
  * The response is 400 for a message that is neither a user's nor a stored answer, 409 for a
- * question that is hidden or whose id has other words already, and 413 for one that is too large.
+ * question that is hidden or whose id has other words already, 413 for one that is too large, and
+ * 503 after `Store.close`.
  *
  * @param chat - The context of the chat. Check yourself who may use it.
- * @param request - The JSON body that `useChat` has sent.
+ * @param request - The JSON body that `useChat` has sent, or a `Takeover`.
  * @param ask - Calls the model: `(window) => streamText({ model, ...window })`. Its second
  *   argument writes data parts. It may also return the result of `createUIMessageStream`, or merge
  *   the model's stream into the writer and return nothing.
- * @returns The stream of UI messages that `useChat` reads.
+ * @returns The stream of UI messages that `useChat` reads. A takeover has no page, and gets 204.
  * @throws `TypeError` if the request has no message.
  */
 export async function respond<TOOLS extends ToolSet = {}>(
   chat: Context,
-  request: ChatRequest,
+  request: ChatRequest | Takeover,
   ask: Ask<TOOLS>,
   options: AnswerOptions<TOOLS> = {},
 ): Promise<Response> {
   checkOptions(options, [...OWN_OPTIONS, ...STREAM_OPTIONS]);
+  const { worker } = chat.shared;
+  if (worker.isClosed) return new Response("The server is shutting down.", { status: 503 });
+  // No browser can send an object that the client itself has made.
+  const isTakeover = worker.takeovers.has(request);
+  const starting = start(chat, request, isTakeover, ask, options);
+  const ended = worker.track(starting.then(({ stored }) => stored));
+  if (isTakeover) worker.takeovers.set(request, ended);
+  try {
+    const { stream, stored, waits } = await starting;
+    if (stored) options.waitUntil?.(ended);
+    if (isTakeover) return new Response(null, { status: 204 });
+    return createUIMessageStreamResponse({
+      stream,
+      keepAliveMs: waits ? KEEP_ALIVE_MS : undefined,
+    });
+  } catch (error) {
+    const refusal = !isTakeover && refusalOf(error);
+    if (!refusal) throw error;
+    return refusal;
+  }
+}
+
+/** Begin the turn. The answer is written here, or else it comes from the node. */
+async function start<TOOLS extends ToolSet>(
+  chat: Context,
+  request: ChatRequest | Takeover,
+  isTakeover: boolean,
+  ask: Ask<TOOLS>,
+  options: AnswerOptions<TOOLS>,
+): Promise<Answering> {
   const own = openStream(options.onError);
   const tools = typeof options.tools === "function" ? options.tools(own.writer) : options.tools;
   const context = withCall(chat, { tools: await definitionsOf(tools) });
   const turn = new TurnCalls(context, options.answerMs ?? 600_000, true);
-  const answer = async (begun: Begun | Chunks): Promise<Answering> =>
-    "answer" in begun ? callModel(turn, begun, ask, own, { ...options, tools }) : { stream: begun };
-  let begun: Begun | Chunks | Waiting;
-  try {
-    begun = await begin(turn, request, tools, options);
-  } catch (error) {
-    if (error instanceof BadRequest) return new Response(error.message, { status: 400 });
-    if (error instanceof Conflict) return new Response(error.message, { status: 409 });
-    if (error instanceof TooLarge) return new Response(error.message, { status: 413 });
-    if (isAboutMessage(error)) return new Response(error.message, { status: 400 });
-    // The message has the tenant's usage, which is not for its users.
-    if (error instanceof ContextStoreError && error.status === 429) {
-      return new Response("A limit of the app is reached.", { status: 429 });
-    }
-    throw error;
-  }
-  if (typeof begun !== "function") {
-    const { stream, stored } = await answer(begun);
-    if (stored) options.waitUntil?.(stored);
-    return createUIMessageStreamResponse({ stream });
-  }
+  const takeover = isTakeover ? (request as Takeover) : undefined;
+  const posted = isTakeover ? {} : (request as ChatRequest);
+  const id = (options.generateMessageId ?? generateId)();
+  const body = {
+    answer: storable({ id, role: "assistant", parts: [] }),
+    follow: true,
+    hold_calls: true,
+    recovery: recoveryOf(context, takeover, options),
+  };
+  const named = takeover
+    ? { question: takeover.questionSeq, takeover: true }
+    : { request: pageRequest(posted, tools, options.branches), if_busy: options.ifBusy };
+  const first = await turn.begin({ ...named, ...body }, { create: true, ...WINDOW }, WINDOW);
+
+  const answer = async (step: TurnStep): Promise<Answering> => {
+    if (!step.token) return { stream: await followed(chat, takeover ? undefined : first.position) };
+    const begun = await begunAt(turn, step, id, posted.message ?? posted.messages?.at(-1));
+    return callModel(turn, begun, ask, own, { ...options, tools }, !takeover);
+  };
+  if (first.state !== "waiting" || takeover)
+    return { waits: !first.token, ...(await answer(first)) };
+
   // The question is stored, so the response begins now. The wait may outlast any proxy's timeout.
-  const answering = begun().then(answer);
+  const again = { question: first.question_seq, ...body };
+  const answering = turn.wait(first, again, WINDOW).then(
+    async (step): Promise<Answering> =>
+      step.state === "waiting" ? { stream: streamOf(HANDED_OVER) } : answer(step),
+    async (error): Promise<Answering> => {
+      if (!(error instanceof Conflict)) throw error;
+      return { stream: await followed(chat, undefined) }; // The chat was cleared or deleted.
+    },
+  );
   const page = openStream(options.onError);
   page.close(answering.then(({ stream }) => page.writer.merge(stream)));
-  options.waitUntil?.(answering.then(({ stored }) => stored).catch(() => {}));
-  return createUIMessageStreamResponse({ stream: page.chunks, keepAliveMs: KEEP_ALIVE_MS });
+  return { stream: page.chunks, stored: answering.then(({ stored }) => stored), waits: true };
 }
 
 type Ask<TOOLS extends ToolSet> = (
@@ -196,13 +229,12 @@ type Ask<TOOLS extends ToolSet> = (
 
 type Chunks = ReadableStream<UIMessageChunk>;
 
-/** Waits for other workers, and returns the answer to write or the replay of theirs. */
-type Waiting = () => Promise<Begun | Chunks>;
-
 /** The chunks for the page. `stored` resolves when this request has nothing more to write. */
 interface Answering {
   stream: Chunks;
   stored?: Promise<void>;
+  /** Whether the chunks depend on another worker. */
+  waits?: boolean;
 }
 
 /** Call the model through `ask`, and store its answer in the background. */
@@ -212,11 +244,13 @@ async function callModel<TOOLS extends ToolSet>(
   ask: Ask<TOOLS>,
   { chunks, writer: parts, close }: ReturnType<typeof openStream>,
   options: AnswerOptions<TOOLS> & { tools?: TOOLS },
+  hasPage: boolean,
 ): Promise<Answering> {
   const { answer, window } = begun;
   const { tools } = options;
   const runs = new ToolRuns();
   const writer = new AnswerWriter(turn, begun, tools, runs);
+  writer.hasPage = hasPage;
   const hooks = { start: (id: string) => writer.startCall(id), write: parts.write };
   try {
     const input: ModelInput<TOOLS> = {
@@ -228,6 +262,7 @@ async function callModel<TOOLS extends ToolSet>(
     };
     // A callback that has merged a stream may go on, for example to wait for a title.
     await new Promise<void>((started, failed) => {
+      if (writer.signal.aborted) return started(close());
       writer.signal.addEventListener("abort", () => started()); // `ask` may hang.
       let hasMerged = false;
       const merge: Writer["merge"] = (stream) => (
@@ -254,7 +289,14 @@ async function callModel<TOOLS extends ToolSet>(
   const written = writer
     .write(chunks, (chunk) => writer.hasPage && page.enqueue(chunk))
     .finally(() => writer.hasPage && page.close());
-  return { stream, stored: written.then(() => writer.storeLateResults()) };
+  const tell = async () => void (writer.answer && (await options.onAnswer?.(writer.answer)));
+  const stored = written.then(async () => {
+    const told = tell().catch((error) =>
+      console.error("contextstore: onAnswer has failed.", error),
+    );
+    await Promise.all([told, writer.storeLateResults()]);
+  });
+  return { stream, stored };
 }
 
 /** The result of `streamText` or of an agent's `stream`, or a stream of UI messages. */
@@ -295,53 +337,33 @@ function toChunks(
   });
 }
 
-/** Store the browser's message. Returns the answer to write, or the replay of another worker's. */
-async function begin(
+/** Return where the answer of a turn goes on. `sent` is the message that its page has posted. */
+async function begunAt(
   turn: TurnCalls<Context>,
-  { messages, message = messages?.at(-1), trigger, messageId }: ChatRequest,
-  tools: ToolSet | undefined,
-  { branches, ifBusy, generateMessageId = generateId }: AnswerOptions,
-): Promise<Begun | Chunks | Waiting> {
-  const chat = turn.context;
-  if (!message) throw new TypeError("The request has no message. Give respond what useChat sent.");
-  if (!message.id || typeof message.id !== "string" || !Array.isArray(message.parts)) {
-    throw new BadRequest("A message needs an id and parts.");
+  step: TurnStep,
+  id: string,
+  sent: UIMessage | undefined,
+): Promise<Begun> {
+  const { parts = [], metadata, usage } = step.draft ?? {};
+  const shown = sent?.role === "assistant" ? sent : undefined;
+  const draft = { id: shown?.id ?? id, role: "assistant", parts, metadata } as UIMessage;
+  const answer = without(draft, ...OF_NODE);
+  const window = await windowOf(turn, step);
+  // The window shows denied calls as finished. Undo that, because the browser is only told if the
+  // SDK finishes them itself.
+  const decided = answer.parts
+    .filter(isToolUIPart)
+    .filter(({ state }) => state === "approval-responded");
+  for (const part of window.messages.at(-1)?.parts ?? []) {
+    if (decided.some(({ toolCallId }) => toolCallId === part.toolCallId)) {
+      part.state = "approval-responded";
+    }
   }
-  if (message.role === "assistant") return beginAgain(turn, message, tools);
-  const question = without(
-    parseQuestion(message),
-    UNFINISHED,
-    ENDING,
-    ...OF_TURN,
-    STORED,
-    "marker",
-  );
-  const isAgain = trigger === "regenerate-message";
-  const placed = await placeQuestion(chat, question, {
-    isAgain,
-    isEdit: !isAgain && messageId === question.id,
-    path: branches ? messages?.slice(0, -1).map((each) => each?.id) : undefined,
-  });
-
-  const answer: UIMessage = { id: generateMessageId(), role: "assistant", parts: [] };
-  const body = { answer: storable(answer), follow: true, hold_calls: true };
-  const query = { create: true, ...WINDOW };
-  const first = await turn.begin({ ...placed, ...body, if_busy: ifBusy }, query, WINDOW);
-  const outcome = async (step: TurnStep) => {
-    if (!step.token) return replayOf(chat, step);
-    // A retry goes on after the steps that have finished.
-    const parts = (step.draft?.parts ?? []) as UIMessage["parts"];
-    const window = await windowOf(turn, step);
-    const tokens = step.draft?.token_count;
-    return { answer: { ...answer, parts }, window, tokens, isRetry: parts.length > 0 };
-  };
-  if (first.state !== "waiting" && (first.state !== "running" || first.seq)) return outcome(first);
-  const again = { question: "message" in placed ? placed.message.id : placed.question, ...body };
-  return () =>
-    turn.wait(first, again, WINDOW).then(outcome, (error) => {
-      if (!(error instanceof Conflict)) throw error;
-      return replayed(chat, undefined); // The chat was cleared or deleted during the wait.
-    });
+  const earlier = step.chunks as UIMessageChunk[] | undefined;
+  // Without a page this is a takeover, whose draft keeps the id that another worker gave it.
+  const draftId = step.draft ? step.draft.id : sent && id;
+  const hadEnding = Boolean(shown && markOf(shown, ENDING));
+  return { answer, draftId, window, usage, earlier, hadEnding };
 }
 
 /** Return the window of a turn that this request has begun. If that fails, so does the turn. */
@@ -355,73 +377,26 @@ async function windowOf(turn: TurnCalls<Context>, step: TurnStep): Promise<Begun
 }
 
 /** Stream the answer that another worker is writing, or has written. */
-async function replayOf(chat: Context, { seq, messages }: TurnStep): Promise<Chunks> {
-  const range = { limit: 1, branch: "all", media: "reference" } as const;
-  const found = seq ? (await chat.page({ ...range, afterSeq: seq - 1 })).messages : messages;
-  return replayed(chat, found.at(-1));
+async function followed(chat: Context, position: Position | undefined): Promise<Chunks> {
+  const chunks = position && (await relayChunks(chat, position));
+  return chunks ?? streamOf([{ type: "finish", finishReason: "interrupted" }]);
 }
 
-/** Continue the newest answer with the approvals and tool results that the browser has added. */
-async function beginAgain(
-  turn: TurnCalls<Context>,
-  sent: UIMessage,
-  tools: ToolSet | undefined,
-  attempt = 1,
-): Promise<Begun | Chunks> {
-  const chat = turn.context;
-  const before = await findChat(chat);
-  const options = { limit: 1, media: "reference" } as const;
-  const page = await chat.page({ ...options, format: "ai-sdk" });
-  const [stored] = page.messages as UIMessage[];
-  if (!before || stored?.role !== "assistant" || stored.id !== sent.id) {
-    throw new BadRequest("Only the newest answer can go on. Load the messages again.");
-  }
-  if (page.hidden.length)
-    throw new Conflict("This answer is hidden from the model. Show it first.");
-  const isWritten = markOf(stored, UNFINISHED);
-  const runsHere = (part: any) => {
-    const tool = tools?.[getToolName(part)];
-    return Boolean(part.providerExecuted || (tool ? tool.execute : part.approval));
-  };
-  const next = isWritten ? undefined : continued(stored, sent, runsHere);
-  if (next || (!isWritten && needsNextStep(stored, sent))) {
-    const answer = without(next ?? stored, ENDING, ...OF_TURN);
-    const { usage, token_count: tokens } = (await chat.page(options)).messages[0] ?? {};
-    const body = {
-      question: answer.id,
-      answer,
-      if_version: before.version,
-      follow: true,
-      hold_calls: true,
-    };
-    const step = await turn.begin(body, WINDOW, WINDOW).catch((error) => {
-      if (error.code !== "version_conflict") throw error;
-      if (attempt === ATTEMPTS_MAX) throw new Conflict("The chat is busy. Try again.");
-    });
-    // If another request has continued this answer, the next attempt sees that.
-    if (!step) return beginAgain(turn, sent, tools, attempt + 1);
-    if (step.token) {
-      const window = await windowOf(turn, step);
-      // The window shows denied calls as finished. Undo that, because the browser is only told if
-      // the SDK finishes them itself.
-      const decided = answer.parts
-        .filter(isToolUIPart)
-        .filter(({ state }) => state === "approval-responded");
-      for (const part of window.messages.at(-1)?.parts ?? []) {
-        if (decided.some(({ toolCallId }) => toolCallId === part.toolCallId))
-          part.state = "approval-responded";
-      }
-      return { answer, tokens, window, usage, hadEnding: Boolean(markOf(sent, ENDING)) };
-    }
-  }
-  const [newest] = (await chat.page({ ...options, afterSeq: before.head_seq - 1 })).messages;
-  return replayed(chat, newest, sent);
+function streamOf(chunks: UIMessageChunk[]): Chunks {
+  return createUIMessageStream({ execute: ({ writer }) => chunks.forEach(writer.write) });
 }
 
-/** Whether the store has rejected a part, a file or the id of the page's message. */
-function isAboutMessage(error: unknown): error is ContextStoreError {
-  if (!(error instanceof ContextStoreError)) return false;
-  return Boolean(error.details?.sha256) || /^message\b/.test(error.details?.field ?? "");
+/** Return the response for an error that the page's request has caused. */
+function refusalOf(error: unknown): Response | undefined {
+  if (!(error instanceof ContextStoreError)) return undefined;
+  const { message, details, status } = error;
+  if (error instanceof Conflict) return new Response(message, { status: 409 });
+  if (details.field === "recovery") return undefined; // The app has given too much `data`.
+  if (error instanceof TooLarge) return new Response(message, { status: 413 });
+  const isAboutMessage = details.sha256 || /^(request|message)\b/.test(details.field ?? "");
+  if (isAboutMessage) return new Response(message, { status: 400 });
+  // The message has the tenant's usage, which is not for its users.
+  return status === 429 ? new Response("A limit of the app is reached.", { status }) : undefined;
 }
 
 /**
@@ -435,16 +410,4 @@ export async function stop(chat: Context, options: { turn?: string } = {}): Prom
     if (!(error instanceof NotFound || error instanceof Deleted)) throw error;
   });
   return new Response(null, { status: 204 });
-}
-
-/**
- * Whether all of the answer's last tool calls have an approval decision or a result, both in the
- * store and in the browser's copy, so that the model can continue.
- */
-function needsNextStep(stored: UIMessage, sent: UIMessage): boolean {
-  const [calls, shown] = [lastCalls(stored), lastCalls(sent)];
-  const isSettled = ({ toolCallId, state }: (typeof calls)[number]) =>
-    /^(output-|approval-responded)/.test(state) &&
-    shown.some((each) => each.toolCallId === toolCallId && each.state === state);
-  return calls.length > 0 && calls.every(isSettled);
 }

@@ -1,30 +1,38 @@
 /**
- * Keeps the node's draft equal to a growing UI message.
+ * Keeps the node's messages equal to a growing UI message.
  *
  * The text of the newest part goes with the turn's heartbeats. Any other change needs a snapshot of
- * the whole message.
+ * the draft, which is the step that is not finished.
  */
 
 import type { UIMessage } from "ai";
 import { Unavailable } from "../errors.js";
 import { type Step, type TurnCalls, type WindowRead, withoutHalf } from "../turn-calls.js";
-import { storable } from "./forms.js";
+import type { StepMessages } from "./step-messages.js";
 
 /** The time between two snapshots for changes that can wait, such as data parts. */
 const SAVE_MS = 2_000;
-/** Each snapshot has the whole message, so the interval between them grows with its size. */
+/** Each snapshot has the whole draft, so the interval between them grows with its size. */
 const SAVE_MS_PER_TOKEN = 0.2;
 /** The fraction of that interval that applies to tool steps and new text parts. */
 const URGENT_SHARE = 0.05;
+/**
+ * A step may have many large results. So the snapshots that only add results may add up to
+ * `FREE_CHARS`, or half as much again as the draft has, plus `CHARS_PER_MS` of its age.
+ */
+const FREE_CHARS = 32 * 2 ** 10;
+const CHARS_PER_MS = 2;
 
-/** Saves a streaming answer in the background, by calling `save` with an open message. */
+/** Stores a write's messages. Only the last may be open. */
+type Save = (messages: object[], fields: object, read?: WindowRead) => Promise<Step>;
+
+/** Saves a streaming answer in the background. */
 export class Draft {
-  /** The size of the last snapshot. */
-  tokens = 0;
-
-  /** The outline of the last snapshot, and the draft that has it. */
-  private saved: { outline: string; seq: number };
+  /** The outline of the last snapshot, the draft that has it, and its size in tokens. */
+  private saved: { outline: string; seq: number; tokens: number };
   private savedAt = performance.now();
+  /** When the node's draft was begun, and the size of all its snapshots since. */
+  private cost = { since: performance.now(), chars: 0 };
   private saveAt = Infinity;
   private timer: ReturnType<typeof setTimeout> | undefined;
   /** Counts the urgent changes. Until the node has them all, it cannot place the newest text. */
@@ -36,9 +44,10 @@ export class Draft {
   constructor(
     private readonly turn: TurnCalls,
     private form: UIMessage,
-    private readonly save: (message: object, fields: object, read?: WindowRead) => Promise<Step>,
+    private readonly steps: StepMessages,
+    private readonly save: Save,
   ) {
-    this.saved = { outline: outlineOf(form), seq: turn.seq };
+    this.saved = { outline: outlineOf(this.rest(form)), seq: turn.seq, tokens: 0 };
     // A turn that the node had wrongly given up comes back with an empty draft.
     turn.onReport = () => turn.seq !== this.saved.seq && this.update(this.form, true);
     turn.show(); // The user may stop a model that is still thinking.
@@ -46,31 +55,46 @@ export class Draft {
 
   /** Record the newest form of the answer, without waiting for the store. */
   update(form: UIMessage, isUrgent = hasNewStep(this.form, form)): void {
+    const hasResult = hasNewResult(this.form, form);
     this.form = form;
     if (this.isClosed) return;
     if (isUrgent) this.urgent.made++;
     const isBehind = this.urgent.saved < this.urgent.made;
-    const part = newestText(form);
+    const parts = this.steps.draftParts(form);
+    const part = newestText(parts);
     if (isBehind || part < 0) this.turn.show("");
-    else this.turn.show((form.parts[part] as { text: string }).text, part);
-    const intervalMs = Math.max(SAVE_MS, this.tokens * SAVE_MS_PER_TOKEN);
-    const at = this.savedAt + intervalMs * (isBehind ? URGENT_SHARE : 1);
-    if (at >= this.saveAt) return;
-    clearTimeout(this.timer);
-    this.saveAt = at;
-    this.timer = setTimeout(() => this.flush(), Math.max(0, at - performance.now()));
+    else this.turn.show((parts[part] as { text: string }).text, part);
+    const intervalMs = Math.max(SAVE_MS, this.saved.tokens * SAVE_MS_PER_TOKEN);
+    const soon = this.savedAt + intervalMs * URGENT_SHARE;
+    if (isBehind) this.saveBy(soon);
+    else if (hasResult) this.saveBy(Math.max(soon, this.affordableAt()));
+    else this.saveBy(this.savedAt + intervalMs);
   }
 
   /** Save a snapshot now, if the node needs one or `fields` are to go with it. Never throws. */
-  flush(fields?: object, read?: WindowRead): Promise<Step | undefined> {
-    clearTimeout(this.timer);
-    this.saveAt = -Infinity; // This snapshot will have the changes until it starts.
-    return (this.work = this.work.then(() => this.saveNewest(fields, read)));
+  flush(fields?: object): Promise<Step | undefined> {
+    return this.enqueue(() => this.saveNewest(fields));
+  }
+
+  /** Store all steps so far for good, and ask for the window of the next. Never throws. */
+  finishStep(fields: object, read: WindowRead): Promise<Step | undefined> {
+    return this.enqueue(async () => {
+      const { seq } = this.turn;
+      const step = await this.saveNewest(fields, read);
+      const hasGap = this.turn.state === "running" && this.turn.seq > seq + 1;
+      // Questions have come during the step. Only with this request does the turn answer them too.
+      return step && hasGap ? this.save([], {}, read) : step;
+    });
+  }
+
+  /** Return the part of `form` that is not stored for good, as a message for the draft's place. */
+  rest(form: UIMessage): UIMessage {
+    return this.steps.rest(form);
   }
 
   /** Whether the last snapshot has all of `form` except its newest text. */
   lacksOnlyText(form: UIMessage): boolean {
-    return outlineOf(form) === this.saved.outline;
+    return outlineOf(this.rest(form)) === this.saved.outline;
   }
 
   /** Stop saving in the background. Resolves when no snapshot is in flight. */
@@ -80,49 +104,93 @@ export class Draft {
     await this.work;
   }
 
+  private saveBy(at: number): void {
+    if (at >= this.saveAt) return;
+    clearTimeout(this.timer);
+    this.saveAt = at;
+    this.timer = setTimeout(() => this.flush(), Math.max(0, at - performance.now()));
+  }
+
+  /** The time from which a snapshot stays within the limit for results. */
+  private affordableAt(): number {
+    const chars = JSON.stringify(this.steps.draftParts(this.form)).length;
+    const excess = this.cost.chars + chars - Math.max(FREE_CHARS, 1.5 * chars);
+    return this.cost.since + excess / CHARS_PER_MS;
+  }
+
+  private enqueue(save: () => Promise<Step | undefined>): Promise<Step | undefined> {
+    clearTimeout(this.timer);
+    this.saveAt = -Infinity; // This snapshot will have the changes until it starts.
+    this.work = this.work.then(save).catch((error) => void this.noteFailure(error));
+    return this.work;
+  }
+
   private async saveNewest(fields?: object, read?: WindowRead): Promise<Step | undefined> {
-    const { form, turn, urgent } = this;
-    const [made, outline] = [urgent.made, outlineOf(form)];
-    [this.savedAt, this.saveAt] = [performance.now(), Infinity];
-    const hasNews = urgent.saved < made || outline !== this.saved.outline;
+    const { form, turn, urgent, steps } = this;
+    const { made } = urgent;
+    this.savedAt = performance.now();
+    this.saveAt = Infinity;
+    const hasNews = urgent.saved < made || outlineOf(this.rest(form)) !== this.saved.outline;
     if (this.isClosed || turn.state !== "running" || !(fields || hasNews)) return undefined;
-    const parts = storable(form).parts.map((part: any) =>
+
+    const end = steps.finishedEnd(form, Boolean(read));
+    const finished = end ? [steps.rest(form, end)] : [];
+    const draft = end ? steps.after(form, end) : steps.rest(form);
+    const parts = draft.parts.map((part: any) =>
       typeof part.text === "string" ? { ...part, text: withoutHalf(part.text) } : part,
     );
-    try {
-      const step = await this.save({ ...form, parts, open: true }, fields ?? {}, read);
-      [this.saved, this.tokens] = [{ outline, seq: turn.seq }, step.token_estimate ?? 0];
-      urgent.saved = made;
-      this.update(this.form);
-      return step;
-    } catch (error) {
-      // The user still gets the answer, and its last save may succeed.
-      if (turn.state === "running") console.warn(`contextstore: A draft was not saved. ${error}`);
-      if (error instanceof Unavailable) this.update(this.form);
-      else this.isClosed = true;
-      return undefined;
+    const step = await this.save(
+      [...finished, { ...draft, parts, open: true }],
+      fields ?? {},
+      read,
+    );
+
+    if (end) {
+      steps.noteStored(form, end);
+      this.cost = { since: performance.now(), chars: 0 };
     }
+    this.cost.chars += JSON.stringify(parts).length;
+    const tokens = end ? 0 : (step.token_estimate ?? 0);
+    this.saved = { outline: outlineOf(draft), seq: turn.seq, tokens };
+    urgent.saved = made;
+    this.update(this.form);
+    return step;
+  }
+
+  private noteFailure(error: unknown): void {
+    this.isClosed = true;
+    if (this.turn.state !== "running") return;
+    // The write may have stored a step, which another write would store again.
+    if (error instanceof Unavailable) this.turn.fail(error);
+    // The user still gets the answer, and its last save may succeed.
+    else console.warn(`contextstore: A draft was not saved. ${error}`);
   }
 }
 
-/** Whether a tool call has changed its state, or a text has begun or was taken back. */
+/** Whether a tool call waits for something new, or a text has begun or was taken back. */
 function hasNewStep(before: UIMessage, form: UIMessage): boolean {
   const isNew = (part: any, index: number) => {
     const old: any = before.parts[index];
-    if (part.toolCallId) return part.state !== "input-streaming" && part.state !== old?.state;
-    return typeof part.text === "string" && part.type !== old?.type;
+    if (!part.toolCallId) return typeof part.text === "string" && part.type !== old?.type;
+    return !/^(input-streaming|output-)/.test(part.state) && part.state !== old?.state;
   };
   return form.parts.length < before.parts.length || form.parts.some(isNew);
 }
 
+function hasNewResult(before: UIMessage, form: UIMessage): boolean {
+  const isNew = (part: any, index: number) =>
+    part.state?.startsWith("output-") && part.state !== (before.parts[index] as any)?.state;
+  return form.parts.some(isNew);
+}
+
 /** The index of the text that goes with the heartbeats, or -1. */
-function newestText({ parts }: UIMessage): number {
+function newestText(parts: UIMessage["parts"]): number {
   return parts.findLastIndex(({ type }) => type === "text" || type === "reasoning");
 }
 
 /** Return as JSON what only a snapshot can tell the node. */
 function outlineOf(form: UIMessage): string {
-  const live = newestText(form);
+  const live = newestText(form.parts);
   const parts = form.parts.filter(({ type }, index) => index !== live && type !== "step-start");
   return JSON.stringify([form.metadata, parts]);
 }

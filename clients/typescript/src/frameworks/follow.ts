@@ -1,35 +1,24 @@
-/** The route through which a page follows a chat, so that browsers need no access to the store. */
+/** The routes through which a page follows a chat, so that browsers need no access to the store. */
 
-import type { Context, Page } from "../context.js";
+import { createUIMessageStreamResponse } from "ai";
+import type { Context } from "../context.js";
+import { ContextStoreError, InvalidRequest, NotFound } from "../errors.js";
 import { checkOptions } from "../options.js";
-import { LEASE } from "./forms.js";
-import { findChat, type LoadOptions, TIMEOUT_MS } from "./history.js";
+import { readUi, TIMEOUT_MS } from "./history.js";
+import { relayChunks, relayEvents, SSE_HEADERS } from "./relay.js";
 
-/** A page of messages, as the `follow` route returns it to the browser. */
-export type ChatPage = Page & {
-  /** The seq of the last message hidden by `clear`; 0 if there is none. */
-  clearedSeq: number;
-  /** Whether the chat is deleted, in which case `messages` is empty. */
-  isDeleted: boolean;
-};
-
-export type FollowRouteOptions = LoadOptions & {
+export interface FollowRouteOptions {
   /** Number of messages in a page; by default 50. */
   limit?: number;
-};
+  /** Milliseconds after which it throws `Unavailable`, with all its retries; by default 5,000. */
+  timeoutMs?: number;
+}
 
-/** A stream ends after this time, so that the app checks again whether its user may still read. */
-const STREAM_MS = 60_000;
-
-const EVENT_HEADERS = {
-  "Content-Type": "text/event-stream",
-  "Cache-Control": "no-store, no-transform", // Next.js would compress, and so delay, the events.
-  "X-Accel-Buffering": "no",
-};
+const JSON_HEADERS = { "Content-Type": "application/json", "Cache-Control": "no-store" };
 
 /**
- * Respond to the hooks `useLiveChat` and `useMessages`, with a page of messages or with the chat's
- * live stream.
+ * Respond to the hooks `useLiveChat` and `useMessages`: with the chat's events, older messages, all
+ * branches, or a file. The protocol is that of docs/api/pages.md.
  *
  *     export const GET = async (request) => follow(await openChat(request), request);
  *
@@ -42,90 +31,54 @@ export async function follow(
   request: Request,
   options: FollowRouteOptions = {},
 ): Promise<Response> {
-  checkOptions(options, ["limit", "media", "timeoutMs"]);
-  const query = new URL(request.url).searchParams;
-  const [cursor, before] = [query.get("cursor"), query.get("before")];
-  if (![cursor, before].every((seq) => /^\d{1,15}$/.test(seq ?? "0"))) {
-    return new Response("cursor and before are numbers.", { status: 400 });
+  checkOptions(options, ["limit", "timeoutMs"]);
+  const { limit = 50, timeoutMs = TIMEOUT_MS } = options;
+  const { pathname, searchParams: asked } = new URL(request.url);
+  const files = (asked.get("files") ?? `${pathname}?file=`).slice(0, 2048) || undefined;
+  const json = async (name: string, query: object) => {
+    const { text } = await readUi(chat, name, { files, ...query }, timeoutMs);
+    return new Response(text, { headers: JSON_HEADERS });
+  };
+  try {
+    if (asked.has("file")) return await file(chat, asked.get("file")!, request);
+    if (asked.has("tree")) return await json("tree", {});
+    if (asked.has("before")) {
+      return await json("messages", { limit, before: asked.get("before") || undefined });
+    }
+  } catch (error) {
+    if (!(error instanceof InvalidRequest || error instanceof NotFound)) throw error;
+    return Response.json({ error: error.code }, { status: error.status, headers: JSON_HEADERS });
   }
-  if (cursor) return relay(chat, cursor, request.signal, options);
-  const format = query.get("format") === "ai-sdk" ? "ai-sdk" : "parts";
-  const page = await readPage(chat, { ...options, beforeSeq: Number(before) || undefined }, format);
-  return Response.json(page, { headers: { "Cache-Control": "no-store" } });
-}
-
-/** The newest messages as `useMessages` takes them, for a page that your server renders. */
-export function loadPage(chat: Context, options: FollowRouteOptions = {}): Promise<ChatPage> {
-  checkOptions(options, ["limit", "media", "timeoutMs"]);
-  return readPage(chat, options, "parts");
-}
-
-async function readPage(
-  chat: Context,
-  { timeoutMs = TIMEOUT_MS, ...options }: FollowRouteOptions & { beforeSeq?: number },
-  format: "parts" | "ai-sdk",
-): Promise<ChatPage> {
-  chat = chat.within(timeoutMs);
-  const [info, read] = await Promise.all([findChat(chat), chat.page({ ...options, format })]);
-  const isDeleted = info?.status === "tombstoned";
-  const page = isDeleted ? await chat.page({ beforeSeq: 1 }) : read;
-  // A writer's token is of no use without an API key, but it has no business in a page either.
-  const ofMessages = page.messages.map(({ metadata }) => metadata);
-  for (const each of [...ofMessages, ...Object.values(page.metadata)]) delete each?.[LEASE];
-  const messages = page.messages.map((message: any, index) => {
-    const seq = page.seqs[index]!;
-    return { seq, inserted_at: page.times[seq], hidden: page.hidden.includes(seq), ...message };
-  });
-  return { ...page, messages, clearedSeq: info?.cleared_seq ?? 0, isDeleted };
-}
-
-async function relay(
-  chat: Context,
-  cursor: string,
-  signal: AbortSignal,
-  { media = "inline", timeoutMs = TIMEOUT_MS }: LoadOptions,
-): Promise<Response> {
-  const info = await findChat(chat.within(timeoutMs)); // It also finds a node that responds.
-  const { exchange } = chat.shared;
-  const url = exchange.leaderUrl(chat.path) ?? exchange.urls[exchange.current];
-  // The chat may be purged at any moment, and another user may take its id.
-  const incarnation = chat.incarnation ?? info?.incarnation;
-  const query = new URLSearchParams({
-    cursor,
-    media,
-    ...chat.view,
-    ...(incarnation && { incarnation }),
-  });
-  const { ok, body, status } = await exchange.runtime.fetch(`${url}${chat.path}/stream?${query}`, {
-    headers: { ...exchange.headers, Accept: "text/event-stream" },
-    signal,
-    cache: "no-store",
-  });
-  if (!ok) return new Response(body, { status });
-  const events = body!.pipeThrough(info?.status === "active" ? forSomeTime() : untilFirstEvent());
-  return new Response(events, { headers: EVENT_HEADERS });
-}
-
-/** Pass events through for `STREAM_MS`, then end. The browser gets the rest when it reconnects. */
-function forSomeTime(): TransformStream<Uint8Array, Uint8Array> {
-  const endsAt = Date.now() + STREAM_MS;
-  return new TransformStream({
-    transform: (bytes, controller) =>
-      Date.now() < endsAt ? controller.enqueue(bytes) : controller.terminate(),
-  });
+  if (chat.shared.worker.isClosed) return new Response(null, { status: 503 });
+  const given = request.headers.get("Last-Event-ID") ?? "";
+  const lastEventId = /^[\d-]{1,60}$/.test(given) ? given : "";
+  const events = await relayEvents(chat, { files, limit }, lastEventId, timeoutMs);
+  return new Response(events, { headers: SSE_HEADERS });
 }
 
 /**
- * Pass heartbeats through, and at the first event tell the browser to start again. The app cannot
- * check who owns a chat that does not exist yet, so it must check a new request.
+ * Respond to `useChat` with `resume: true`, or to its `resumeStream`.
+ *
+ * The page gets the newest answer that is being written, or else the one that ends the chat: it
+ * may have lost its connection at any time before. Without an answer, the response is 204.
  */
-function untilFirstEvent(): TransformStream<Uint8Array, Uint8Array> {
-  return new TransformStream({
-    transform(bytes, controller) {
-      const isHeartbeat = /^(:.*\n+)+$/.test(new TextDecoder().decode(bytes));
-      if (isHeartbeat) return controller.enqueue(bytes);
-      controller.enqueue(new TextEncoder().encode("event: purged\ndata: {}\n\n"));
-      controller.terminate();
-    },
-  });
+export async function resume(chat: Context): Promise<Response> {
+  const stream = await relayChunks(chat, {});
+  if (!stream) return new Response(null, { status: 204 });
+  return createUIMessageStreamResponse({ stream, keepAliveMs: KEEP_ALIVE_MS });
+}
+
+/** The time between two comments in a response that waits, so that no proxy takes it for dead. */
+export const KEEP_ALIVE_MS = 10_000;
+
+async function file(chat: Context, sha256: string, { headers }: Request): Promise<Response> {
+  if (!/^[0-9a-f]{64}$/.test(sha256) || chat.incarnation === "none") {
+    throw new NotFound("There is no such file.", "file_not_found", 404);
+  }
+  try {
+    return await chat.file(sha256, { range: headers.get("Range") });
+  } catch (error) {
+    if (!(error instanceof ContextStoreError && error.status === 416)) throw error;
+    return new Response(null, { status: 416 });
+  }
 }

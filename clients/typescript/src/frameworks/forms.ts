@@ -8,16 +8,19 @@ type Part = UIMessage["parts"][number];
 export const UNFINISHED = "unfinished";
 /** The field that says how an answer has ended. */
 export const ENDING = "ending";
-/** The field with the token of the request that may still write an answer. */
-export const LEASE = "lease";
-/** The metadata fields by which the node ties an answer to its turn. */
-export const OF_TURN = [LEASE, "turn", "joined", "regenerate", "outcomes"];
+/** The metadata fields of a draft that only the node sets. */
+export const OF_NODE = [UNFINISHED, ENDING, "error", "lease", "turn", "joined", "regenerate"];
 /** The field with the seq and the siblings of a loaded message. It is never stored. */
 export const STORED = "stored";
 
-/** Return a copy of the message with `marks` added to its metadata. */
-export function marked(message: UIMessage, marks: object): UIMessage {
-  return { ...message, metadata: { ...(message.metadata as object), ...marks } };
+/** Add a query to a URL, which may have one already. */
+export function withQuery(url: string, query: string): string {
+  return `${url}${url.includes("?") ? "&" : "?"}${query}`;
+}
+
+/** The beginning of the links by which a route with `follow` serves files. */
+export function fileLinks(url: string): string {
+  return withQuery(url, "file=");
 }
 
 /** A message without these fields of its metadata. */
@@ -31,13 +34,6 @@ export function without(message: UIMessage, ...names: string[]): UIMessage {
 /** A field of a message's metadata. */
 export function markOf({ metadata }: { metadata?: any }, name: string): any {
   return metadata?.[name];
-}
-
-/**
- * Remove internal metadata for the browser. A completed answer looks as it would without a store.
- */
-export function forPage(message: UIMessage): UIMessage {
-  return without(message, ...OF_TURN, ...(markOf(message, ENDING) === "completed" ? [ENDING] : []));
 }
 
 /** Give an empty answer a `step-start` part, because a stored message needs at least one part. */

@@ -1,14 +1,16 @@
 /** Reads a chat's stored messages when a web page loads. */
 
 import type { UIMessage } from "ai";
-import type { ContextResponse } from "../api.js";
-import type { Context, Page } from "../context.js";
+import type { ContextResponse, UiPageResponse } from "../api.js";
+import type { Context } from "../context.js";
 import { NotFound } from "../errors.js";
+import { read, type Received } from "../exchange.js";
 import { checkOptions } from "../options.js";
-import { forPage, marked, STORED } from "./forms.js";
+import { fileLinks } from "./forms.js";
+import { uiPath } from "./relay.js";
 
 /** Number of messages that are read at once. */
-const PAGE = 500;
+const PAGE = 200;
 /** The default read timeout: short because a user is waiting, but enough for a leader election. */
 export const TIMEOUT_MS = 5_000;
 
@@ -18,6 +20,8 @@ export interface Stored {
    * The message's position in the history, for `patchMessageMetadata`, `hide` and `eraseMessage`.
    */
   seq: number;
+  /** All stored messages of an answer that has several steps. Hide or erase each of them. */
+  seqs?: number[];
   /** When it was written, in ISO 8601. For an answer, that is when it was last saved. */
   time: string;
   /**
@@ -28,7 +32,14 @@ export interface Stored {
   hidden?: true;
 }
 
+/** The newest messages of a chat and its state, as docs/api/pages.md describes them. */
+export type ChatPage<M extends UIMessage = UIMessage> = Omit<UiPageResponse, "messages"> & {
+  messages: M[];
+};
+
 export interface LoadOptions {
+  /** The URL of your route with `follow`. Each larger file then comes as a link to that. */
+  url?: string;
   /** `reference` gives the path of each larger file instead of its content. */
   media?: "inline" | "reference";
   /** Milliseconds after which a read throws `Unavailable`, with all its retries; by default 5,000. */
@@ -54,54 +65,34 @@ export async function load<M extends UIMessage = UIMessage>(
   chat: Context,
   options: LoadOptions & { limit?: number; beforeSeq?: number } = {},
 ): Promise<M[]> {
-  checkOptions(options, ["limit", "beforeSeq", "media", "timeoutMs"]);
-  const { limit = 50, media, timeoutMs = TIMEOUT_MS } = options;
-  chat = chat.within(timeoutMs);
-  if (!(await isActive(chat))) return [];
-  const found: UIMessage[] = [];
-  let beforeSeq: number | null | undefined = options.beforeSeq;
-  while (beforeSeq !== null && found.length < limit) {
-    const count = Math.min(PAGE, limit - found.length);
-    const page: Page<"ai-sdk"> = await chat.page({
-      beforeSeq,
-      limit: count,
-      format: "ai-sdk",
-      media,
-    });
-    found.unshift(...shown(page));
-    beforeSeq = page.previous;
+  checkOptions(options, ["limit", "beforeSeq", "url", "media", "timeoutMs"]);
+  const { limit = 50, timeoutMs } = options;
+  const files = filesOf(chat, options);
+  const found: M[] = [];
+  let before: number | null | undefined = options.beforeSeq;
+  while (before !== null && before !== 1 && found.length < limit) {
+    const query = { files, before, limit: Math.min(PAGE, limit - found.length) };
+    const page: ChatPage<M> = read(await readUi(chat, "messages", query, timeoutMs));
+    found.unshift(...page.messages);
+    before = page.previous;
   }
-  return found as M[];
+  return found;
+}
+
+/** The newest messages as `useMessages` takes them, for a page that your server renders. */
+export async function loadPage<M extends UIMessage = UIMessage>(
+  chat: Context,
+  options: LoadOptions & { limit?: number } = {},
+): Promise<ChatPage<M>> {
+  checkOptions(options, ["limit", "url", "media", "timeoutMs"]);
+  const query = { files: filesOf(chat, options), limit: options.limit ?? 50 };
+  return read(await readUi(chat, "messages", query, options.timeoutMs));
 }
 
 /** The messages of all branches as `load` gives them, for `threadHistory`. */
 export async function loadTree(chat: Context, options: LoadOptions = {}): Promise<Tree> {
-  checkOptions(options, ["media", "timeoutMs"]);
-  const { media, timeoutMs = TIMEOUT_MS } = options;
-  chat = chat.within(timeoutMs);
-  const tree: Tree = { headId: null, messages: [] };
-  if (!(await isActive(chat))) return tree;
-  /** Maps each seq to the id of the last displayed message at or before it on its branch. */
-  const ids = new Map<number, string | null>();
-  for (let afterSeq: number | null = 0; afterSeq !== null;) {
-    const range = { afterSeq, limit: PAGE, branch: "all" } as const;
-    // Only the format `parts` has the parents. It is read first, so the second read covers its
-    // seqs.
-    const stored: Page = await chat.page({ ...range, media: "reference" });
-    const page = await chat.page({ ...range, format: "ai-sdk", media });
-    const messages = shown(page);
-    for (const { seq, parent = seq - 1 } of stored.messages) {
-      let parentId = ids.get(parent) ?? null;
-      for (const message of messages.filter((_, index) => page.seqs[index] === seq)) {
-        tree.messages.push({ parentId, message });
-        parentId = message.id;
-      }
-      ids.set(seq, parentId);
-    }
-    tree.headId = ids.get(stored.head_seq) ?? null;
-    afterSeq = stored.next;
-  }
-  return tree;
+  checkOptions(options, ["url", "media", "timeoutMs"]);
+  return read(await readUi(chat, "tree", { files: filesOf(chat, options) }, options.timeoutMs));
 }
 
 /**
@@ -115,38 +106,25 @@ export function loadInfo(
   options: Pick<LoadOptions, "timeoutMs"> = {},
 ): Promise<ContextResponse | undefined> {
   checkOptions(options, ["timeoutMs"]);
-  return findChat(chat.within(options.timeoutMs ?? TIMEOUT_MS));
-}
-
-/** The state of a chat; undefined if it does not exist, or was purged. */
-export function findChat(chat: Context): Promise<ContextResponse | undefined> {
-  return chat.info().catch((error) => {
+  const reading = chat.within(options.timeoutMs ?? TIMEOUT_MS).info();
+  return reading.catch((error) => {
     if (!(error instanceof NotFound)) throw error;
     return undefined;
   });
 }
 
-/** Whether a chat exists and is not deleted. */
-export async function isActive(chat: Context): Promise<boolean> {
-  return (await findChat(chat))?.status === "active";
+/** Read one of the node's JSON routes for pages. */
+export function readUi(
+  chat: Context,
+  name: string,
+  query: Parameters<typeof uiPath>[2],
+  withinMs = TIMEOUT_MS,
+): Promise<Received> {
+  return chat.shared.exchange.send({ method: "GET", path: uiPath(chat, name, query), withinMs });
 }
 
-function shown(page: Page<"ai-sdk">): UIMessage[] {
-  return (page.messages as UIMessage[]).map((message, index) =>
-    marked(forPage(message), { [STORED]: storedField(page, page.seqs[index]!) }),
-  );
-}
-
-/** Build a message's `metadata.stored`: its seq, time, versions, and whether it is hidden. */
-export function storedField(
-  { siblings, hidden, times }: Pick<Page, "siblings" | "hidden" | "times">,
-  seq: number,
-): Stored {
-  const stored: Stored = {
-    seq,
-    time: times[seq]!,
-    ...(siblings[seq] && { siblings: siblings[seq] }),
-  };
-  if (hidden.includes(seq)) stored.hidden = true;
-  return stored;
+/** Return what precedes the SHA-256 in the URL of a file, or undefined for data URLs. */
+function filesOf(chat: Context, { url, media }: LoadOptions): string | undefined {
+  if (url) return fileLinks(url);
+  return media === "reference" ? `${decodeURIComponent(chat.path)}/files/` : undefined;
 }

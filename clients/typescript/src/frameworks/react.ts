@@ -2,23 +2,26 @@
 
 /**
  * React hooks that keep a page in step with its chat: after a reload, and in a second tab. They talk
- * to a route of your own, which calls `follow` and `stop` of `contextstore-client/ai-sdk`.
+ * to a route of your own, which calls `follow` and `stop` of `contextstore-client/ai-sdk`, or `serve`
+ * and `stop` in Python.
  */
 
 import type { ChatStatus, UIMessage } from "ai";
-import { useCallback, useEffect, useRef } from "react";
-import type { Message } from "../api.js";
-import type { ChatPage } from "./follow.js";
-import { forPage, isWaiting, marked, markOf, STORED, UNFINISHED } from "./forms.js";
-import { storedField } from "./history.js";
+import { useCallback, useEffect, useMemo, useRef, useState } from "react";
+import { ENDING, markOf, STORED, UNFINISHED } from "./forms.js";
+import type { ChatPage } from "./history.js";
+import { hasUnsentDecisions, Unsent } from "./unsent.js";
 import { type MessagesOptions, useMessages } from "./use-messages.js";
 
-export type { ChatPage } from "./follow.js";
+export type { ChatPage } from "./history.js";
 export { type MessagesOptions, useMessages } from "./use-messages.js";
 
 /** What `useLiveChat` needs of the result of `useChat`. */
 export interface ChatHelpers {
   status: ChatStatus;
+  error?: Error;
+  messages: any[];
+  clearError(): void;
   setMessages(update: (messages: any[]) => any[]): void;
 }
 
@@ -32,7 +35,8 @@ export interface ChatHelpers {
  * @param url - Your route. `GET` calls `follow`, and `DELETE` calls `stop`.
  * @returns The result of `useChat`. Its `status` is also `streaming` for another tab's answer, and
  *   its `stop` ends the answer for all tabs. `hasOlder`, `loadOlder`, `isLoading` and
- *   `isOffline` are new.
+ *   `isOffline` are new. So is `unsent`, the questions that have not reached the store. They stay
+ *   until `regenerate({ messageId })` sends them, or `discard(id)` removes them.
  */
 export function useLiveChat<Chat extends ChatHelpers>(
   chat: Chat,
@@ -40,14 +44,49 @@ export function useLiveChat<Chat extends ChatHelpers>(
   options: Pick<MessagesOptions, "fetch"> = {},
 ) {
   const isAsking = chat.status === "submitted" || chat.status === "streaming";
-  const live = useMessages(url, { ...options, format: "ai-sdk", isPaused: isAsking });
-  const isCurrent = live.isCurrent && !isAsking;
-  useEffect(() => {
-    if (isCurrent) chat.setMessages((shown) => merged(live, shown, chat.status === "error"));
-  }, [live.messages, isCurrent]);
+  const live = useMessages(url, { ...options, isPaused: isAsking });
+  const { isCurrent } = live;
+  const hasFailed = chat.status === "error";
+  const questions = useMemo(() => new Unsent(), [url]);
+  const [unsent, setUnsent] = useState<Chat["messages"]>([]);
+  /** The failed request: the message with which it has left the page, and the turn before it. */
+  const failed = useMemo(() => ({ last: chat.messages.at(-1), turn: live.turn }), [chat.error]);
 
-  const isWritten = isCurrent && live.messages.some((each) => markOf(each, UNFINISHED));
+  const synchronize = (stored: UIMessage[] | undefined) => {
+    chat.setMessages((shown) => {
+      questions.note(shown);
+      return stored ? questions.merge(stored, shown, hasFailed) : shown;
+    });
+    const now = questions.messages;
+    setUnsent((old) => (isSameList(old, now) ? old : now));
+  };
+  useEffect(() => {
+    // Without a connection, a failed question is still noted, before a retry takes it off the page.
+    if (isCurrent || hasFailed) synchronize(isCurrent ? live.messages : undefined);
+    if (isCurrent && hasFailed && hasRecovered(live, failed, questions.messages)) chat.clearError();
+  }, [live.messages, live.turn, isCurrent, chat.error]);
+
+  const discard = (id: string) => {
+    questions.discard(id);
+    chat.setMessages((shown) => shown.filter((each) => each.id !== id || markOf(each, STORED)));
+    synchronize(isCurrent ? live.messages : undefined);
+  };
+  const loadOlder = async () => {
+    const older = await live.loadOlder();
+    // While the page's own answer streams, nothing else would add them.
+    chat.setMessages((shown) => {
+      const ids = new Set(shown.map(({ id }) => id));
+      return [...older.filter(({ id }) => !ids.has(id)), ...shown];
+    });
+  };
+
+  // After a cut stream or a handover, only the stored chat can tell how the answer goes on.
+  const last = chat.messages.at(-1);
+  const isCut = hasFailed && chat.error instanceof TypeError && last?.role === "assistant";
+  const mayGoOn = (isCut || (last && markOf(last, UNFINISHED))) && !live.isOffline;
+  const isWritten = isCurrent ? isRunning(live) : mayGoOn && !isAsking;
   const status: ChatStatus = isWritten ? "streaming" : chat.status;
+  const error = isWritten && isCut ? undefined : chat.error;
   const latest = useRef({ status, options, wantsStop: false });
   Object.assign(latest.current, { status, options });
   // Aborting the request would leave the page with less text than the store. The stream ends itself.
@@ -64,53 +103,33 @@ export function useLiveChat<Chat extends ChatHelpers>(
     if (!isAsking) latest.current.wantsStop = false;
   }, [chat.status]);
 
-  const { previous, loadOlder, isOffline } = live;
-  const isLoading = !live.isCurrent && !isAsking && !live.messages.length;
-  return { ...chat, status, stop, hasOlder: previous !== null, loadOlder, isOffline, isLoading };
+  const { isOffline } = live;
+  const hasOlder = live.previous !== null;
+  const isLoading = !isCurrent && !isAsking && !live.messages.length;
+  const added = { hasOlder, loadOlder, isOffline, isLoading, unsent, discard };
+  return { ...chat, status, error, stop, ...added };
 }
 
-/** Merge the stored messages with what the browser has added but not yet sent. */
-function merged(page: ChatPage, shown: UIMessage[], hasFailed: boolean): UIMessage[] {
-  const byId = new Map(shown.map((each) => [each.id, each]));
-  const stored = page.messages
-    .filter(({ erased }) => !erased)
-    .map((each) => {
-      const message = toUIMessage(page, each);
-      const own = byId.get(message.id);
-      // The same object lets React skip the messages that have not changed.
-      return own && own !== message ? withUnsent(message, own) : message;
-    });
-  const last = shown.at(-1);
-  const isKnown = last && page.messages.some(({ id }) => id?.startsWith(last.id));
-  const isUnsent = hasFailed && last?.role === "user" && !markOf(last, STORED) && !isKnown;
-  return isUnsent ? [...stored, last] : stored;
+function isRunning({ turn, messages }: ChatPage): boolean {
+  const needsWorker = turn?.state === "running" || turn?.state === "waiting";
+  return needsWorker || messages.some((each) => markOf(each, UNFINISHED));
 }
 
-const converted = new WeakMap<Message, UIMessage>();
-
-function toUIMessage({ siblings }: ChatPage, message: Message): UIMessage {
-  if (!converted.has(message)) {
-    const { seq, role, parts, metadata, inserted_at, hidden } = message;
-    const id = message.id?.replace(/(~(edit|copy)~\d+)+$/, "") ?? `seq-${seq}`; // An app may insist on its own ids.
-    const stored = storedField(
-      { siblings, times: { [seq]: inserted_at }, hidden: hidden ? [seq] : [] },
-      seq,
-    );
-    converted.set(
-      message,
-      marked(forPage({ id, role, parts, metadata } as UIMessage), { [STORED]: stored }),
-    );
-  }
-  return converted.get(message)!;
+/** Whether the store has all of a failed request, and its answer has not failed too. */
+function hasRecovered(
+  page: ChatPage,
+  { last, turn }: { last?: UIMessage; turn: ChatPage["turn"] },
+  unsent: UIMessage[],
+): boolean {
+  const newest = page.messages.at(-1);
+  if (!last || !newest || ["failed", "abandoned"].includes(markOf(newest, ENDING))) return false;
+  const stored = page.messages.find(({ id }) => id === last.id);
+  if (last.role === "assistant") return Boolean(stored) && !hasUnsentDecisions(stored!, last);
+  // A question that is asked again is stored anyway, so only a new turn shows that it has arrived.
+  if (markOf(last, STORED)) return page.turn?.seq !== turn?.seq;
+  return !unsent.some(({ id }) => id === last.id);
 }
 
-/** Add the tool results and approvals that only the browser has so far to a stored message. */
-function withUnsent(message: UIMessage, own: UIMessage): UIMessage {
-  if (!message.parts.some(isWaiting)) return message;
-  const parts = message.parts.map((part: any) => {
-    const given: any =
-      isWaiting(part) && own.parts.find((each: any) => each.toolCallId === part.toolCallId);
-    return /^(output-|approval-responded)/.test(given?.state) ? given : part;
-  });
-  return { ...message, parts };
+function isSameList(one: unknown[], other: unknown[]): boolean {
+  return one.length === other.length && one.every((each, index) => each === other[index]);
 }

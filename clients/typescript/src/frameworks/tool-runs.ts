@@ -25,7 +25,7 @@ export interface RunHooks {
 }
 
 export class ToolRuns {
-  /** By call id, the result of each call that has started. None if its tool was aborted. */
+  /** By call id, each result that the node does not have yet. None if its tool was aborted. */
   private readonly results = new Map<string, Promise<ToolResult | undefined>>();
   /** The ids of the present step's calls. */
   private ids = new Set<string>();
@@ -75,10 +75,25 @@ export class ToolRuns {
       .map(({ toolCallId }) => toolCallId);
   }
 
-  /** The results of the calls that have started, and that this answer lacks. */
-  due({ parts }: UIMessage): Promise<ToolResult | undefined>[] {
+  /** Whether a call of this answer has started, and has no result in it. */
+  isRunningIn({ parts }: UIMessage): boolean {
     const waiting = parts.filter(isToolUIPart).filter(isWaiting);
-    return waiting.flatMap(({ toolCallId }) => this.results.get(toolCallId) ?? []);
+    return waiting.some(({ toolCallId }) => this.results.has(toolCallId));
+  }
+
+  /** Note that the node has taken this message, with the results in it. */
+  noteStored({ parts }: UIMessage): void {
+    for (const part of parts.filter(isToolUIPart)) {
+      if (!isWaiting(part)) this.results.delete(part.toolCallId);
+    }
+  }
+
+  /**
+   * The results that the node lacks. One of them may be in the answer already, if the write that
+   * had it came after the end of the turn.
+   */
+  due(): Promise<ToolResult | undefined>[] {
+    return [...this.results.values()];
   }
 
   private noteCall({ toolCallId, input }: { toolCallId: string; input: unknown }): void {

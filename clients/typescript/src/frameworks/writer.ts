@@ -19,9 +19,10 @@ import type { TurnCalls, WindowRead } from "../turn-calls.js";
 import type { Window } from "../window.js";
 import { withCall } from "./calls.js";
 import { Draft } from "./draft.js";
-import { ENDING, isWaiting, lastCalls, storable, without } from "./forms.js";
+import { ENDING, isWaiting, lastCalls, without } from "./forms.js";
 import type { ToolRuns } from "./tool-runs.js";
-import { chunksBetween, lastChunk } from "./replay.js";
+import { HANDED_OVER } from "./relay.js";
+import { StepMessages } from "./step-messages.js";
 import type { Step, StepInput } from "./steps.js";
 import { type FinishedStep, withStep } from "./usage.js";
 
@@ -31,19 +32,30 @@ const STEP_WAIT_MS = 5_000;
 const ERROR_CHARACTERS_MAX = 2_000;
 /** A temporary metadata field that passes the number of finished steps to `AnswerWriter`. */
 const STEPS = "finishedSteps";
+const WINDOW = { format: "ai-sdk" } as const;
+
+const ERRORS: Partial<Record<Ending, string>> = {
+  failed: "The answer has failed. Try again.",
+  abandoned: "The server that wrote this answer has stopped. Try again.",
+};
+
+/** How an answer has ended. */
+export interface Answer {
+  /** The text after the last tool call. */
+  text: string;
+  ending: Ending;
+}
 
 /** A started answer: its first form is the draft of a turn that this request holds. */
 export interface Begun {
   answer: UIMessage;
-  /** The size of that form, if the window has it. */
-  tokens?: number;
+  /** The id of the draft. The answer has that of its first step, which may be another message. */
+  draftId?: string;
   window: Window<"ai-sdk">;
-  /**
-   * The token usage of earlier steps, if the answer continues after an approval or a tool result.
-   */
+  /** The token usage of that form, if the answer continues after an approval or a tool result. */
   usage?: MessageUsage;
-  /** Whether `answer` has finished steps that the page lacks, as after a retry. */
-  isRetry?: boolean;
+  /** The chunks of the finished steps that the page lacks, as after a retry. */
+  earlier?: UIMessageChunk[];
   /** Whether the browser's copy already has an `ending`, which must then be overwritten. */
   hadEnding?: boolean;
 }
@@ -54,6 +66,8 @@ type Send = (chunk: UIMessageChunk) => void;
 export class AnswerWriter {
   /** Whether the page that has asked still reads the response. Other pages read from the node. */
   hasPage = true;
+  /** The answer, once this worker has ended it. A pause and a handover are no end. */
+  answer: Answer | undefined;
 
   private readonly draft: Draft;
   private newest: UIMessage;
@@ -63,20 +77,22 @@ export class AnswerWriter {
   private listed: readonly FinishedStep[] = [];
   /** The number of steps whose parts have all arrived in `newest`. */
   private readSteps = 0;
+  /** How many steps have their usage in a finished message, and the usage that the draft came with. */
+  private billed: { steps: number; usage?: MessageUsage };
+  /** The window that the model has read last. */
   private window: { version: number };
-  /** The answer's size in tokens at its start, and after each finished step. */
-  private readonly sizes: number[];
-  /** The answer's number of parts at its start, and after each finished step. */
-  private readonly lengths: number[];
-  /** How many of the oldest steps (entries of `sizes`) are left out to fit the budget. */
-  private dropped = 0;
+  /** Whether this worker gives the answer up, because it shuts down. */
+  private isLeaving = false;
+  /** Why the answer has failed, in words for its user. */
+  private errorText: string | undefined;
+  private readonly stopListening: () => void;
   /** Whether the SDK has refused a chunk, and reads no further ones. */
   private isInvalid = false;
   /** The finish reason of the whole stream of UI messages. */
   private finishReason: string | undefined;
   /** The answer as the node has stored it at its end. */
   private stored: Message | undefined;
-  /** Called when `newest` has changed. */
+  /** Called when `newest` has changed, or the answer is aborted. */
   private readonly watchers = new Set<() => void>();
   /** The calls that want to start, and the request that they share. */
   private starting: { ids: string[]; saved: Promise<unknown> } | undefined;
@@ -87,13 +103,32 @@ export class AnswerWriter {
     private readonly tools: ToolSet | undefined,
     private readonly runs: ToolRuns,
   ) {
-    const { answer, tokens = 0, window } = begun;
-    [this.newest, this.window] = [answer, window];
-    [this.sizes, this.lengths] = [[tokens], [answer.parts.length]];
-    this.draft = new Draft(turn, answer, (form, fields, read) => this.store(form, fields, read));
+    const { answer, usage, window } = begun;
+    const { worker } = turn.context.shared;
+    this.newest = answer;
+    this.window = window;
+    this.billed = { steps: 0, usage };
+    const messages = new StepMessages(begun.draftId);
+    this.draft = new Draft(turn, answer, messages, (...write) => this.store(...write));
+    this.signal.addEventListener("abort", () => this.watchers.forEach((watch) => watch()));
+    this.stopListening = worker.onClosed(() => this.leave());
+    if (worker.isClosed) this.leave();
+    else this.leaveBetweenSteps();
   }
 
-  /** Aborted when the answer is stopped, replaced, erased or deleted. */
+  private leave(): void {
+    this.isLeaving ||= !this.signal.aborted;
+    this.turn.stopping.abort();
+  }
+
+  /** Leave the next step to another worker, if this one shuts down. */
+  private leaveBetweenSteps(): void {
+    // The node keeps no approval for a call that has not started, so such a call runs here.
+    const isApproved = this.newest.parts.some((part: any) => part.state === "approval-responded");
+    if (this.turn.context.shared.worker.handsOver && !isApproved) this.leave();
+  }
+
+  /** Aborted when the answer is stopped, replaced, erased, deleted or handed over. */
   get signal(): AbortSignal {
     return this.turn.stopping.signal;
   }
@@ -118,25 +153,26 @@ export class AnswerWriter {
   async write(chunks: ReadableStream<UIMessageChunk>, show: Send): Promise<void> {
     let kept!: ReadableStreamDefaultController<UIMessageChunk>;
     const reading = this.readForms(new ReadableStream({ start: (each) => void (kept = each) }));
-    const messageId = this.newest.id;
-    show({ type: "start", messageId }); // A data part before it would be a message of its own.
-    if (this.begun.isRetry) {
-      for (const chunk of chunksBetween({ ...this.newest, parts: [] }, this.newest)) show(chunk);
-    }
+    // A data part before the start would be a message of its own.
+    const [start = { type: "start", messageId: this.newest.id }, ...earlier] =
+      this.begun.earlier ?? [];
+    for (const chunk of [start, ...earlier]) show(chunk);
     let { ending, error } = await this.forward(chunks, (chunk) => {
-      show(chunk);
+      show(chunk.type === "start" ? { ...chunk, ...start } : chunk);
       // The SDK keeps a data chunk as a part, and changes it later.
       kept.enqueue({ ...chunk });
     });
     kept.close();
     await reading;
     if (this.isInvalid) ending = "failed";
+    this.errorText = error?.type === "error" ? error.errorText.slice(0, 2_000) : undefined;
     try {
       ending = await this.finish(ending);
     } catch (failure) {
       console.error("contextstore: an answer was not stored.", failure);
       [ending, error] = ["failed", { type: "error", errorText: "The answer was not stored." }];
     }
+    if (ending === "abandoned" && this.handsOver) return HANDED_OVER.forEach((each) => show(each));
     // Send the ending first, because `useChat` reads nothing after an error.
     if (ending !== "completed" || this.begun.hadEnding) {
       show({ type: "message-metadata", messageMetadata: { [ENDING]: ending } });
@@ -163,11 +199,15 @@ export class AnswerWriter {
     const ends = new Map<string, UIMessageChunk>();
     const pump = async () => {
       let hasSpoken = false;
+      let hasStep = false;
       // After a stop the rest is still read, so that the app's callbacks run.
       for await (const chunk of chunks) {
         // A stop while the model thinks must keep all its words from the page.
         if (chunk.type === "text-start" && !hasSpoken) await this.turn.confirm();
         hasSpoken ||= chunk.type === "text-start";
+        // A framework with a loop of its own calls no `prepareStep`.
+        if (chunk.type === "start-step" && hasStep) this.leaveBetweenSteps();
+        hasStep ||= chunk.type === "finish-step";
         if (signal.aborted) continue;
         if (chunk.type === "finish") this.finishReason = chunk.finishReason;
         if (chunk.type === "abort") outcome.ending = "stopped";
@@ -183,6 +223,7 @@ export class AnswerWriter {
     });
     let ending: Ending = outcome.error ? "failed" : outcome.ending;
     if (signal.aborted) ending = this.turn.failure ? "failed" : "stopped";
+    if (this.isLeaving) ending = "abandoned";
     if (this.turn.failure) console.error("contextstore: an answer has failed.", this.turn.failure);
     if (signal.aborted || ending === "stopped") ends.forEach((chunk) => send(chunk));
     return { ...outcome, ending };
@@ -202,18 +243,19 @@ export class AnswerWriter {
     }
   }
 
+  private get handsOver(): boolean {
+    return this.isLeaving && this.turn.context.shared.worker.handsOver;
+  }
+
   /** Store the final answer, and so end the turn. Returns its ending. */
   async finish(ending: Ending): Promise<Ending> {
     const { turn, newest } = this;
+    this.stopListening();
     await this.draft.close();
     try {
-      if (turn.state === "running" && ending !== "stopped") {
-        // After tool calls, the browser may ask for the next step of the same message.
-        const calls = ending === "failed" ? [] : lastCalls(newest);
-        const pause = ending === "completed" && calls.some(isWaiting);
-        const fields = { ...(pause ? { pause } : { ending }), finish_reason: this.reasons() };
-        await this.store({ ...storable(newest), open: calls.length > 0 }, fields);
-      }
+      if (turn.failure instanceof Unavailable) throw turn.failure;
+      if (turn.state === "running" && this.handsOver) await this.handOver();
+      else if (turn.state === "running" && ending !== "stopped") await this.storeEnd(ending);
     } catch (error) {
       if (turn.state === "running") {
         // Without an ending, the next question would have to wait until the node gives up.
@@ -226,12 +268,30 @@ export class AnswerWriter {
     if (turn.state === "paused") return "completed";
     if (turn.state !== "running" && turn.state !== "stopped") return turn.state as Ending;
     await this.storeStopped(newest);
+    this.answer = { text: this.answer?.text ?? "", ending: "stopped" };
     return "stopped";
+  }
+
+  private async storeEnd(ending: Ending): Promise<void> {
+    const rest = this.draft.rest(this.newest);
+    // After tool calls, the browser may ask for the next step of the same message.
+    const calls = ending === "completed" ? lastCalls(rest) : [];
+    const end = calls.some(isWaiting) ? { pause: true } : { ending };
+    const error = (ending === "failed" && this.errorText) || undefined;
+    const fields = { ...end, error, finish_reason: this.reasons() };
+    await this.store([{ ...rest, open: calls.length > 0 }], fields);
+  }
+
+  /** Leave the turn to another worker, which keeps the calls that have their results. */
+  private async handOver(): Promise<void> {
+    const rest = this.draft.rest(this.newest);
+    if (rest.parts.some(isToolUIPart)) await this.store([{ ...rest, open: true }], {});
+    await this.turn.write({ hand_over: true });
   }
 
   /** Wait for the tools that were running when the answer ended, and store their results. */
   async storeLateResults(): Promise<void> {
-    const storing = this.runs.due(this.newest).map(async (due) => {
+    const storing = this.runs.due().map(async (due) => {
       const result = await due;
       if (result) await this.turn.writeResult(result);
     });
@@ -244,11 +304,11 @@ export class AnswerWriter {
   /** Store a stopped answer as its page shows it. */
   private async storeStopped(form: UIMessage): Promise<void> {
     // It stays open for the results of tools that are still running.
-    const open = this.runs.due(form).length > 0;
+    const open = this.runs.isRunningIn(form);
     // Without a page, nobody has seen more text than the node has.
     const hasNews = this.hasPage || open || !this.draft.lacksOnlyText(form);
     try {
-      if (hasNews) await this.store({ ...storable(form), open }, { ending: "stopped" });
+      if (hasNews) await this.store([{ ...this.draft.rest(form), open }], { ending: "stopped" });
       else await this.turn.write({ ending: "stopped" });
     } catch (error) {
       // After a clear or an erasure, the node takes nothing more.
@@ -279,26 +339,49 @@ export class AnswerWriter {
     await new Promise((resolve) => setTimeout(resolve));
     const start = this.starting!.ids;
     this.starting = undefined;
+    if (!this.runs.isRunningIn(this.newest)) this.leaveBetweenSteps();
+    if (this.signal.aborted) return undefined;
     // The SDK runs tools only after a response that has ended well.
     return this.draft.flush({ start, finish_reason: "tool_calls" });
   }
 
-  private async store(message: any, fields: Record<string, any>, read?: WindowRead) {
-    const steps = this.streamed.length ? this.streamed : this.listed;
-    const messages = [{ ...message, usage: steps.reduce(withStep, this.begun.usage) }];
-    const start = [...(fields.start ?? []), ...this.runs.unguarded(message)];
-    const body = { messages, window_version: this.window.version, ...fields, start };
+  /** Store the draft, and before it any steps that have finished. Without messages, only read. */
+  private async store(messages: any[], fields: Record<string, any>, read?: WindowRead) {
+    const message = messages.at(-1);
+    if (!message) return this.turn.write(fields, "ai-sdk", read);
+    const { steps, billed } = this;
+    const hasFinished = messages.length > 1;
+    const end = hasFinished ? Math.min(this.readSteps, steps.length) : steps.length;
+    const usages = [
+      steps.slice(billed.steps, end).reduce(withStep, billed.usage),
+      steps.slice(end).reduce<MessageUsage | undefined>(withStep, undefined),
+    ];
+    const body = {
+      messages: messages.map(({ open, ...each }, index) => ({ ...each, usage: usages[index] })),
+      open: message.open,
+      window_version: this.window.version,
+      ...fields,
+      start: [...(fields.start ?? []), ...this.runs.unguarded(message)],
+    };
     const step = await this.turn.write(body, "ai-sdk", read);
+    if (hasFinished) this.billed = { steps: end };
+    for (const each of messages) this.runs.noteStored(each);
     this.stored = step.messages.at(-1) ?? this.stored;
+    if (step.answer !== undefined)
+      this.answer = { text: step.answer, ending: step.state as Ending };
     // The node has found that the model's response was cut, or has failed.
     if (message.open && !fields.ending && !fields.pause && step.state !== "running")
       this.turn.stopping.abort();
     return step;
   }
 
-  /** The finish reasons of the model's last response: the provider's own, and the SDK's. */
+  private get steps(): readonly FinishedStep[] {
+    return this.streamed.length ? this.streamed : this.listed;
+  }
+
+  /** The finish reasons of the draft's last response: the provider's own, and the SDK's. */
   private reasons(): string[] {
-    const last = (this.streamed.length ? this.streamed : this.listed).at(-1);
+    const last = this.steps.slice(this.billed.steps).at(-1);
     const reasons = [last?.rawFinishReason, this.finishReason ?? last?.finishReason];
     return reasons.filter((each) => each !== undefined).map((each) => each.slice(0, 100));
   }
@@ -309,7 +392,6 @@ export class AnswerWriter {
       const end = (isMet: boolean) => {
         clearTimeout(timer);
         this.watchers.delete(watch);
-        this.signal.removeEventListener("abort", watch);
         resolve(isMet);
       };
       const watch = () => {
@@ -318,7 +400,6 @@ export class AnswerWriter {
       };
       const timer = setTimeout(() => end(false), STEP_WAIT_MS);
       this.watchers.add(watch);
-      this.signal.addEventListener("abort", watch);
       watch();
     });
   }
@@ -345,50 +426,35 @@ export class AnswerWriter {
     if (!hasRead) return {};
     // Later saves need the same settings, or each of them would rewrite the window.
     const chat = (this.turn.context = withCall(this.turn.context, { instructions }));
-    const saved = await this.draft.flush({ finish_reason: this.reasons() }, { format: "ai-sdk" });
+    const fields = { finish_reason: this.reasons() };
+    // The node looks for arguments that break off only in the last message of a write.
+    const hasError = lastCalls(this.newest).some(({ state }) => state === "output-error");
+    if (hasError) await this.draft.flush(fields);
+    const saved = await this.draft.finishStep(fields, WINDOW);
+    this.leaveBetweenSteps();
     this.signal.throwIfAborted();
     if (!saved) return {};
-    this.sizes[stepNumber] ??= this.draft.tokens;
-    this.lengths[stepNumber] ??= this.newest.parts.length;
 
     const window: Window<"ai-sdk"> = saved.window ?? (await chat.window("ai-sdk"));
-    const { id } = this.newest;
-    const position = window.messages.findIndex((each) => each.id === id);
-    const isInWindow = position >= 0 || !stepNumber;
-    if (isInWindow && window.rewritten_version > this.window.version) this.window = window;
-    // Later questions may follow the answer. They get answers of their own.
-    const end = position + (window.messages[position + 1]?.id.startsWith(`${id}-step-`) ? 2 : 1);
-    const shown = position < 0 ? window.messages : window.messages.slice(0, end);
-    const messages = isInWindow ? shown : this.withoutWindow(stepNumber);
-    const earlier = await convertToModelMessages(messages.map(withoutNewSteering(id)), {
-      tools: this.tools,
-    });
+    this.window = window;
+    const messages = withoutNewSteering(window.messages);
+    const earlier = await convertToModelMessages(messages, { tools: this.tools });
     return {
       messages: [
         ...withRealErrors(earlier, responseMessages),
         ...(step.experimental_steeringMessages ?? []),
       ],
       // The window from before a waiting question lacks instructions that the store got later.
-      instructions: isInWindow && window.instructions_tokens ? [] : instructions,
+      instructions: window.instructions_tokens ? [] : instructions,
     };
   }
+}
 
-  /**
-   * Build a step's input when later questions have pushed the answer out of the window: the
-   * original window plus the newest steps. If that exceeds the budget, old steps are dropped down
-   * to half of it, so that the next steps share a prefix for the prompt cache.
-   */
-  private withoutWindow(step: number): UIMessage[] {
-    const { window, answer } = this.begun;
-    this.window = window;
-    const usedTokens = window.used_tokens + this.sizes[step]! - this.sizes[0]!;
-    const tokens = () => usedTokens - (this.sizes[this.dropped - 1] ?? 0);
-    if (tokens() > window.token_budget) {
-      while (this.dropped < step && tokens() > window.token_budget / 2) this.dropped++;
-    }
-    const parts = this.newest.parts.slice(this.lengths[this.dropped - 1] ?? 0);
-    return [...window.messages.filter(({ id }) => id !== answer.id), { ...this.newest, parts }];
-  }
+/** The chunk that tells a page how an answer has ended. Pages ignore the chunk `abort`. */
+function lastChunk(ending: Ending): UIMessageChunk {
+  if (ERRORS[ending]) return { type: "error", errorText: ERRORS[ending] };
+  if (ending === "stopped") return { type: "finish", finishReason: "interrupted" };
+  return { type: "finish", finishReason: ending === "length" ? "length" : undefined };
 }
 
 /**
@@ -445,15 +511,14 @@ function noteText(ends: Map<string, UIMessageChunk>, chunk: any): void {
 }
 
 /**
- * Return a function that drops the steering messages at the end of the answer, because the SDK
- * passes them again when it repeats a step.
+ * Drop the steering messages at the end of the answer, because the SDK passes them again when it
+ * repeats a step.
  */
-function withoutNewSteering(answerId: string): (message: UIMessage) => UIMessage {
-  return (message) => {
-    if (!message.id.startsWith(answerId)) return message;
-    const last = message.parts.findLastIndex(
-      ({ type }) => !/^(step-start|steering-message)$/.test(type),
-    );
-    return { ...message, parts: message.parts.slice(0, last + 1) };
-  };
+function withoutNewSteering(messages: UIMessage[]): UIMessage[] {
+  const answer = messages.at(-1);
+  if (answer?.role !== "assistant") return messages;
+  const last = answer.parts.findLastIndex(
+    ({ type }) => !/^(step-start|steering-message)$/.test(type),
+  );
+  return messages.with(-1, { ...answer, parts: answer.parts.slice(0, last + 1) });
 }

@@ -1,5 +1,6 @@
 import { loadPage } from "contextstore-client/ai-sdk";
 import { Chat } from "@/components/chat";
+import type { Message } from "@/lib/message";
 import { openChat, PAGE } from "@/lib/store";
 
 export default async function Page({ params }: PageProps<"/chat/[id]">) {
@@ -8,5 +9,6 @@ export default async function Page({ params }: PageProps<"/chat/[id]">) {
   const { CONTEXTSTORE_PUBLIC_URL = "http://127.0.0.1:4000", CONTEXTSTORE_PREFIX = "" } =
     process.env;
   const consoleUrl = `${CONTEXTSTORE_PUBLIC_URL}/#/${CONTEXTSTORE_PREFIX}${chat.id}`;
-  return <Chat key={id} id={id} consoleUrl={consoleUrl} first={await loadPage(chat, PAGE)} />;
+  const first = await loadPage<Message>(chat, { ...PAGE, url: `/api/chats/${id}` });
+  return <Chat key={id} id={id} consoleUrl={consoleUrl} first={first} />;
 }

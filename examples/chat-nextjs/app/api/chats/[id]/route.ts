@@ -1,18 +1,14 @@
 import type { UIMessage } from "ai";
-import { type ChatRequest, follow, respond } from "contextstore-client/ai-sdk";
+import { type ChatRequest, follow, stop } from "contextstore-client/ai-sdk";
 import { after } from "next/server";
-import { ask } from "@/lib/model";
-import { openChat, PAGE, toolsOf } from "@/lib/store";
+import { answer, hasMemory, openChat, PAGE } from "@/lib/store";
 
-/** The messages and their live stream, for `useMessages`. */
+/** The messages, their live stream and their files, for `useMessages`. */
 export async function GET(request: Request, { params }: RouteContext<"/api/chats/[id]">) {
   return follow(await openChat((await params).id), request, PAGE);
 }
 
-/**
- * A question, an edit, a request for another answer, or an approval. The response says only whether
- * it is stored: all pages get the answer from the store, while it is written.
- */
+/** A question, an edit, a request for another answer, or an approval. */
 export async function POST(request: Request, { params }: RouteContext<"/api/chats/[id]">) {
   // A form on another site cannot send this type.
   if (request.headers.get("Content-Type") !== "application/json") {
@@ -24,13 +20,17 @@ export async function POST(request: Request, { params }: RouteContext<"/api/chat
   if ([body.message.parts].flat().some(isRemoteFile)) {
     return new Response("Send the file, not its URL.", { status: 400 });
   }
-  const response = await respond(chat, body, ask, { tools: await toolsOf(chat), waitUntil: after });
-  if (!response.ok) return response;
-  await response.body?.cancel(); // The page gets the answer from its stream of events.
-  return new Response(null, { status: 204 });
+  return answer(chat, body, { remembers: await hasMemory() }, after);
+}
+
+/** End the answers that are being written. */
+export async function DELETE(_: Request, { params }: RouteContext<"/api/chats/[id]">) {
+  return stop(await openChat((await params).id));
 }
 
 /** The AI SDK would download it, so anyone could make this server call any address. */
 function isRemoteFile(part: UIMessage["parts"][number] | undefined): boolean {
-  return part?.type === "file" && !/^(data:|\/v1\/contexts\/)/.test(part.url);
+  return (
+    part?.type === "file" && !/^(data:|\/api\/chats\/[\w-]+\?file=[0-9a-f]{64}$)/.test(part.url)
+  );
 }
