@@ -159,10 +159,16 @@ test("a finished answer waits for the store, as long as memory allows", async (c
 
 test("a result is stored although it comes just after its worker has lost the turn", async () => {
   // Without heartbeats, only a write tells the worker.
-  const deaf = (url, init) => (`${url}`.endsWith("/v1/live") ? never() : fetch(url, init));
+  let turnUrl;
+  const deaf = (url, init) => {
+    if (url.includes("/turns/")) turnUrl = url;
+    return url.endsWith("/v1/live") ? never() : fetch(url, init);
+  };
   const chat = new Store({ fetch: deaf }).context(newChat().id);
   const execute = async () => {
-    await chat.stop();
+    // The node does the same after twelve seconds of silence.
+    const headers = { "Content-Type": "application/json" };
+    await fetch(turnUrl, { method: "POST", headers, body: '{"ending": "abandoned"}' });
     await chat.append({ role: "user", content: "Hello?" });
     return "Paid.";
   };

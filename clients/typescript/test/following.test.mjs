@@ -44,15 +44,15 @@ test("events may be cut anywhere", () => {
     const events = new Events();
     const found = [...events.in(bytes.subarray(0, cut)), ...events.in(bytes.subarray(cut))];
     assert.deepEqual(found, [
-      ["message", '{"a":"ü: b"}'],
-      ["message", "x"],
+      ["message", '{"a":"ü: b"}', "1"],
+      ["message", "x", undefined],
     ]);
   }
 });
 
 test("the data of an event may have Unicode's line separator", () => {
   const bytes = new TextEncoder().encode("data: a\u2028b\n\n");
-  assert.deepEqual([...new Events().in(bytes)], [["message", "a\u2028b"]]);
+  assert.deepEqual([...new Events().in(bytes)], [["message", "a\u2028b", undefined]]);
 });
 
 test("a new connection goes on after the last message", async () => {
