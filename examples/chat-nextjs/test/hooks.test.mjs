@@ -1,0 +1,171 @@
+// One page with `useLiveChat`, against this app's route and against the same route in Python.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { readFileSync } from "node:fs";
+import { createRequire } from "node:module";
+import { resolve } from "node:path";
+import { after, afterEach, before, test } from "node:test";
+
+import { button, DEADLINE_MS, eventually, field, photo, picture, send } from "./page.mjs";
+import { start, twoFreePorts } from "./servers.mjs";
+
+const CLIENT = resolve("../../clients/typescript");
+const STYLE = `body { font: 16px sans-serif; max-width: 40em; margin: 1em auto; padding: 0 1em }
+  article { border: 1px solid #ccc; margin: 0.5em 0; padding: 0.5em } img { max-width: 50% }
+  .user { background: #eef } button, em { margin: 0.2em }`;
+const HTML = `<!doctype html><meta charset=utf-8><style>${STYLE}</style><div id=root></div>
+  <script type=module src=/page.js></script>`;
+
+let servers, script, profile;
+const [backends, errors] = [{}, []];
+
+before(async () => {
+  // The client's tests have the packages that this page needs.
+  const { buildSync } = createRequire(`${CLIENT}/`)("esbuild");
+  const contents = readFileSync("test/hooks/page.jsx", "utf8");
+  const stdin = { contents, loader: "jsx", resolveDir: CLIENT };
+  const built = buildSync({ stdin, bundle: true, jsx: "automatic", format: "esm", write: false });
+  script = built.outputFiles[0].text;
+  servers = await start();
+  const [port] = await twoFreePorts();
+  Object.assign(backends, { next: servers.chatUrl, python: `http://localhost:${port}` });
+  const python = resolve("../../.venv/bin/python");
+  await servers.startServer(python, ["test/hooks/backend.py", port], `${backends.python}/ready`);
+});
+afterEach(async () => {
+  await profile.close();
+  assert.deepEqual(errors.splice(0), []);
+});
+after(() => servers.stop());
+
+/** Two tabs of a new user, on a chat that does not exist yet. */
+async function openTabs(backend, kind = "hook") {
+  const [origin, id] = [backends[backend], randomUUID()];
+  profile = await servers.browser.newContext({ viewport: { width: 1200, height: 720 } });
+  await profile.addCookies([{ name: "guest", value: randomUUID(), url: origin }]);
+  const serve = (path, body, contentType) =>
+    profile.route(origin + path, (route) => route.fulfill({ body, contentType }));
+  await serve(`/${kind}/${id}`, HTML, "text/html");
+  await serve("/page.js", script, "text/javascript");
+  const tabs = [await profile.newPage(), await profile.newPage()];
+  for (const tab of tabs) {
+    tab.setDefaultTimeout(DEADLINE_MS);
+    tab.on("pageerror", (error) => errors.push(error.message));
+    await tab.goto(`${origin}/${kind}/${id}`);
+    await has(tab, "ready");
+  }
+  return tabs;
+}
+
+const has = (tab, status) => eventually(() => tab.locator("output").innerText(), status);
+const texts = async (tab) =>
+  (await tab.locator("article p").allInnerTexts()).map(
+    (text) => /You asked: “(.*?)”/.exec(text)?.[1].concat("!") ?? text.replace(/\s*●$/, ""),
+  );
+
+/** Wait until all tabs rest with these texts. An answer to X is written as "X!". */
+async function show(tabs, expected) {
+  for (const tab of tabs) {
+    await eventually(() => texts(tab), expected);
+    await has(tab, "ready");
+  }
+}
+
+const counts = (tab) => eventually(async () => /^1 2 3/.test((await texts(tab)).at(-1)), true);
+
+async function stopsForAll([first, second]) {
+  await send(first, "Count");
+  for (const tab of [first, second]) await counts(tab);
+  await has(second, "streaming");
+  await button(second, "Stop").click();
+  await has(first, "ready");
+  await first.reload();
+  await counts(first);
+  await show([first, second], await texts(first));
+}
+
+for (const backend of ["next", "python"]) {
+  test(`${backend}: two tabs ask, edit, ask again and stop`, async () => {
+    const tabs = await openTabs(backend);
+    await send(tabs[0], "Oslo");
+    await show(tabs, ["Oslo", "Oslo!"]);
+    await field(tabs[1]).fill("Rome");
+    await button(tabs[1], "Edit").click();
+    await show(tabs, ["Rome", "Rome!"]);
+    await button(tabs[0].locator("article.assistant"), "Again").click();
+    await show(tabs, ["Rome", "Rome!"]);
+    await stopsForAll(tabs);
+    assert.equal(await tabs[1].locator("article").count(), 4);
+  });
+
+  test(`${backend}: a second tab approves, and the first denies`, async () => {
+    const tabs = await openTabs(backend);
+    await send(tabs[0], "A refund.");
+    await button(tabs[0], "Allow").waitFor();
+    await has(tabs[1], "ready");
+    await button(tabs[1], "Allow").click();
+    const first = ["A refund.", "Done. The money is on its way."];
+    await show(tabs, first);
+    await send(tabs[1], "Another refund.");
+    await button(tabs[0], "Deny").waitFor();
+    await has(tabs[0], "ready");
+    await picture(tabs[0], `hook-${backend}-approval`);
+    await button(tabs[0], "Deny").click();
+    await show(tabs, [...first, "Another refund.", "Then I leave it as it is."]);
+    for (const tab of tabs) {
+      const states = () => tab.locator("code").allInnerTexts();
+      await eventually(states, ["refund: output-available", "refund: output-denied"]);
+    }
+  });
+
+  test(`${backend}: an unsent question stays, and a failure has its reason`, async () => {
+    const tabs = await openTabs(backend);
+    await profile.setOffline(true);
+    await send(tabs[0], "Six");
+    await tabs[0].getByText("Not sent").waitFor();
+    await profile.setOffline(false);
+    await send(tabs[0], "Eight");
+    await show([tabs[0]], ["Six", "Eight", "Eight!"]);
+    await picture(tabs[0], `hook-${backend}-unsent`);
+    await button(tabs[0].locator("article").first(), "Again").click();
+    await show(tabs, ["Eight", "Eight!", "Six", "Six!"]);
+    await send(tabs[0], "Fail");
+    for (const tab of tabs) await tab.locator("article.assistant em").waitFor();
+    await has(tabs[0], "error");
+  });
+
+  test(`${backend}: a cut stream recovers, and a photo comes by its URL`, async () => {
+    const tabs = await openTabs(backend);
+    await tabs[0].evaluate(() => {
+      const real = fetch;
+      window.fetch = async (url, init) => {
+        const response = await real(url, init);
+        if (init?.method !== "POST") return response;
+        const start = (wire) => (window.cut = () => wire.error(new TypeError("network error")));
+        return new Response(response.body.pipeThrough(new TransformStream({ start })), response);
+      };
+    });
+    await send(tabs[0], "Count to 9");
+    await counts(tabs[0]);
+    await tabs[0].evaluate(() => cut());
+    await show(tabs, ["Count to 9", "1 2 3 4 5 6 7 8 9"]);
+
+    await field(tabs[0]).fill("Look");
+    await tabs[0].locator("[type=file]").setInputFiles(await photo(tabs[0]));
+    const image = tabs[1].getByRole("img");
+    await eventually(() => image.evaluate((each) => each.naturalWidth), 1600);
+    assert.match(await image.getAttribute("src"), /^\/api\/chats\/.*\?file=[0-9a-f]{64}$/);
+  });
+}
+
+test("assistant-ui asks, asks again, reloads and stops against Python", async () => {
+  const tabs = await openTabs("python", "assistant");
+  await send(tabs[0], "Oslo");
+  await show(tabs, ["Oslo", "Oslo!"]);
+  await button(tabs[1], "Again").click();
+  await show(tabs, ["Oslo", "Oslo!"]);
+  await stopsForAll(tabs);
+  assert.equal(await tabs[1].locator("article").count(), 4);
+  await picture(tabs[1], "assistant-ui");
+});
