@@ -244,3 +244,20 @@ async def test_a_worker_with_newer_settings_gets_the_turn_that_it_was_offered(ch
     told = await chat.call("POST", "/turns", **fields, settings={"instructions": "Be kind."})
 
     assert "token" in told and told["window"]["messages"][0]["content"] == "Be kind."
+
+
+@in_virtual_time
+async def test_the_live_text_of_a_worker_that_has_gone_is_not_continued(chat: Chat) -> None:
+    async def report(token: str, text: str) -> None:
+        turn = {"context_id": chat.id, "token": token, "text": text, "offset": 0}
+        await chat.http.send("POST", "/v1/live", {"turns": [turn]}, None)
+
+    await chat.ask("A", **OWN)
+    await report("A", "It is on")
+    await chat.call("POST", "/turns/A/messages", hand_over=True)
+    await take(chat, "B")
+
+    await report("B", "Sorry, we have lost it.")
+
+    await chat.call("POST", "/stop")
+    assert await chat.page() == ["A", "Sorry, we have lost it.", "[stopped]"]

@@ -275,7 +275,7 @@ def _is_overdue(live: LiveContext) -> bool:
 
 def _is_left(draft: Draft) -> bool:
     """Whether a draft that belongs to no turn has gone unsaved for too long."""
-    return draft.unsaved_ticks > (LEASE_S if draft.has_token else PLAIN_DRAFT_TICKS)
+    return draft.unsaved_ticks > (PLAIN_DRAFT_TICKS if draft.token is None else LEASE_S)
 
 
 def _has_other_text(live: LiveContext, seq: int, part: int) -> bool:

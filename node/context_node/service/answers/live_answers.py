@@ -35,8 +35,8 @@ node stops."""
 class Draft:
     """The node's in-memory state for an answer that an app is still streaming."""
 
-    has_token: bool = False
-    """Whether a turn has written it, rather than an app with plain appends."""
+    token: object = None
+    """The token of the turn that has written it. None for an app with plain appends."""
     size_bytes: int = 0
     piece: Piece | None = None
     unsaved: Piece | None = None
@@ -283,7 +283,9 @@ class LiveAnswers:
         live = self.of(replica, context_id)
         live.saved_bytes += len(body)
         draft = live.drafts.setdefault(seq, Draft())
-        draft.has_token, draft.size_bytes = LEASE in metadata, len(body)
+        if draft.token != metadata.get(LEASE):
+            draft.piece = None  # After a takeover, the new text must not continue the old one.
+        draft.token, draft.size_bytes = metadata.get(LEASE), len(body)
         draft.unsaved, draft.unsaved_ticks = None, 0
 
     def _note_change(self, live: LiveContext) -> None:
