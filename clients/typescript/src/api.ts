@@ -946,6 +946,8 @@ export interface components {
             chunks?: Record<string, unknown>[];
             /** @description After a begin with `request`: what to pass to `POST /ui/chunks`. */
             position?: Record<string, unknown>;
+            /** @description After a begin with `owner`: pass it to the routes for pages, because an id may be reused. */
+            incarnation?: string;
             /** @description The text of the answer, once the turn has ended. */
             answer?: string;
             /** @description The size of the messages that were written. */
