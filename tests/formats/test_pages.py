@@ -83,7 +83,7 @@ def app(tmp_path: Path) -> Path:
 DECLARED = """
 declare const instructions: string;
 declare const tools: OpenAI.ChatCompletionTool[];
-declare function runTools(response: OpenAI.ChatCompletion): Promise<object[]>;
+declare function runTools(calls: { id: string }[]): Promise<object[]>;
 """
 DECLARED_FOR_ROUTE = 'declare const instructions: string, tools: import("ai").ToolSet;\n'
 
@@ -112,8 +112,8 @@ TURNS = """
 const instructions = "Be brief.";
 const track = { name: "track", parameters: { type: "object", properties: {} } };
 const tools = [{ type: "function", function: track }];
-const runTools = async ({ choices: [{ message }] }) =>
-  (message.tool_calls ?? []).map(({ id }) => ({ role: "tool", tool_call_id: id, content: "-" }));
+const runTools = async (calls) =>
+  calls.map(({ id }) => ({ role: "tool", tool_call_id: id, content: "-" }));
 const question = { id: "m-7", role: "user", content: "And the bill?" };
 console.log(await reply("chat-42", question) === await reply("chat-42", question));
 """
