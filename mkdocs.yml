@@ -49,6 +49,7 @@ nav:
       - For apps:
           - Recipes: using/chat.md
           - Agent frameworks in Python: clients/python-agents.md
+          - Agent frameworks in TypeScript: clients/typescript-agents.md
           - A React page on Python: clients/python-react.md
           - Deploys and crashes: using/deploys.md
           - Python client: reference/python.md

@@ -27,6 +27,7 @@ import { Conflict, ContextStoreError, Deleted, NotFound, TooLarge } from "../err
 import { checkOptions } from "../options.js";
 import { type Step as TurnStep, TurnCalls } from "../turn-calls.js";
 import type { Takeover } from "../takeovers.js";
+import { withoutUsedApprovals, withStepStarts } from "./bridges.js";
 import { withCall } from "./calls.js";
 import { KEEP_ALIVE_MS } from "./follow.js";
 import { ENDING, markOf, OF_NODE, storable, without } from "./forms.js";
@@ -254,7 +255,7 @@ async function callModel<TOOLS extends ToolSet>(
   const hooks = { start: (id: string) => writer.startCall(id), write: parts.write };
   try {
     const input: ModelInput<TOOLS> = {
-      messages: await convertToModelMessages(window.messages, { tools }),
+      messages: await convertToModelMessages(withoutUsedApprovals(window.messages), { tools }),
       ...(tools && { tools: runs.guarded(tools, hooks) }),
       allowSystemInMessages: true,
       abortSignal: writer.signal,
@@ -324,7 +325,7 @@ function toChunks(
     const unused = STREAM_OPTIONS.find((name) => Reflect.get(options, name) !== undefined);
     if (unused)
       throw new TypeError(`Give ${unused} to your own stream of UI messages, not to respond.`);
-    return asked;
+    return withStepStarts(asked);
   }
   const stream = asked && asked.stream;
   if (!stream)

@@ -9,6 +9,7 @@
 
 import type { MessageUsage } from "../api.js";
 import type { Context } from "../context.js";
+import { NotFound } from "../errors.js";
 import { type Added, type ModelCall, storeEnd, windowForCall } from "./calls.js";
 
 /** The progress of one run. Mastra keeps it in the `state` of the request. */
@@ -47,6 +48,11 @@ export function windowProcessor(chat: Context): WindowProcessor {
     async processLLMRequest({ state, prompt, model, steps }) {
       const run = runIn(state);
       const { instructions, messages } = split(prompt);
+      if (!run.window) {
+        await checkNoTurn(chat);
+        // After an approval, Mastra resumes the run without our state. Its last response is new.
+        if (steps.length) run.storedCount = messages.findLastIndex(isByModel);
+      }
       run.call = { ...run.call, model: model.modelId, instructions };
       const window = await windowForCall(
         chat,
@@ -69,6 +75,22 @@ export function windowProcessor(chat: Context): WindowProcessor {
       return messageList;
     },
   };
+}
+
+/** Throw if a turn is running, as inside `respond`, because its writer stores the messages. */
+async function checkNoTurn(chat: Context): Promise<void> {
+  const info = await chat.info().catch((error) => {
+    if (!(error instanceof NotFound)) throw error;
+  });
+  if (info?.turn?.state !== "running") return;
+  throw new TypeError(
+    "respond stores the messages of this chat itself, so windowProcessor would store them twice. " +
+      "Remove the processor, and give your agent the messages that respond passes to its callback.",
+  );
+}
+
+function isByModel({ role }: { role: string }): boolean {
+  return role === "assistant";
 }
 
 function runIn(state: { run?: Run }): Run {

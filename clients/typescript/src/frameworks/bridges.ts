@@ -1,0 +1,45 @@
+/** Makes up for what agent frameworks lose when they read and write the AI SDK's messages. */
+
+import type { UIMessage, UIMessageChunk } from "ai";
+
+/** The words of the SDK's `convertToModelMessages`, so that a request stays the same. */
+const DENIED = "Tool call execution denied.";
+
+/**
+ * Begin a new step where a model speaks after it has got all its tools' results. A bridge that marks
+ * none there, such as that of OpenAI's Agents SDK, would put the answer before those results.
+ */
+export function withStepStarts(chunks: ReadableStream<UIMessageChunk>): typeof chunks {
+  const waiting = new Set<string>();
+  let hasResults = false;
+  const transform = (chunk: any, stream: TransformStreamDefaultController<UIMessageChunk>) => {
+    const speaks = chunk.type === "text-start" || chunk.type === "reasoning-start";
+    if (speaks && hasResults && !waiting.size) {
+      stream.enqueue({ type: "finish-step" });
+      stream.enqueue({ type: "start-step" });
+      hasResults = false;
+    }
+    if (chunk.type === "start-step") hasResults = false;
+    // A provider runs its own tools in the middle of one response.
+    if (/^tool-input-(start|available)$/.test(chunk.type) && !chunk.providerExecuted)
+      waiting.add(chunk.toolCallId);
+    if (/^tool-(output-|input-error)/.test(chunk.type) && !chunk.preliminary)
+      hasResults = waiting.delete(chunk.toolCallId) || hasResults;
+    stream.enqueue(chunk);
+  };
+  return chunks.pipeThrough(new TransformStream({ transform }));
+}
+
+/**
+ * Remove the approval from each call that has ended. The model reads only its result, and Mastra drops
+ * a call that has one. A provider needs the approvals of its own tools.
+ */
+export function withoutUsedApprovals(messages: UIMessage[]): UIMessage[] {
+  const plain = (part: any) => {
+    if (!part.approval || part.providerExecuted || !part.state.startsWith("output-")) return part;
+    const { approval, ...call } = part;
+    if (call.state !== "output-denied") return call;
+    return { ...call, state: "output-error", errorText: approval.reason ?? DENIED };
+  };
+  return messages.map((message) => ({ ...message, parts: message.parts.map(plain) }));
+}

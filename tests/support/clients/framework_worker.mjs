@@ -1,0 +1,95 @@
+/**
+ * The TypeScript side of framework_worker.py. It is copied into a folder that has the frameworks.
+ * Its arguments are a framework and the module with its recipe.
+ */
+
+import { appendFileSync } from "node:fs";
+import { createInterface } from "node:readline";
+import { Store } from "contextstore-client";
+import { respond } from "contextstore-client/ai-sdk";
+import { windowProcessor } from "contextstore-client/mastra";
+import { z } from "zod";
+
+const [framework, recipe] = process.argv.slice(2);
+const [model, instructions] = ["gpt-5.2", "You help people with their orders."];
+const schema = z.object({ order: z.string() });
+const description = "Takes an order.";
+const note = (event) => appendFileSync(process.env.TOOL_LOG, `${event}\n`);
+
+async function track({ order }) {
+  note(`track ${order}`);
+  if (order === "slow") await new Promise(() => {});
+  return `${order} is in Oslo.`;
+}
+
+async function refund({ order }) {
+  note(`refund ${order}`);
+  return `${order} is refunded.`;
+}
+
+const agents = {
+  async langchain() {
+    const { ChatOpenAI } = await import("@langchain/openai");
+    const { createAgent, tool } = await import("langchain");
+    const tools = [tool(track, { name: "track", description, schema })];
+    const chatModel = new ChatOpenAI({ model, maxRetries: 0 });
+    return createAgent({ model: chatModel, systemPrompt: instructions, tools });
+  },
+  async mastra() {
+    const { Mastra } = await import("@mastra/core");
+    const { Agent } = await import("@mastra/core/agent");
+    const { InMemoryStore } = await import("@mastra/core/storage");
+    const { createTool } = await import("@mastra/core/tools");
+    const common = { description, inputSchema: schema };
+    const tools = {
+      track: createTool({ ...common, id: "track", execute: track }),
+      refund: createTool({ ...common, id: "refund", execute: refund, requireApproval: true }),
+    };
+    const agent = new Agent({ id: "a", name: "A", model: `openai/${model}`, instructions, tools });
+    const mastra = new Mastra({ agents: { agent }, storage: new InMemoryStore(), logger: false });
+    return mastra.getAgent("agent");
+  },
+  async openai_agents() {
+    const { Agent, setTracingDisabled, tool } = await import("@openai/agents");
+    setTracingDisabled(true);
+    const tools = [tool({ name: "track", description, parameters: schema, execute: track })];
+    return new Agent({ name: "Support", model, instructions, tools });
+  },
+};
+
+const agent = (globalThis.agent = await agents[framework]());
+const { ask } = await import(recipe);
+const store = new Store();
+
+function withProcessor(chat) {
+  const window = windowProcessor(chat);
+  return { inputProcessors: [window], outputProcessors: [window], eagerToolExecution: false };
+}
+
+async function run(job) {
+  const chat = store.context(job.chat, { model });
+  if (job.approves === "stream") {
+    const paused = await agent.stream("Refund!", withProcessor(chat));
+    await paused.consumeStream();
+    const resumed = await agent.approveToolCall({ runId: paused.runId, ...withProcessor(chat) });
+    await resumed.consumeStream();
+    return "";
+  }
+  if (job.approves) {
+    const { runId } = await agent.generate("Refund!", withProcessor(chat));
+    await agent.approveToolCallGenerate({ runId, ...withProcessor(chat) });
+    return "";
+  }
+  const askTwice = ({ messages }) => agent.generate(messages, withProcessor(chat));
+  try {
+    return await (await respond(chat, { message: job.message }, job.twice ? askTwice : ask)).text();
+  } catch (error) {
+    return String(error);
+  }
+}
+
+console.log = console.error; // The output belongs to the outcomes.
+for await (const line of createInterface({ input: process.stdin })) {
+  process.stdout.write(`${JSON.stringify([await run(JSON.parse(line)[0])])}\n`);
+}
+process.exit();
