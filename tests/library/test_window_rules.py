@@ -18,7 +18,7 @@ MORE_SEEDS = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 40
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", [*range(4), *MORE_SEEDS])
-def test_w15_w16_w17_w18_w20_hold_in_generated_chats(seed: int) -> None:
+def test_w15_w16_w17_w18_w20_w21_hold_in_generated_chats(seed: int) -> None:
     assert set(faults_in(*generated(seed))) == {("calls", "")}
 
 
@@ -86,13 +86,16 @@ def test_w15_holds_in_a_chat_in_which_a_person_pasted_output(
 
 @pytest.mark.slow
 @pytest.mark.full
-@pytest.mark.parametrize("release", ["0.2", "0.3"])
-def test_the_checker_finds_the_faults_of_earlier_releases(release: str) -> None:
+@pytest.mark.parametrize(
+    ("release", "broken"),
+    [("0.2", {"W15", "W16", "W17", "W18"}), ("0.3", {"W20"}), ("0.4", {"W21"})],
+)
+def test_the_checker_finds_the_faults_of_earlier_releases(release: str, broken: set[str]) -> None:
     checker = [python_of(release), "-m", "support.contexts.window_checker"]
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[1])}
     found = json.loads(subprocess.check_output(checker, env=environment))
     faults = {promise for promise, count in found.items() if count} - {"calls"}
-    assert faults >= ({"W15", "W16", "W17", "W18"} if release == "0.2" else {"W20"})
+    assert faults >= broken
 
 
 @pytest.mark.slow

@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import cache
 from math import ceil
 
+from context_windows.compaction import previous_rules
 from context_windows.compaction.gap_notes import (
     LeftOut,
     with_gap_notes,
@@ -178,7 +179,8 @@ def _add_notes(
     room = plan.room(window)
     values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX) if plan.strategy.identifiers else 0
     count = plan.count_text and cache(plan.count_text)
-    left = LeftOut(before, window.items, count, is_by_hand=is_by_hand)
+    left_out = previous_rules.PreviousLeftOut if previous_rules.apply_to(plan.revision) else LeftOut
+    left = left_out(before, window.items, count, is_by_hand=is_by_hand)
     items = with_gap_notes(
         left, NoteRoom(room, free, wanted, values, plan.items_max - window.count)
     )

@@ -8,7 +8,7 @@ reads as the answer to another.
 
 from bisect import bisect
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from operator import attrgetter
 
@@ -30,7 +30,7 @@ from context_windows.compaction.note_layout import (
     marker,
     with_key,
 )
-from context_windows.compaction.quotes import Quotes
+from context_windows.compaction.quotes import Quotes, is_whole
 from context_windows.compaction.user_requests import Typed, speaker_name, typed_texts
 from context_windows.messages.parts import OTHER
 from context_windows.window.items import Item, MessageItem, message_items
@@ -61,13 +61,13 @@ from context_windows.window.units import find_claude_summary, link
 
 NOTE_TOKENS_MIN = MARKUP_TOKENS + 2 * MARKER_LINE_TOKENS
 """The room that is enough to say that messages have left, and to carry the hidden quotes."""
-QUOTES_SHARE, FACTS_SHARE = 0.2, 0.5
-"""The fractions of the room for quotes of any kind, and for all quotes if the rest state facts."""
+QUOTES_SHARE, ALL_QUOTES_SHARE = 0.2, 0.5
+"""The fractions of the room for the quotes that come before most calls, and for all quotes."""
 CALLS_SHARE, CALLS_TOKENS_MIN, CALLS_TOKENS_MAX = 0.05, 60, 600
 """The fraction of the room for calls. They have a limit in tokens too, because the notes are stored
 with every record of the context."""
 LEAD_IN_TOKENS_MAX = 60
-"""The longest sentence with which a note reminds of the request that the next message answers."""
+"""The longest request that a note repeats to say what the next message answers."""
 POSTSCRIPT_TOKENS_MAX = 24
 """If an answer has several messages, and the last is this short, the one before may be its end."""
 NEW_CALLS_MAX = 500
@@ -130,6 +130,11 @@ class LeftOut:
             them. They are then neither quoted nor marked as a gap.
     """
 
+    # `previous_rules` replaces these.
+    _quotes_type = Quotes
+    _asks = staticmethod(asks)
+    _is_reply = staticmethod(is_reply)
+
     def __init__(
         self,
         before: Sequence[Item],
@@ -160,8 +165,8 @@ class LeftOut:
     def quotes(self, room: int) -> tuple[list[Group], dict[int, Group]]:
         """Return the quotes that are worth their room, best first. Also returns, for each quoted
         message, the least that can stand for it."""
-        quotes = Quotes(with_key(self.entries, *QUOTED, QUESTION))
-        tokens_max = quote_tokens(room), quote_tokens(room, FACTS_SHARE)
+        quotes = self._quotes_type(with_key(self.entries, *QUOTED, QUESTION))
+        tokens_max = quote_tokens(room), quote_tokens(room, ALL_QUOTES_SHARE)
         # A kept question would look open without its reply.
         replies = {at.weight for at in with_key(self.entries, QUESTION) if at.seq in self._present}
         return quotes.best(self.present_turns | replies, *tokens_max), quotes.shortest()
@@ -186,7 +191,8 @@ class LeftOut:
                     yield marker(entry.seq, entry.key)
                 elif entry.key in (*QUOTED, QUESTION, CALLED, OUTPUT):
                     yield entry
-        yield from _of_earlier_releases([at for at in self._old if at.seq not in read_again])
+        unread = [at for at in self._old if at.seq not in read_again]
+        yield from _of_earlier_releases(unread, self._is_reply, self._asks)
 
     def _read_conversation(self) -> None:
         """Add the quotes of the evicted requests, and the questions of replies."""
@@ -199,9 +205,9 @@ class LeftOut:
             question = known.get(item.seq)
             if asked and not (question or (is_present and asked.seq in self._present)):
                 first = split_sentences(quotable[0].text[: excerpts.LONG_CHARS])[0]
-                if is_reply(first, excerpts.last_words(asked)[0]):
+                if self._is_reply(first, excerpts.last_words(asked)[0]):
                     ending = excerpts.ending(asked, self._count)
-                    question = excerpts.question(asked.seq, *ending, item.seq)
+                    question = excerpts.question(asked.seq, *ending, item.seq, self._asks)
                     question = question or _earlier_message(asked.seq, item.seq)
             if not is_present:
                 self.entries += _with_question(excerpts.quote(quotable, self._count), question)
@@ -219,7 +225,7 @@ class LeftOut:
             has_text = excerpts.last_text(item) is not None
             if item.role == "assistant" and any(info.kind != OTHER for info in item.parts):
                 previous, speaker = previous if speaker is None else None, None
-                if has_text and not (previous and _is_postscript(item, previous)):
+                if has_text and not (previous and _is_postscript(item, previous, self._asks)):
                     previous = item
             elif item.is_question() and (typed := [*typed_texts([item])]):
                 if (name := speaker_name(item)) != speaker:
@@ -241,14 +247,20 @@ class LeftOut:
                 seq = gone.pop(0)
                 quote = [entry for entry in with_key(self.entries, *QUOTED) if entry.seq == seq]
                 entry = _earlier_message(seq, item.seq)
-                if quote and not quote[-1].weight and quote[-1].value_tokens <= LEAD_IN_TOKENS_MAX:
-                    words = " ".join(quote[-1].value.replace('"', "'").split())
-                    tokens = cost_of([quote[0], quote[-1]]) + 2 + words.count("'")
+                if said := self._reminder(quote[1:]):
+                    text = "".join([sentence.value for sentence in said])
+                    words = " ".join(text.replace('"', "'").split())
+                    tokens = cost_of([quote[0], *said]) + 2 + words.count("'")
                     entry = replace(
                         entry, value=f'{quote[0].value}: "{words}"', value_tokens=tokens
                     )
                 if item.role == "assistant" and item.is_answer():
                     self.entries.append(replace(entry, key=LEAD_IN, key_tokens=LEAD_IN_KEY_TOKENS))
+
+    def _reminder(self, sentences: Group) -> Group:
+        """Return the sentences of a request that its lead-in repeats: all of them, or none."""
+        tokens = sum([sentence.value_tokens for sentence in sentences])
+        return sentences if is_whole(sentences) and tokens <= LEAD_IN_TOKENS_MAX else []
 
     def _read_steps(self, before: Sequence[Item]) -> None:
         """Add a marker for each evicted message, and a line for each call that has left."""
@@ -278,7 +290,7 @@ class LeftOut:
                     self.entries += excerpts.calls(item, calls, remarks, request, self._count)
 
 
-def _is_postscript(item: MessageItem, before: MessageItem) -> bool:
+def _is_postscript(item: MessageItem, before: MessageItem, asks: Callable[[str], bool]) -> bool:
     """Whether a short message of the model, such as "Take your time.", leaves the question of the
     message before it open."""
     if item.tokens > POSTSCRIPT_TOKENS_MAX or before.seq != item.seq - 1:
@@ -299,7 +311,9 @@ def _with_question(quote: list[ListEntry], question: ListEntry | None) -> list[L
     return [replace(question, key=QUESTION, key_tokens=0), speaker, reply, *rest]
 
 
-def _of_earlier_releases(entries: Sequence[ListEntry]) -> Iterator[ListEntry]:
+def _of_earlier_releases(
+    entries: Sequence[ListEntry], is_reply: Callable[[str, str], bool], asks: Callable[[str], bool]
+) -> Iterator[ListEntry]:
     """Convert the quotes of a stored window that has not been compacted since before 0.4."""
     endings, quoted = {entry.seq: entry for entry in with_key(entries, ASKED)}, set[int]()
     for entry in with_key(entries, SAID, QUOTE, "user"):
@@ -320,7 +334,9 @@ def _of_earlier_releases(entries: Sequence[ListEntry]) -> Iterator[ListEntry]:
         if entry.key == SAID and (end := endings.get(entry.weight)):
             label, _, words = end.value.partition(": ")
             if is_reply(text, words):
-                question = excerpts.question(end.seq, label, words, end.value_tokens, entry.seq)
+                question = excerpts.question(
+                    end.seq, label, words, end.value_tokens, entry.seq, asks
+                )
         yield from (marker(entry.seq, GAP), *_with_question(quote, question))
 
 

@@ -4,9 +4,67 @@ A cluster follows these rules until its upgrade is finalized. They must never ch
 fix a bug. The next release deletes them, and each branch that uses them.
 """
 
+from context_windows.compaction.gap_notes import LEAD_IN_TOKENS_MAX, LeftOut
+from context_windows.compaction.note_layout import Group
+from context_windows.compaction.quotes import Quotes
 from context_windows.compaction.revisions import OLDEST_REVISION
+from context_windows.window import sentences
+from context_windows.window.list_entries import ListEntry
+
+FACT_MIN = sentences.WORD_WEIGHT // 16
+"""The rank from which a statement counts as a fact."""
 
 
 def apply_to(revision: int) -> bool:
     """Whether a window of this revision is made by the rules of 0.4."""
     return revision == OLDEST_REVISION
+
+
+def asks(text: str) -> bool:
+    """Any question mark counts, also in code or in a link."""
+    return "?" in text or sentences.invites_reply(text)
+
+
+def is_reply(sentence: str, before: str) -> bool:
+    """Any short sentence after a question counts, also a new request."""
+    if sentences.is_question(sentence.rstrip(" \r\n")):
+        return False
+    if sentences.points_back(sentence):
+        return True
+    words, is_asked = sentences.count_words(sentence), asks(before)
+    if sentences.is_yes_or_no(sentence):
+        return is_asked or words <= sentences.ASSENT_WORDS_MAX
+    is_short = words <= sentences.REPLY_WORDS_MAX
+    return is_asked and is_short and not sentences.describes_speaker(sentence)
+
+
+class PreviousQuotes(Quotes):
+    """A sentence needs at most the first of its message, and only statements get more room."""
+
+    _asks = staticmethod(asks)
+
+    def _link_frame(self, message: Group) -> None:
+        if self._speakers[message[0].seq].weight:
+            for entry in message:
+                self._needs[entry].append(message[0])
+
+    def _group_ranks(
+        self, ranks: dict[ListEntry, int], groups: dict[ListEntry, Group]
+    ) -> dict[ListEntry, int]:
+        return ranks
+
+    def _may_take_more_room(self, entry: ListEntry, rank: int) -> bool:
+        is_fact = self._signs[entry] >= 0 and not sentences.is_question(self._texts[entry])
+        return is_fact and rank >= FACT_MIN
+
+
+class PreviousLeftOut(LeftOut):
+    """A lead-in repeats only the last sentence of a request."""
+
+    _quotes_type = PreviousQuotes
+    _asks = staticmethod(asks)
+    _is_reply = staticmethod(is_reply)
+
+    def _reminder(self, sentences: Group) -> Group:
+        ends = [last for last in sentences[-1:] if not last.weight]
+        return [last for last in ends if last.value_tokens <= LEAD_IN_TOKENS_MAX]

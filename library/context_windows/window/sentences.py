@@ -21,6 +21,8 @@ SENTENCE_CHARS_MAX = 500
 REPLY_WORDS_MAX, ASSENT_WORDS_MAX = 7, 4
 """The longest sentence that needs the question before it, and the longest "Yes, do that" that needs
 a statement before it."""
+FRAGMENT_WORDS_MAX = 2
+"""A sentence this short needs the question before it, even if it looks like a new request."""
 
 # Scores are integers, so that all replicas compute the same result.
 WORD_WEIGHT = 1 << 16
@@ -81,12 +83,35 @@ _NO = re.compile(
         r"[Нн]ет|いいえ|不是|不行|不用|아니|नहीं",
     )
 )
-_ASKING = re.compile(
+_INVITES = re.compile(
     _words(
         "please|tell me|confirm|choose|if you(?:'d| would)? (?:like|want|wish|prefer) (?:me|to)"
         "|if you (?:like|want|wish|prefer)(?=[.,])|let me know (?:which|what|when|whether|your)",
-        "[?\uff1f\u061f]",
+        "[\uff1f\u061f]",
         before=r"(?:\b|(?!\w))",
+    )
+)
+_QUESTION_MARK = re.compile(
+    r"""(?<![=(,<>/\\?]) (?<![=(,<>?]\ ) \? (?<!\ \?(?=\?\ [a-z0-9"'\[{])) [?!"')\]*_]{0,8}+
+    (?![!-~]) (?!\ [=:{]) (?!\ [^\ A-Z][^\ ]{0,40}+\ :\ )""",
+    re.VERBOSE,
+)
+"""Matches a `?` that ends a question, also after a space, as in French. It does not match in
+`/find?q=1`, `a?.b`, `a ?? b`, `id = ?` or `a ? b : c`."""
+_CODE_FENCE = "```"
+_INLINE_CODE = re.compile("`[^`]{1,200}+`")
+_COURTESY = re.compile(
+    r"(?ai)\b(?:(?:how|what|anything|something)(?: else)?(?: that)? (?:can|may|I) (?:I|can|could) "
+    r"(?:help|assist|do for)|(?:anything|something) (?:else|specific) (?:that )?you(?:'d| would) "
+    r"like|you have any (?:other|more|further) questions|please (?:let me know if|note|feel free))"
+    r"[^.!?:]{0,100}+[.!?]?"
+)
+"""Matches the rest of a sentence that asks for nothing in particular, such as "How can I help?"."""
+_NEW_REQUEST = re.compile(
+    _words(
+        "(?:please )?(?:write|explain|describe|summari[sz]e|translate|generate|tell me about)"
+        "|schreibe?|erkläre?|écris|explique|escribe|explica",
+        "[Нн]апиши|[Оо]бъясни",
     )
 )
 _ABOUT_SELF = re.compile(_words(r"(?:i am|i['\u2019]m|we are|my|our)(?= \S)", "我是|私は"))
@@ -177,17 +202,40 @@ def is_reply(sentence: str, before: str) -> bool:
     `before`, the end of the other speaker's message."""
     if is_question(sentence.rstrip(" \r\n")):
         return False
-    if _POINTS_BACK.search(sentence):
+    if points_back(sentence):
         return True
     words, is_asked = count_words(sentence), asks(before)
     if is_yes_or_no(sentence):
         return is_asked or words <= ASSENT_WORDS_MAX
-    return is_asked and words <= REPLY_WORDS_MAX and not _ABOUT_SELF.match(sentence)
+    if not is_asked or describes_speaker(sentence):
+        return False
+    is_request = _NEW_REQUEST.match(sentence) and not has_pronoun(sentence)
+    is_courtesy = not asks(_COURTESY.sub("", before))
+    return words <= (FRAGMENT_WORDS_MAX if is_request or is_courtesy else REPLY_WORDS_MAX)
 
 
 def asks(text: str) -> bool:
-    """Whether a text has a question, or invites a reply in other words."""
-    return bool(_ASKING.search(text) or _THAI_QUESTION.search(text))
+    """Whether a text has a question outside its code and links, or invites a reply in other
+    words."""
+    pieces = text.split(_CODE_FENCE)
+    # The text may be the end of a message, and so begin inside a block of code.
+    prose = _INLINE_CODE.sub("code", " ".join(pieces[(len(pieces) - 1) % 2 :: 2]))
+    return bool(_QUESTION_MARK.search(prose)) or invites_reply(prose)
+
+
+def invites_reply(text: str) -> bool:
+    """Whether a text asks for a reply by other means than a `?`."""
+    return bool(_INVITES.search(text) or _THAI_QUESTION.search(text))
+
+
+def points_back(sentence: str) -> bool:
+    """Whether a sentence names something only by what was said before, like "the latter"."""
+    return bool(_POINTS_BACK.search(sentence))
+
+
+def describes_speaker(sentence: str) -> bool:
+    """Whether a sentence begins like "I am" or "My", and so can stand alone."""
+    return bool(_ABOUT_SELF.match(sentence))
 
 
 def is_assent(sentence: str) -> bool:

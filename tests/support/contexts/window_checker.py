@@ -1,4 +1,4 @@
-"""Checks the promises W15 to W18 and W20 on the windows of `fit`, by what a model would read.
+"""Checks the promises W15 to W18, W20 and W21 on the windows of `fit`, by what a model would read.
 
     PYTHONPATH=tests .venv/bin/python -m support.contexts.window_checker [BUDGET LOGS...]
 
@@ -23,9 +23,12 @@ from context_windows.replay.samples import Sample
 from support.contexts.ordinary_chats import ordinary_chat
 
 Json = dict[str, Any]
-END_CHARS = 25
+END_CHARS, SHORT_CHARS = 25, 600
 _FROM_APP = re.compile(r"<[a-z_-]+[ >]|\[Request interrupted")
 _REPLYING = re.compile(r'repl(?:ying|ies) to [^"]*"(?P<words>[^"]*)"(?:\): (?P<reply>.*))?')
+_EXCERPTS = re.compile(r"\[Excerpts, oldest first\]\n(.*?)\n\[End of excerpts\]", re.DOTALL)
+_NEXT_EXCERPT = re.compile(r"\n(?=user(?::| \()|assistant(?::| called| \()|\[\.\.\.\]\n)")
+_LABEL = re.compile(r'user(?: \([^()"]*\))*(?: \(replying to [^"]*"[^"]*"\))?: ')
 
 
 @dataclass
@@ -87,7 +90,7 @@ class Checker:
 
     def faults(self) -> Iterator[tuple[str, str]]:
         rules = self.what_fits, self.replies, self.gaps, self.authors
-        for number, rule in (*enumerate(rules, 15), (20, self.false_pairs)):
+        for number, rule in (*enumerate(rules, 15), (20, self.false_pairs), (21, self.frames)):
             if fault := next(rule(), None):
                 yield f"W{number}", fault
 
@@ -155,6 +158,19 @@ class Checker:
             for first, second in pairwise(said)
         )
 
+    def frames(self) -> Iterator[str]:
+        """A quote is all of a message, or has both ends of a long one and shows each cut."""
+        said = [self.history[at] for at in self.typed]
+        for at in self.added:
+            for block in _EXCERPTS.findall("\n".join(self.window[at].lines)):
+                for excerpt in _NEXT_EXCERPT.split(block):
+                    if not (label := _LABEL.match(excerpt)):
+                        continue
+                    # A pasted line that looks like one of the note's gets this prefix.
+                    quote = flat(excerpt[label.end() :].replace("\n> ", "\n"))
+                    if quote != "(a file)" and not any(is_fair(quote, each) for each in said):
+                        yield f"the quote {quote!r} has lost its frame"
+
     def gaps(self) -> Iterator[str]:
         turn, previous, lost = -1, -1, list[Message]()
         for each in self.history:
@@ -207,6 +223,23 @@ class Checker:
         return None
 
 
+def is_fair(quote: str, message: Message) -> bool:
+    """Whether a quote is this message, or a long one with only its middle cut."""
+    whole = "\n".join(message.lines)
+    text = flat(whole.replace("\n> ", "\n"))
+    if quote == text:
+        return True
+    first, *others = quote.split(" … ")
+    if len(whole) <= SHORT_CHARS or not others or not text.startswith(first):
+        return False
+    reached = len(first)
+    for piece in others:
+        if (start := text.find(piece, reached)) < 0:
+            return False
+        reached = start + len(piece)
+    return text.endswith(others[-1])
+
+
 @cache
 def as_quote(text: str) -> re.Pattern[str]:
     return re.compile(f"(?:(?<=user):|(?<=\\)):|(?<= )-) {re.escape(text)}")
@@ -241,7 +274,7 @@ def recorded(budget: int, paths: list[str]) -> Iterator[tuple[list[Json], int]]:
 
 def main(words: list[str]) -> None:
     warnings.simplefilter("ignore", FitWarning)
-    counts = Counter(dict.fromkeys(("calls", "W15", "W16", "W17", "W18", "W20"), 0))
+    counts = Counter(dict.fromkeys(("calls", "W15", "W16", "W17", "W18", "W20", "W21"), 0))
     chats = recorded(int(words[0]), words[1:]) if words else map(generated, range(40))
     for number, chat in enumerate(chats):
         found = [*faults_in(*chat)]
