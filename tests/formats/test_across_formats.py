@@ -306,3 +306,54 @@ def test_what_is_counted_as_a_file_is_written_as_a_file(part_type: str) -> None:
     (piece,) = to_pieces({"parts": [part]})
 
     assert piece.kind == describe_part(part, 9).kind == MEDIA
+
+
+def with_hosted_call(name: str, id: str, given: Any, output: Any) -> list[Any]:
+    """A chat of `useChat`, whose answer does not say which model wrote it."""
+    call = {"type": f"tool-{name}", "toolCallId": id, "input": given, "output": output}
+    call |= {"state": "output-available", "providerExecuted": True}
+    parts = [{"type": "step-start"}, call, {"type": "text", "text": "It is."}]
+    return stored([ASKED, {"id": "2", "role": "assistant", "parts": parts}, ASKED])
+
+
+def test_w7_the_search_of_another_provider_is_a_step_of_the_app_in_ui_messages() -> None:
+    messages = with_hosted_call("web_search", "ws_1", {}, {"action": {"type": "search"}})
+
+    own = window(messages, "ai-sdk", "gpt-5")["messages"][1]["parts"]
+    other = window(messages, "ai-sdk", "claude-opus-4-5")["messages"][1]["parts"]
+
+    assert own == messages[1]["parts"]
+    assert [part["type"] for part in other] == ["step-start", "dynamic-tool", "step-start", "text"]
+    assert other[1]["toolName"] == "web_search" and "providerExecuted" not in other[1]
+
+
+def test_w7_the_code_that_gemini_ran_returns_to_gemini_as_its_own() -> None:
+    code, result = {"language": "PYTHON", "code": "1"}, {"outcome": "OUTCOME_OK", "output": "1"}
+    messages = with_hosted_call("code_execution", "a", code, result)
+
+    ui_parts = window(messages, "ai-sdk", "gemini-2.5-pro")["messages"][1]["parts"]
+    (_, answer, _) = window(messages, "gemini", "gemini-2.5-pro")["contents"]
+
+    assert ui_parts == messages[1]["parts"]
+    own = [{"executableCode": code}, {"codeExecutionResult": result}, {"text": "It is."}]
+    assert answer == {"role": "model", "parts": own}
+    assert "providerExecuted" not in str(window(messages, "ai-sdk", "claude-opus-4-5"))
+
+
+@pytest.mark.parametrize(
+    ("name", "sent"), [("Ana Lee", "Ana_Lee"), ("a/<b>", "a__b_"), ("Zoë",) * 2]
+)
+def test_w7_a_speaker_gets_a_name_that_openai_takes(name: str, sent: str) -> None:
+    (message,) = window(stored([{**ASKED, "name": name}]), "openai", "gpt-5")["messages"]
+
+    assert message["name"] == sent
+
+
+@pytest.mark.parametrize(("role", "kind"), [("user", "input_text"), ("assistant", "output_text")])
+def test_w7_the_ids_of_a_voice_session_stay_out_of_a_request(role: str, kind: str) -> None:
+    item = {"type": "message", "role": role, "content": [{"type": kind, "text": "Hello."}]}
+    messages = stored([{**item, "itemId": "item_2", "previousItemId": "item_1"}])
+
+    request = json.dumps(window(messages, "openai-responses", "gpt-5"))
+
+    assert "Hello." in request and "item_" not in request

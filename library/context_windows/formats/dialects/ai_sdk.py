@@ -221,6 +221,7 @@ def _adapted_messages(
     parts: list[Part] = []
     files: dict[int, list[Part]] = {}  # Keyed by `id()` of the part that contained the files.
     lost: list[Piece] = []
+    follows_foreign_call = False
     for part in message["parts"]:
         piece = pieces.get(id(part))
         if piece is None:
@@ -236,6 +237,9 @@ def _adapted_messages(
                 adapted = {**adapted, "output": split_media(adapted["output"]).rest}
                 files[id(adapted)] = found
                 omitted.add(piece, "moved", "media of a result sent in a user's message")
+            if follows_foreign_call and piece.kind != CALL and not piece.after_step:
+                parts.append({"type": "step-start"})  # The SDK sends results after their step.
+            follows_foreign_call = _is_foreign(piece)
             parts.append(adapted)
             if not found and adapted is not part and adapted != part:
                 omitted.add_message(
@@ -334,6 +338,9 @@ def _adapted_part(piece: Piece, rules: Rules) -> Part | str:
         if isinstance(tool_part, str):
             return tool_part
         tool_part = _with_name(tool_part, piece.name)
+        if _is_foreign(piece):
+            # The SDK would check a `tool-NAME` part against this provider's tool of that name.
+            tool_part = {**tool_part, "type": "dynamic-tool", "toolName": piece.name}
         if rules.openai_features or "input" not in tool_part:
             return tool_part
         return {**tool_part, "input": input_object(tool_part["input"])}
@@ -344,6 +351,11 @@ def _adapted_part(piece: Piece, rules: Rules) -> Part | str:
     if piece.kind == OTHER and piece.is_refused:
         return "a part for another provider"
     return part
+
+
+def _is_foreign(piece: Piece) -> bool:
+    """Whether this is a call that another provider ran, and that is sent as the app's."""
+    return piece.kind == CALL and piece.is_refused and is_hosted(piece)
 
 
 def _with_name(part: Part, name: str) -> Part:

@@ -16,7 +16,7 @@ import msgspec
 
 from context_windows.formats.dialects.anthropic import input_object
 from context_windows.formats.omissions import Omissions
-from context_windows.formats.rules.request_rules import Rules
+from context_windows.formats.rules.request_rules import Rules, is_gemini_code
 from context_windows.formats.turns import (
     ASSISTANT,
     SYSTEM,
@@ -322,6 +322,10 @@ def _joins(last: _Content, new: _Content) -> bool:
 
 def _add_model_turn(turn: Turn, rules: Rules, omitted: Omissions, contents: list[_Content]) -> None:
     parts = _parts(turn.pieces, rules, omitted)
+    if any(map(_code_parts, turn.calls)):  # Their results are among the model's own parts.
+        app_calls = [call for call in turn.calls if not _code_parts(call)]
+        results = [result for call in app_calls for result in call.results]
+        turn = msgspec.structs.replace(turn, calls=app_calls, results=results)
     calls = turn.calls
     call_parts = [part for part in parts if _field(part, "functionCall")]
     if call_parts and rules.calls_need_signature and not _field(call_parts[0], "thoughtSignature"):
@@ -369,6 +373,9 @@ def _parts(pieces: list[Piece], rules: Rules, omitted: Omissions) -> list[Part]:
         if piece.original and (part := _unchanged_part(piece, rules, omitted)) is not None:
             parts.append(part)
             continue
+        if code_parts := _code_parts(piece):
+            parts += code_parts
+            continue
         part = _converted_part(piece, rules)
         if part is None:
             omitted.add_dropped(
@@ -379,6 +386,16 @@ def _parts(pieces: list[Piece], rules: Rules, omitted: Omissions) -> list[Part]:
             part["thoughtSignature"] = piece.signature.value
         parts.append(part)
     return parts
+
+
+def _code_parts(piece: Piece) -> list[Part]:
+    """Return the code that Gemini ran and its result, if the piece is the AI SDK's form of them."""
+    if piece.is_refused or not (is_gemini_code(piece) and piece.results):
+        return []
+    result = piece.results[0].value
+    if "outcome" not in object_or_empty(result):
+        return []
+    return [{"executableCode": piece.value}, {"codeExecutionResult": result}]
 
 
 def _original_part(piece: Piece) -> Part | None:

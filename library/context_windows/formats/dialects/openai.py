@@ -5,6 +5,7 @@ Source: the types of openai 3.72.0 (`types/chat/chat_completion_*_message_param.
 """
 
 import json
+import re
 from collections.abc import Sequence
 from itertools import groupby
 from operator import is_not
@@ -358,9 +359,24 @@ def _extra_fields(pieces: Sequence[Piece], rules: Rules, omitted: Omissions) -> 
             omitted.add_message(
                 piece.message, "field_dropped", "the model takes no name of a speaker"
             )
+        elif piece.kind != RESULT:
+            adapt_speaker_name(fields, piece.message, rules, omitted)
     return fields
 
 
+def adapt_speaker_name(
+    fields: dict[str, Any], message: Message, rules: Rules, omitted: Omissions
+) -> None:
+    """Replace the characters that OpenAI refuses in the `name` of a message's `fields`, in
+    place."""
+    name = fields.get("name")
+    if rules.openai_features and isinstance(name, str) and _NOT_IN_NAME.search(name):
+        fields["name"] = _NOT_IN_NAME.sub("_", name)
+        omitted.add_message(message, "renamed", "speaker renamed")
+
+
+_NOT_IN_NAME = re.compile(r"[\s<|\\/>]")
+"""OpenAI's error message gives the opposite of this class as the pattern for a name."""
 _WRITTEN = frozenset(
     {"role", "content", "tool_calls", "tool_call_id", "reasoning_details", *_REASONING_FIELDS}
 )

@@ -606,9 +606,14 @@ _NULLABLE = {"caption", "code", "keys", "outputs", "param", "result", "thumbnail
 _NOT_SENT = ("metadata", "response_metadata", "created_by", "parsed_arguments", "object")
 
 
+_VOICE_IDS = ("itemId", "previousItemId", "item_id", "previous_item_id")
+"""The fields by which the Agents SDKs order the items of a voice session."""
+
+
 def _request_item(item: dict[str, Any]) -> dict[str, Any]:
     """Return a copy of an item without the fields, nulls and ids that a request does not accept."""
-    cleaned = without_nulls({name: item[name] for name in item if name not in _NOT_SENT}, _NULLABLE)
+    sent = {name: item[name] for name in item if name not in (*_NOT_SENT, *_VOICE_IDS)}
+    cleaned = without_nulls(sent, _NULLABLE)
     if _has_id_of_app(cleaned) or item.get("object") == REALTIME_ITEM:
         cleaned.pop("id", None)
     return cleaned

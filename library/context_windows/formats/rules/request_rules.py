@@ -17,7 +17,7 @@ from hashlib import blake2b
 from types import MappingProxyType
 from typing import NamedTuple
 
-from context_windows.messages.parts import Piece, Signature, envelope_of
+from context_windows.messages.parts import Piece, Signature, envelope_of, is_hosted
 from context_windows.messages.rewrites import Rewrite, is_overtaken
 from context_windows.messages.shapes import Message, Part, source_format, string_or_empty
 from context_windows.models.aliases import are_known_to_differ
@@ -293,16 +293,35 @@ class Target(NamedTuple):
         provider = string_or_empty(part.get("kind")).partition(".")[0]
         return part["type"] != "custom" or self.may_be_from(provider)
 
-    def shares_tools_with(self, message: Message) -> bool:
-        """Whether this model is assumed to have the same provider-run tools, such as web search, as
-        the model that wrote `message`. If not, calls of such tools must be sent as ordinary tool
-        calls."""
-        writer = self._writer(message)
+    def shares_tool_of(self, call: Piece) -> bool:
+        """Whether this model is assumed to have the provider-run tool of `call`, such as a web
+        search. If not, the call must be sent as an ordinary tool call."""
+        writer = self._writer(call.message)
         if not self.model.name:
             return True
+        if writer is None and (provider := _provider_of(call)):
+            return self.model.provider == provider
         if writer is None:
             return self.model.provider in ("anthropic", "openai")
         return writer.has_maker_of(self.model) or not are_known_to_differ(writer, self.model)
+
+
+def is_gemini_code(call: Piece) -> bool:
+    """Whether a call is the AI SDK's form of Gemini's `executableCode`."""
+    has_fields = isinstance(call.value, dict) and call.value.keys() >= {"language", "code"}
+    return is_hosted(call) and call.name == "code_execution" and has_fields
+
+
+def _provider_of(call: Piece) -> str:
+    """Return the provider that has run a call, as far as the call itself shows that, or "". A UI
+    message does not say which model wrote it."""
+    given_id = string_or_empty(call.part.get("toolCallId"))
+    if given_id.startswith("srvtoolu_"):
+        return "anthropic"
+    if given_id.startswith(("ws_", "fs_", "ci_", "ig_", "mcp_")):
+        return "openai"
+    is_googles = is_gemini_code(call) or call.name.startswith("server:")
+    return "google" if is_googles else ""
 
 
 @lru_cache(maxsize=1024)

@@ -166,7 +166,7 @@ class _TurnBuilder:
         message's previous piece went into, if any."""
         is_call = piece.kind == CALL
         if is_call:
-            self._check_call(piece, message)
+            self._check_call(piece)
         if is_call or _is_program_item(piece):
             speaker = ASSISTANT
         if turn is None:
@@ -185,13 +185,13 @@ class _TurnBuilder:
             self._calls.add_call(piece, turn)
         return turn
 
-    def _check_call(self, call: Piece, message: Message) -> None:
+    def _check_call(self, call: Piece) -> None:
         """Prepare a tool call for its turn. If a different provider ran the tool, such as its own
         web search, mark the call to be sent as an ordinary tool call.
 
         Raises `CrossesBoundary` if the call belongs to an assistant turn that is already written.
         """
-        if is_hosted(call) and not self._target.shares_tools_with(message):
+        if is_hosted(call) and not self._target.shares_tool_of(call):
             call.is_refused = True
             why = "a call that another provider ran, sent as the app's"
             self._omitted.add(call, "converted", why)
