@@ -111,6 +111,20 @@ def test_w15_rules_outlast_a_paste_that_fills_the_budget(window: Window, tokens:
     assert "Always answer in French." in later and "Never use tables." in later
 
 
+@pytest.mark.sampled
+@pytest.mark.parametrize("kind", ["field", "tags"])
+def test_the_reasoning_of_finished_turns_leaves_before_any_words(window: Window, kind: str):
+    history = []
+    for at in range(8):
+        thoughts, words = prose("Thinking", 1_000), f"It is {at}."
+        answer = assistant(words) | {"reasoning_content": thoughts}
+        tagged = assistant(f"<think>{thoughts}</think>{words}")
+        history += [user(f"What is number {at}?"), answer if kind == "field" else tagged]
+    sent = window([*history, user("And now?")])
+    assert len(sent) == 17 and "left out" not in text_of(sent)
+    assert all(sent[2 * at + 1]["content"].endswith(f"It is {at}.") for at in range(8))
+
+
 @pytest.mark.slow
 def test_w16_an_agreement_keeps_its_proposal(window: Window):
     first = [user(prose("Free some space", 100)), assistant("Shall I delete the backups?")]

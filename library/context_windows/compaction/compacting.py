@@ -13,6 +13,7 @@ from functools import cache
 from math import ceil
 
 from context_windows.compaction import previous_rules
+from context_windows.compaction.edits import SkipParts
 from context_windows.compaction.gap_notes import (
     LeftOut,
     with_gap_notes,
@@ -40,6 +41,7 @@ from context_windows.compaction.shrinking import (
     NEW_NOTES_TOKENS_MAX,
     compact_messages,
     new_notes_tokens,
+    removed_messages,
 )
 from context_windows.window.blocks import (
     has_blocks,
@@ -52,6 +54,7 @@ from context_windows.window.items import Item, MessageItem, window_bytes
 from context_windows.window.list_entries import ListEntry, is_gap_note
 from context_windows.window.synthetic_items import ListItem, RecalledItem, list_entries
 from context_windows.window.units import (
+    analyse,
     discounted,
     find_claude_summary,
 )
@@ -70,6 +73,11 @@ EARLY_TRIGGER, LONG_QUESTION_SHARE = 0.8, 1 / 64
 The chat is nearly full above `EARLY_TRIGGER` of the size at which compaction normally starts. A
 question is long above `LONG_QUESTION_SHARE` of the tokens available for messages.
 """
+
+OLD_REASONING = SkipParts(("reasoning", "thinking", "redacted_thinking"), keep_last=0)
+ENOUGH_WITHOUT_REASONING = 0.85
+"""No message is evicted if the window without `OLD_REASONING` has at most this fraction of the size
+at which compaction starts. Above that, the next compaction would follow at once."""
 
 GROWTH_SHARE, NOTES_SHARE_MIN = 0.6, 0.1
 """Gap notes leave the window `GROWTH_SHARE` of the space that a compaction normally frees, so that
@@ -111,15 +119,34 @@ def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outco
         return NOTHING
     if has_blocks(window.items):
         return replace(_compact_around_block(window, plan), reason=reason)
-    if plan.marks_gaps:
+    if not plan.marks_gaps:
+        return _compact_around_list(window, plan, reason)
+    if previous_rules.apply_to(plan.revision):
         return _compact_around_notes(window, plan, reason)
-    return _compact_around_list(window, plan, reason)
+    return _compact_reasoning_first(window, plan, reason)
 
 
 def after_provider_summary(items: Sequence[Item]) -> list[Item] | None:
     """Return the items with no cost for what the provider ignores because of its own summary, or
     None if no count changes."""
     return discounted(items, find_claude_summary(items))
+
+
+def _compact_reasoning_first(window: Window, plan: Plan, reason: str) -> Outcome:
+    """Remove the reasoning of finished turns, and compact further unless that has freed enough."""
+    before = window.items
+    items = OLD_REASONING(before, analyse(before), 0)
+    if items is None:
+        return _compact_around_notes(window, plan, reason)
+    window.replace_items(items)
+    skipped = removed_messages(before, items)
+    body = window.tokens - window.prefix_tokens
+    is_enough = body <= share(plan.room(window), ENOUGH_WITHOUT_REASONING * plan.trigger_ratio)
+    if is_enough and reason != "pause" and not is_due(window, plan):
+        return Outcome(True, plan.strategy.manual, reason, skipped)
+    outcome = _compact_around_notes(window, plan, reason)
+    skipped = (*skipped, *outcome.skipped)
+    return replace(outcome, changed=True, forced=plan.strategy.manual, skipped=skipped)
 
 
 def _compact_around_notes(window: Window, plan: Plan, reason: str) -> Outcome:

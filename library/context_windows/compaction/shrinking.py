@@ -95,7 +95,7 @@ def _shrink(
         if items is not None:
             window.replace_items(items)
             if not is_due(window, plan):
-                return _removed_messages(before, window.items), ()
+                return removed_messages(before, window.items), ()
             analysis = plan.analyse(window)
     for edit in plan.strategy.edits:
         items = edit(window.items, analysis, goal.tokens)
@@ -104,7 +104,7 @@ def _shrink(
             analysis = plan.analyse(window)
         if goal.is_met(window, analysis):
             break
-    skipped = () if window.items is before else _removed_messages(before, window.items)
+    skipped = () if window.items is before else removed_messages(before, window.items)
     _spare_last_exchange(analysis, plan.room(window), goal.count or window.count)
     return skipped, evict(window, analysis, goal)
 
@@ -169,7 +169,7 @@ def _even_goal(window: Window, plan: Plan) -> int:
     return min(window.tokens - window.prefix_tokens - removed, target + min(question, target // 2))
 
 
-def _removed_messages(before: Sequence[Item], after: Sequence[Item]) -> tuple[Range, ...]:
+def removed_messages(before: Sequence[Item], after: Sequence[Item]) -> tuple[Range, ...]:
     """Return the messages that are in `before` but not in `after`, each as a range of one
     message."""
     remaining = {item.seq for item in after if type(item) is MessageItem}
@@ -190,4 +190,4 @@ def _unsummarized(
     no summary."""
     # Each skipped message would cost a run of the compactor, and reappear as a summary in the
     # middle of its turn.
-    return tuple(without(merged(_removed_messages(before, after)), merged(skipped)))
+    return tuple(without(merged(removed_messages(before, after)), merged(skipped)))
