@@ -237,6 +237,48 @@ def test_h11_an_approved_call_runs_once_although_the_user_clicks_twice(chat: Cha
     assert ended("completed", "Done.") in [each.result(60) for each in clicks]
 
 
+def remind(chat: Chat) -> str:
+    """Append a message of the assistant outside the turn. Returns its line in a window."""
+    chat.ask("POST", "/messages", message={"role": "assistant", "content": "We close at six."})
+    return "assistant: We close at six."
+
+
+def test_w7_a_reminder_neither_ends_the_window_of_a_waiting_question_nor_answers_it(chat: Chat):
+    first, call = chat.send("Hello"), chat.model()
+    second = chat.send_waiting("Book it")
+    reminder = remind(chat)
+    call.finish("Hi.")
+    (call := chat.model()).finish("Booked.")
+
+    assert call.window == ["user: Hello", "assistant: Hi.", reminder, "user: Book it"]
+    assert first.result(60) == ended("completed", "Hi.")
+    assert second.result(60) == ended("completed", "Booked.")
+    assert chat.send("Book it").result(60) == ended("completed", "Booked.")
+
+
+def test_w7_a_reminder_does_not_end_the_window_of_a_running_turn(chat: Chat):
+    sent, call = chat.send("Book it"), chat.model()
+    reminder = remind(chat)
+    call.call_tool()
+    chat.tool().finish("Booked")
+    (call := chat.model()).finish("Done.")
+
+    assert call.window == [reminder, "user: Book it", "call", "tool: Booked"]
+    assert sent.result(60) == ended("completed", "Done.")
+
+
+def test_w7_a_reminder_does_not_block_an_approval(chat: Chat):
+    call_id = paused_payment(chat)
+    reminder = remind(chat)
+
+    approved = chat.decide(call_id, True)
+    chat.tool().finish("Paid")
+    (call := chat.model()).finish("Done.")
+
+    assert call.window == [reminder, "user: Pay the bill", "call", "tool: Paid"]
+    assert approved.result(60) == ended("completed", "Done.")
+
+
 def test_h11_a_denied_call_never_runs_and_the_model_goes_on(chat: Chat):
     denied = chat.decide(paused_payment(chat), False)
     (call := chat.model()).finish("Then I will not.")

@@ -115,7 +115,7 @@ class Questions:
         if _is_newest(ref, answer) and ref.turn.token == request.token:  # The same request.
             return _result(answer, seq, ref.turn.state, is_own=ref.state == "running")
         if request.answer is not None and _continues(ref, answer, request.answer):
-            await self._reopen(ref, request, answer, ref.meta.head_seq, request.answer)
+            await self._reopen(ref, request, answer, _open_seq(ref, answer), request.answer)
             return _started(ref, seq)
 
         standing = self._standing(ref, request, seq, answer)
@@ -492,9 +492,17 @@ def _ends_chat(ref: ContextRef, answer: Answer, request: Begin) -> bool:
     return seq == meta.head_seq or (request.regenerate is not None and seq == meta.last_seq)
 
 
+def _open_seq(ref: ContextRef, answer: Answer) -> int:
+    """Return the only message in which `answer` may go on: the one in which its turn has paused,
+    whatever was appended since, or else the last of the context."""
+    is_paused = ref.state == "paused" and _is_newest(ref, answer)
+    is_shown = is_paused and ref.turn.last_seq in ref.meta.branch
+    return ref.turn.last_seq if is_shown else ref.meta.head_seq
+
+
 def _continues(ref: ContextRef, answer: Answer, form: NewMessage) -> bool:
-    """Whether `form` is the next form of an open answer that ends the context."""
-    opened = ref.meta.open_message(ref.meta.head_seq)
+    """Whether `form` is the next form of an open answer."""
+    opened = ref.meta.open_message(_open_seq(ref, answer))
     if opened is None or opened.id != (form.id or "") or ref.state == "running":
         return False
     return bool(answer.messages) and answer.ending != "stopped" and not answer.is_unfinished

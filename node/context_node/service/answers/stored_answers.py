@@ -51,6 +51,7 @@ from context_node.state.shard.branches import Branch
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import WAITING_MAX, Caller, Question, Turn
+from context_node.state.window.stored_items import recent_info
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, part_kind
 from context_windows.messages.shapes import object_or_empty
 from context_windows.preparation.new_messages import NewMessage
@@ -387,10 +388,21 @@ class StoredAnswers:
         search = _Search(Answer(asked, asked), {asked.id: asked})
         async with aclosing(self._after(branch, asked.seq)) as messages:
             async for body, message in messages:
+                if not search.answer.messages and await self._stands_before(message, asked.seq):
+                    continue
                 search.note(body, message)
                 if search.answer.ending:
                     break
         return search.answer
+
+    async def _stands_before(self, message: Stored, question_seq: int) -> bool:
+        """Whether a message without a turn stands before this question in the window, as a reminder
+        does that was appended while the question waited. It is then not its answer."""
+        if message["role"] != "assistant" or _turn_of(message) is not None:
+            return False
+        ranges = [(message["seq"], message["seq"])]
+        rows = await self.histories.stored_messages(self.ref.replica, self.ref.context, ranges)
+        return any(0 < recent_info(row.info).precedes <= question_seq for row in rows)
 
     async def regenerated(self, answer: Answer, name: str) -> int:
         """Return the newest variant of an answer that was regenerated under this name, or 0."""

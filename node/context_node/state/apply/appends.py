@@ -25,7 +25,7 @@ from context_node.state.apply.checks import (
     model_basis,
 )
 from context_node.state.apply.files import add_files, check_files, drop_files
-from context_node.state.apply.late_answers import later_question
+from context_node.state.apply.late_answers import later_question, open_question
 from context_node.state.apply.pins import with_unit
 from context_node.state.apply.recalls import compact_with_recall, question_position
 from context_node.state.apply.switches import carry_out_switch, check_may_branch, prepare_switch
@@ -59,6 +59,7 @@ from context_node.state.shard.shard_state import CommandOutcome, Event, ShardSta
 from context_node.state.shard.sharing import continues_withheld_turn
 from context_node.state.window.stored_items import encode_info, info_decoder
 from context_node.state.window.tombstones import with_revision, without_entries
+from context_windows.compaction import previous_rules
 from context_windows.compaction.compacting import compact
 from context_windows.compaction.pauses import arrival
 from context_windows.compaction.plan import Outcome, Plan
@@ -520,6 +521,7 @@ def _add_messages(
     """
     meta, window, items = context.meta, context.window, []
     first_seq, replaced = meta.last_seq + 1, former
+    has_asides = not previous_rules.apply_to(command.rules.compaction_revision)
     # An imported chat is dated by its first message, not by the import.
     if first_seq == 1 and 0 < command.messages[0].at_ms < meta.created_at_ms:
         meta.history.began_at_ms = command.messages[0].at_ms
@@ -531,6 +533,8 @@ def _add_messages(
             precedes = replaced.info.precedes
         elif message.window_version is not None and message.window_version < meta.version - 1:
             precedes = later_question(context, message.window_version, first_seq)
+        elif has_asides:
+            precedes = open_question(context, message)
         if message.usage is not None:
             _charge(state, context, command.payer or Payer(), message, replaced)
         item = _record_message(state, context, message, replaced, precedes)
@@ -541,7 +545,7 @@ def _add_messages(
             if replaced.is_rewritten:
                 window.replace_items(without_entries(window.items, (item.seq, item.seq)))
             if replaced.is_in_window:
-                window.replace_items(with_revision(window.items, item))
+                window.replace_items(with_revision(window.items, item, has_asides=has_asides))
                 window.is_discount_due = True
         elif message.hidden and replaced is None:
             hiding = meta.history.hiding or Hiding()

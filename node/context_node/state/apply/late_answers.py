@@ -2,11 +2,16 @@
 
 Suppose that a user sends B while the model is still answering A. The history stores the order of
 arrival: A, B, answer. But the model had not seen B, so the window shows: A, answer, B.
+
+An *aside* is a message that an app appends while a turn is open, such as a reminder or a word from
+its staff. The window shows it before the open question, which it would otherwise seem to answer.
 """
 
 import msgspec
 
 from context_node.state.shard.context import Context, ContextMeta
+from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT
+from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.items import SYSTEM_ROLES, MessageItem
 from context_windows.window.synthetic_items import MarkerItem
 
@@ -21,6 +26,24 @@ def unread_question(meta: ContextMeta, window_version: int) -> int:
         if version > window_version and seq in meta.branch:
             return seq
     return 0
+
+
+def open_question(context: Context, message: PreparedMessage) -> int:
+    """Return the question before which the window shows an aside, or 0 if `message` is none."""
+    meta, turn = context.meta, context.meta.turn
+    if turn is None or message.role in ("user", "tool", *SYSTEM_ROLES):
+        return 0
+    if any(part.kind in (CALL, RESULT, CALL_AND_RESULT) for part in message.parts):
+        return 0
+    # An app may give a paused call its result without the turn, and then go on by itself.
+    is_paused = turn.state == "paused" and bool(context.window.waiting)
+    if not (turn.waiting or turn.state == "running" or is_paused):
+        return 0
+    asked = turn.waiting or (turn.last,)
+    # After a question that was appended without a turn, the message may be the answer to that.
+    later = [seq for seq, _ in meta.history.questions if seq > asked[-1].seq]
+    has_gone_on = any(seq in meta.branch for seq in later)
+    return 0 if has_gone_on or turn.tip_seq not in meta.branch else asked[0].seq
 
 
 def later_question(context: Context, window_version: int, first_seq: int) -> int:

@@ -82,11 +82,17 @@ def with_returned(items: Sequence[Item], returned: Sequence[Item]) -> list[Item]
     return joined([*new, *(item for block in reversed(blocks) for item in block)]).items
 
 
-def with_revision(items: Sequence[Item], new: Item) -> list[Item]:
+def with_revision(items: Sequence[Item], new: Item, *, has_asides: bool = True) -> list[Item]:
     """Return a window's contents with `new` in place of the message that has the same seq. If there
-    is no such message, `new` is inserted in seq order."""
+    is no such message, `new` is inserted in seq order. With `has_asides`, it also follows the newer
+    messages that stand before its question."""
     mine = [position for position, item in enumerate(items) if item.is_message(new.seq)]
     position = mine[-1] if mine else position_after(items, new.seq)
+    while has_asides and not mine and position < len(items):
+        item = items[position]
+        if not (type(item) is MessageItem and 0 < item.precedes < new.seq):
+            break
+        position += 1 + position_after(items[position + 1 :], new.seq)
     before = [item for item in items[:position] if not item.is_message(new.seq)]
     if not mine:  # The calls before it may have got their markers only from the later messages.
         while before and type(before[-1]) is MarkerItem:
