@@ -307,6 +307,18 @@ def test_w18_a_reply_in_a_result_stays_as_a_step_and_is_never_quoted(window: Win
     assert [each["role"] for each in sent if RULE in str(each["content"])] == ["tool"]
 
 
+@pytest.mark.sampled
+def test_a_model_gets_only_the_output_that_is_meant_for_it(window: Window):
+    raw = {"link": "https://example.com/private/a1b2", "rows": list(range(5_000))}
+    part = {"type": "tool-find", "toolCallId": "c", "state": "output-available", "input": {}}
+    part |= {"output": raw, "modelOutput": {"type": "json", "value": {"order_id": "A-1042"}}}
+    history = [user("Find it."), {"role": "assistant", "parts": [{"type": "step-start"}, part]}]
+    for format in "openai", "ai-sdk":
+        for later in [], work(20):
+            sent = json.dumps(window([*history, *later], format=format))
+            assert "A-1042" in sent and "private" not in sent and "4999" not in sent
+
+
 @pytest.mark.slow
 def test_w18_listed_values_are_called_tools_data(window: Window):
     order = step("find", {}, json.dumps({"order_id": "A-1042"}))

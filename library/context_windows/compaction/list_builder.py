@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from context_windows.messages.parts import PartInfo
+from context_windows.messages.parts import PartInfo, with_model_output
 from context_windows.window.identifiers import (
     JSON_CHARS_MAX,
     Found,
@@ -213,9 +213,14 @@ def searched(lost: Sequence[MessageItem], comes_later: Callable[[Item], bool]) -
     return [*chosen.values()]
 
 
-def searched_parts(item: MessageItem) -> list[dict[str, Any]]:
+def searched_parts(item: MessageItem) -> list[Mapping[str, Any]]:
     """Return the parts of a message that are searched for details."""
-    parts: list[dict[str, Any]] = msgspec.json.decode(item.original)["parts"]
+    stored = msgspec.json.decode(item.original)["parts"]
+    # Only a leader of feature level 5 marks a model's output, so earlier entries apply as before.
+    parts = [
+        with_model_output(part) if info.compressed else part
+        for part, info in zip(stored, item.parts, strict=True)
+    ]
     return parts[:LARGE_PARTS_MAX] if len(item.original) > SEARCHED_BYTES_MAX else parts
 
 

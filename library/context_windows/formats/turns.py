@@ -117,7 +117,7 @@ TRANSLATED = frozenset(
         *("tool_calls", "function_call", "tool_call_chunks", "chunk_position", "artifact"),
         *("reasoning_content", "thought_signature", "function_response", "inline_data"),
         *("functionCall", "functionResponse", "inlineData", "fileData", "mimeType", "fileUri"),
-        *("file_uri", "providerExecuted", "expires_at", "lc"),
+        *("file_uri", "providerExecuted", "expires_at", "lc", "modelOutput"),
         *STORE_FIELDS,
         *RESPONSE_FIELDS,
     }

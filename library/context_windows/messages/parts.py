@@ -95,6 +95,9 @@ OUTPUT_FIELDS = ("output", "content", "result")
 """The fields of a tool result that may hold its output. When the result is cleared, the placeholder
 replaces the first one present."""
 
+MODEL_OUTPUT = "modelOutput"
+"""The field of a UI tool part with what a model gets instead of the `output`, as the `{type,
+value}` that the AI SDK's `toModelOutput` returns. The raw output is then only for pages."""
 REASONING_TEXT_FIELDS = ("text", "thinking", "reasoning", "summary", "content")
 """The fields of a reasoning part that may hold its text, as a string or as a list of blocks."""
 
@@ -166,8 +169,8 @@ class PartInfo(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The part's tokens once its media, or the `<think>` reasoning in its text, are removed (see
     `without_media`); 0 if there is nothing to remove."""
     compressed: Compressed | None = None
-    """The compressed output of a tool result, if any. All token counts here then refer to the
-    compressed part."""
+    """The output that a model gets instead of the stored one: its compressed form, or the part's
+    `MODEL_OUTPUT`. All token counts here then refer to that."""
     identifier_tokens: bytes = b""
     """The encoded token counts of the ids, paths and similar values in the part, for listing them
     after the message is evicted (see `identifiers`). Empty if they were not counted."""
@@ -482,6 +485,15 @@ def describe_part(part: Mapping[str, Any], tokens: int, output_tokens: int = 0) 
     )
 
 
+def with_model_output(part: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a UI tool part whose `output` is the value of its `MODEL_OUTPUT`, or `part` itself if
+    it has none."""
+    given = part.get(MODEL_OUTPUT)
+    if type(given) is not dict or "value" not in given or part.get("state") != "output-available":
+        return part
+    return {**part, "output": given["value"]} if part_kind(part) == CALL_AND_RESULT else part
+
+
 def with_compressed(message: dict[str, Any], parts: Sequence[PartInfo]) -> dict[str, Any]:
     """Replace the tool outputs in a decoded message with the compressed versions in `parts`.
     Modifies `message` and returns it."""
@@ -680,7 +692,7 @@ def stored_output(part: Mapping[str, Any]) -> Any:
 
 def without_output(part: Mapping[str, Any]) -> Part:
     """A copy of a tool result in which every field for output or an error is an empty string."""
-    emptied = (*OUTPUT_FIELDS, "errorText")
+    emptied = (*OUTPUT_FIELDS, "errorText", MODEL_OUTPUT)
     return {name: "" if name in emptied else value for name, value in part.items()}
 
 

@@ -31,10 +31,12 @@ from context_windows.messages.cuts import (
 from context_windows.messages.file_fields import typed_files
 from context_windows.messages.outputs import without_media
 from context_windows.messages.parts import (
+    MODEL_OUTPUT,
     Compressed,
     encode_json,
     output_field,
     shown_part,
+    with_model_output,
     without_thoughts,
 )
 from context_windows.models.catalog import Model
@@ -173,8 +175,23 @@ def _window_parts(
     # A caller's own count describes the uncompressed message, and an open message may still change.
     if strategy.compress and message.token_count is None and not message.open:
         parts, compressed_outputs = _compress(tokenizer, parts, model, strategy.compress)
+    if any(MODEL_OUTPUT in part for part in parts):
+        parts, compressed_outputs = _for_model(parts, compressed_outputs)
     output_tokens = tokens.count_outputs(tokenizer, parts, model)
     return [shown_part(part) for part in parts], compressed_outputs, output_tokens
+
+
+def _for_model(
+    parts: Sequence[Mapping[str, Any]], compressed_outputs: Sequence[Compressed | None]
+) -> tuple[Sequence[Mapping[str, Any]], Sequence[Compressed | None]]:
+    """Put each `MODEL_OUTPUT` in the place of its raw output. It is stored like a compressed
+    output, so that windows count, cut and send nothing else."""
+    shown, outputs = list(parts), list(compressed_outputs or [None] * len(parts))
+    for position, part in enumerate(parts):
+        if (new := with_model_output(part)) is not part:
+            shown[position] = new
+            outputs[position] = Compressed(encode_json(new["output"]), 0)
+    return shown, outputs
 
 
 def _with_files(prepared: PreparedMessage, file_key: str) -> PreparedMessage:
@@ -198,7 +215,7 @@ def _with_list_costs(
             output_tokens=info.output_tokens
             or (count_excerpt(part, info, role, count) if strategy.is_auto else 0),
         )
-        for part, info in zip(message.parts, prepared.parts, strict=True)
+        for part, info in zip(map(with_model_output, message.parts), prepared.parts, strict=True)
     ]
     return msgspec.structs.replace(prepared, parts=tuple(parts))
 

@@ -204,6 +204,7 @@ class Service:
             recaller=Recaller(searcher, others, histories, preparer, recall_timeout_s),
             settings=settings,
             defaults=defaults,
+            feature_level=feature_level,
             check_derived=self.erasures.check_derived,
         )
         turn_log = TurnLog(

@@ -9,7 +9,6 @@
  */
 
 import {
-  convertToModelMessages,
   createUIMessageStream,
   createUIMessageStreamResponse,
   generateId,
@@ -31,6 +30,7 @@ import { withoutUsedApprovals, withStepStarts } from "./bridges.js";
 import { withCall } from "./calls.js";
 import { KEEP_ALIVE_MS } from "./follow.js";
 import { ENDING, markOf, OF_NODE, storable, without } from "./forms.js";
+import { toModelMessages, withOutputsOnce } from "./model-outputs.js";
 import { HANDED_OVER, type Position, relayChunks } from "./relay.js";
 import { type ChatRequest, pageRequest, recoveryOf } from "./requests.js";
 import { definitionsOf, type Step, type StepInput } from "./steps.js";
@@ -54,7 +54,8 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
 > & {
   /**
    * The model's tools. They count against the budget, and their `toModelOutput` also applies to the
-   * results of earlier turns. Each asks the node before it runs, so that no call starts twice. For tools that write data parts, give a function of the writer.
+   * results of earlier turns. Each asks the node before it runs, so that no call starts twice. For
+   * tools that write data parts, give a function of the writer.
    */
   tools?: TOOLS | ((writer: Writer) => TOOLS);
   /**
@@ -248,14 +249,15 @@ async function callModel<TOOLS extends ToolSet>(
   hasPage: boolean,
 ): Promise<Answering> {
   const { answer, window } = begun;
-  const { tools } = options;
+  const tools = withOutputsOnce(options.tools);
   const runs = new ToolRuns();
   const writer = new AnswerWriter(turn, begun, tools, runs);
   writer.hasPage = hasPage;
   const hooks = { start: (id: string) => writer.startCall(id), write: parts.write };
   try {
+    const messages = withoutUsedApprovals(window.messages);
     const input: ModelInput<TOOLS> = {
-      messages: await convertToModelMessages(withoutUsedApprovals(window.messages), { tools }),
+      messages: await toModelMessages(turn.context, window, tools, messages),
       ...(tools && { tools: runs.guarded(tools, hooks) }),
       allowSystemInMessages: true,
       abortSignal: writer.signal,

@@ -1,7 +1,6 @@
 /** Stores an answer while it grows, and gives each of its steps the window. */
 
 import {
-  convertToModelMessages,
   isToolUIPart,
   type ModelMessage,
   readUIMessageStream,
@@ -20,6 +19,7 @@ import type { Window } from "../window.js";
 import { withCall } from "./calls.js";
 import { Draft } from "./draft.js";
 import { ENDING, isWaiting, lastCalls, without } from "./forms.js";
+import { toModelMessages, withModelOutputs } from "./model-outputs.js";
 import type { ToolRuns } from "./tool-runs.js";
 import { HANDED_OVER } from "./relay.js";
 import { StepMessages } from "./step-messages.js";
@@ -347,6 +347,7 @@ export class AnswerWriter {
 
   /** Store the draft, and before it any steps that have finished. Without messages, only read. */
   private async store(messages: any[], fields: Record<string, any>, read?: WindowRead) {
+    messages = await Promise.all(messages.map((each) => withModelOutputs(each, this.tools)));
     const message = messages.at(-1);
     if (!message) return this.turn.write(fields, "ai-sdk", read);
     const { steps, billed } = this;
@@ -438,7 +439,7 @@ export class AnswerWriter {
     const window: Window<"ai-sdk"> = saved.window ?? (await chat.window("ai-sdk"));
     this.window = window;
     const messages = withoutNewSteering(window.messages);
-    const earlier = await convertToModelMessages(messages, { tools: this.tools });
+    const earlier = await toModelMessages(chat, window, this.tools, messages);
     return {
       messages: [
         ...withRealErrors(earlier, responseMessages),

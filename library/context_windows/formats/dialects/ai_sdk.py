@@ -32,6 +32,7 @@ from context_windows.messages.parts import (
     CALL,
     CALL_AND_RESULT,
     MARKER_TEXT,
+    MODEL_OUTPUT,
     OTHER,
     PART_TYPES,
     REASONING,
@@ -266,7 +267,7 @@ def _files_to_move(part: Part, call: Piece, omitted: Omissions) -> list[Part]:
     # Plain base64 stays in the output, unless it has MCP's shape. The SDK's documentation uses
     # plain base64 for a tool's `toModelOutput`, which would mistake our replacement label for the
     # file.
-    if call.kind != CALL or "output" not in part or is_hosted(call):
+    if call.kind != CALL or "output" not in part or is_hosted(call) or MODEL_OUTPUT in part:
         return []
     media = [parse_media(each) for each in split_media(part["output"]).media]
     text = compact(part["output"]) if media else ""
@@ -338,8 +339,12 @@ def _adapted_part(piece: Piece, rules: Rules) -> Part | str:
         if isinstance(tool_part, str):
             return tool_part
         tool_part = _with_name(tool_part, piece.name)
-        if _is_foreign(piece):
-            # The SDK would check a `tool-NAME` part against this provider's tool of that name.
+        if MODEL_OUTPUT in tool_part and not rules.is_history:
+            # The window has put the value in `output`, where it may have been cut.
+            kind = object_or_empty(tool_part[MODEL_OUTPUT]).get("type")
+            tool_part = {**tool_part, MODEL_OUTPUT: {"type": kind}}
+        if _is_foreign(piece) or (MODEL_OUTPUT in tool_part and not rules.is_history):
+            # The SDK would check the output of a `tool-NAME` part against the tool of that name.
             tool_part = {**tool_part, "type": "dynamic-tool", "toolName": piece.name}
         if rules.openai_features or "input" not in tool_part:
             return tool_part
@@ -402,7 +407,9 @@ def _with_result(part: Part, result: Piece) -> Part:
     return {**ended, "state": "output-available", "output": result.value}
 
 
-_RESULT_FIELDS = frozenset({"state", "output", "errorText", "approval", "preliminary"})
+_RESULT_FIELDS = frozenset(
+    {"state", "output", "errorText", "approval", "preliminary", MODEL_OUTPUT}
+)
 
 
 # Converting messages that the client sent in another format.

@@ -35,6 +35,7 @@ from context_windows.messages.parts import (
     read_part,
     summary_provider,
     to_pieces,
+    with_model_output,
 )
 from context_windows.messages.shapes import Message, Part, as_text, compact
 
@@ -122,7 +123,8 @@ def message_text(body: bytes) -> str:
             # A fast path for the most common message, because this runs whenever one is indexed.
             lines.append(_unescaped(parts[0]["text"], 0))
         else:
-            for passage in passages(parts):
+            # A model may search too, so a raw output that it must not get is not indexed.
+            for passage in passages([*map(with_model_output, parts)]):
                 lines += _searched(passage)
     except (msgspec.DecodeError, AttributeError, KeyError, TypeError, RecursionError):
         pass  # A flush must not fail because of one message.
@@ -140,7 +142,8 @@ def plain_text(message: Message, *, is_detailed: bool = False) -> str:
     that a provider put in the message.
     """
     lines, kinds = [], OWN_KINDS | {PROVIDER_SUMMARY} if is_detailed else OWN_KINDS
-    for kind, text, tool, piece in passages(message["parts"], kinds):
+    parts = [*map(with_model_output, message["parts"])]
+    for kind, text, tool, piece in passages(parts, kinds):
         call_id = f", id {piece.call_id}" if is_detailed else ""
         if (kind == TEXT or summary_provider(piece.part)) and text.strip():
             lines.append(text)
