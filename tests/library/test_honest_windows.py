@@ -125,6 +125,23 @@ def test_the_reasoning_of_finished_turns_leaves_before_any_words(window: Window,
     assert all(sent[2 * at + 1]["content"].endswith(f"It is {at}.") for at in range(8))
 
 
+@pytest.mark.sampled
+@pytest.mark.parametrize("format", ["ai-sdk", "ai-sdk-model", "openai-responses"])
+def test_w7_an_item_of_openai_loses_its_id_with_its_reasoning(window: Window, format: str):
+    history: list[Json] = []
+    for at in range(6):
+        thought = {"itemId": f"rs_{at}", "reasoningEncryptedContent": "c2VjcmV0"}
+        said = {"openai": {"itemId": f"msg_{at}"}}
+        parts = [
+            {"type": "reasoning", "text": prose("A", 900), "providerMetadata": {"openai": thought}},
+            {"type": "text", "text": f"It is {at}.", "providerMetadata": said},
+        ]
+        history += [user(f"What is number {at}?"), {"role": "assistant", "parts": parts}]
+    sent = json.dumps(window([*history, user("And now?")], format=format, model="gpt-5"))
+    assert "It is 0." in sent and "rs_0" not in sent and "rs_5" in sent
+    assert all(f"rs_{at}" in sent for at in range(6) if f"msg_{at}" in sent)
+
+
 @pytest.mark.slow
 def test_w16_an_agreement_keeps_its_proposal(window: Window):
     first = [user(prose("Free some space", 100)), assistant("Shall I delete the backups?")]

@@ -135,7 +135,10 @@ def after_provider_summary(items: Sequence[Item]) -> list[Item] | None:
 def _compact_reasoning_first(window: Window, plan: Plan, reason: str) -> Outcome:
     """Remove the reasoning of finished turns, and compact further unless that has freed enough."""
     before = window.items
-    items = OLD_REASONING(before, analyse(before), 0)
+    analysis = analyse(before)
+    for unit, item in zip(analysis.unit_of, before, strict=True):
+        unit.floor |= _needs_its_reasoning(item)
+    items = OLD_REASONING(before, analysis, 0)
     if items is None:
         return _compact_around_notes(window, plan, reason)
     window.replace_items(items)
@@ -147,6 +150,15 @@ def _compact_reasoning_first(window: Window, plan: Plan, reason: str) -> Outcome
     outcome = _compact_around_notes(window, plan, reason)
     skipped = (*skipped, *outcome.skipped)
     return replace(outcome, changed=True, forced=plan.strategy.manual, skipped=skipped)
+
+
+def _needs_its_reasoning(item: Item) -> bool:
+    """Whether an SDK would send parts of this message by their ids, which OpenAI refuses without
+    their reasoning. The writer removes such ids, except from LangChain's messages and from the
+    calls that OpenAI ran."""
+    body = item.body
+    keeps_ids = b'"format":"langchain"' in body or b'"providerExecuted":true' in body
+    return keeps_ids and b'"rs_' in body
 
 
 def _compact_around_notes(window: Window, plan: Plan, reason: str) -> Outcome:

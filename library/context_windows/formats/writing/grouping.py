@@ -26,6 +26,7 @@ from context_windows.formats.rules.templates import for_template
 from context_windows.formats.turns import (
     ASSISTANT,
     OPENING_TEXT,
+    OPTIONS,
     SYSTEM,
     USER,
     Boundary,
@@ -55,15 +56,19 @@ from context_windows.messages.parts import (
     TEXT,
     Piece,
     is_hosted,
+    part_kind,
     read_part,
     summary_provider,
     text_piece,
     to_pieces,
 )
+from context_windows.messages.rewrites import is_overtaken
 from context_windows.messages.shapes import (
     NO_ID,
     Message,
+    Part,
     compact,
+    object_or_empty,
     source_format,
     string_or_empty,
 )
@@ -109,6 +114,7 @@ class _TurnBuilder:
             self._omitted.add_message(
                 message, "truncated", "shortened to fit the budget; the history has all of it"
             )
+        message = _without_orphaned_ids(message, self._target, self._omitted)
         turn: Turn | None = None
         for piece in _read(message, self._target, self._omitted):
             if piece.signature and not self._target.reads(piece.signature, piece):
@@ -204,6 +210,33 @@ class _TurnBuilder:
         self._calls.begin_turn()
         if self._turns and self._turns[-1].speaker == ASSISTANT:
             turn.pieces = _pending_reasoning(self._turns[-1])
+
+
+def _without_orphaned_ids(message: Message, target: Target, omitted: Omissions) -> Message:
+    """Remove OpenAI's item ids from a message of the AI SDK whose reasoning a compaction may have
+    removed. The SDK would send only the ids, and OpenAI refuses them without that reasoning."""
+    if not (target.format.startswith("ai-sdk") and message["role"] == ASSISTANT):
+        return message
+    if not is_overtaken(target.rewrites, message["seq"], None):
+        return message
+    if any(part_kind(part) == REASONING for part in message["parts"]):
+        return message
+    parts = [*map(_without_item_id, message["parts"])]
+    if parts == message["parts"]:
+        return message
+    omitted.add_message(message, "field_dropped", "id left out: its reasoning may be missing")
+    return {**message, "parts": parts}
+
+
+def _without_item_id(part: Part) -> Part:
+    changed = dict(part)
+    for field in OPTIONS:
+        for provider in "openai", "azure":
+            given = object_or_empty(object_or_empty(part.get(field)).get(provider))
+            if "itemId" in given and part.get("providerExecuted") is not True:
+                rest = {name: value for name, value in given.items() if name != "itemId"}
+                changed[field] = {**changed[field], provider: rest}
+    return changed
 
 
 def _read(message: Message, target: Target, omitted: Omissions) -> list[Piece]:
