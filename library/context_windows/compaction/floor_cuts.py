@@ -120,6 +120,7 @@ def shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening 
     ):
         return kept if kept.depths else None
     last_user = _last_user_unless_output(window, plan, analysis)
+    attempts: Sequence[tuple[set[Unit], bool]]
     if previous_rules.apply_to(plan.revision):
         attempts = previous_rules.floor_attempts(
             analysis, floor, last_user, plan.strategy, room, target
