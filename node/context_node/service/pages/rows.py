@@ -96,7 +96,7 @@ def read_row(stored: Stored, size_bytes: int, files_url: str | None) -> Row:
         row.id = f"seq-{seq}"
     for position, part in enumerate(parts):
         if row.is_ui or _is_for_pages(part):
-            row.parts.append(dict(part))
+            row.parts.append({name: part[name] for name in part if name != kinds.MODEL_OUTPUT})
         else:
             for piece in read_part(part, stored, position):
                 _add_piece(row, piece)
