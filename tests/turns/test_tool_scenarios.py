@@ -257,17 +257,19 @@ def test_w7_a_reminder_neither_ends_the_window_of_a_waiting_question_nor_answers
 
 
 def test_w7_a_reminder_does_not_end_the_window_of_a_running_turn(chat: Chat):
+    chat.talk("Hello", "Hi.")
     sent, call = chat.send("Book it"), chat.model()
     reminder = remind(chat)
     call.call_tool()
     chat.tool().finish("Booked")
     (call := chat.model()).finish("Done.")
 
-    assert call.window == [reminder, "user: Book it", "call", "tool: Booked"]
+    assert call.window[2:] == [reminder, "user: Book it", "call", "tool: Booked"]
     assert sent.result(60) == ended("completed", "Done.")
 
 
 def test_w7_a_reminder_does_not_block_an_approval(chat: Chat):
+    chat.talk("Hello", "Hi.")
     call_id = paused_payment(chat)
     reminder = remind(chat)
 
@@ -275,7 +277,7 @@ def test_w7_a_reminder_does_not_block_an_approval(chat: Chat):
     chat.tool().finish("Paid")
     (call := chat.model()).finish("Done.")
 
-    assert call.window == [reminder, "user: Pay the bill", "call", "tool: Paid"]
+    assert call.window[2:] == [reminder, "user: Pay the bill", "call", "tool: Paid"]
     assert approved.result(60) == ended("completed", "Done.")
 
 
