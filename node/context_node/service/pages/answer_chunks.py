@@ -66,6 +66,8 @@ class AnswerChunks:
                     return [chunk]
             case "context":
                 self._turn, self._is_live = _decode_state(frame.data).turn, True
+                if self._turn is not None and self._turn.waiting:
+                    self._forget_aside()
             case "turn":
                 self._turn = _decode_turn(frame.data)
             case "branch":
@@ -110,6 +112,8 @@ class AnswerChunks:
         return row.is_question and row.parent < self._first_seq < row.seq
 
     def _note_row(self, row: Row) -> None:
+        if row.key is not None and self._answers_question(row):
+            self._forget_aside()
         rows = self.tail.rows
         if row.is_question:
             self._questions.add(row.id)
@@ -118,6 +122,13 @@ class AnswerChunks:
                 self.tail.put(row)
         elif row.seq == self._first_seq or self._answers_question(row):
             self.tail.put(row)
+
+    def _forget_aside(self) -> None:
+        """Forget a message without a turn, such as a reminder, that was taken for the answer. The
+        question has a turn of its own."""
+        rows = self.tail.rows
+        if rows and rows[0].key is None and rows[0].seq != self._first_seq:
+            self.tail.rows = []
 
     def _answers_question(self, row: Row) -> bool:
         if row.key is None:  # It was appended without a turn.
