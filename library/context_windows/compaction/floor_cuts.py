@@ -126,7 +126,7 @@ def shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening 
             analysis, floor, last_user, plan.strategy, room, target
         )
     else:
-        attempts = _attempts(plan, analysis, last_user)
+        attempts = _attempts(plan, analysis, last_user, _tokens_of(floor) / max(1, room))
         if _tokens_of(floor) <= room:
             # It is truncated only if nearly everything else would be evicted for it.
             leaves_enough = _tokens_of(floor) <= room - target // RESERVE_DIVISOR
@@ -147,13 +147,18 @@ def shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening 
 
 
 def _attempts(
-    plan: Plan, analysis: Analysis, last_user: Unit | None
+    plan: Plan, analysis: Analysis, last_user: Unit | None, floor_share: float
 ) -> list[tuple[set[Unit], bool]]:
     """Return the ways to truncate the floor, best first. Each has the units that it
-    spares, and whether the others may fill the budget instead of the target."""
+    spares, and whether the others may fill the budget instead of the target. `floor_share` is the
+    floor's size as a multiple of the room."""
     first, question = set(analysis.first), set() if last_user is None else {last_user}
-    attempts = [(first | question, False), (first, False), (set(), False)]
-    if question and (plan.strategy.is_auto or plan.strategy.keeps_question):
+    is_question = plan.strategy.is_auto or plan.strategy.keeps_question
+    # A new question loses only what the budget requires, unless that is most of it anyway. After a
+    # task in the first messages, a user message may be the output of a command.
+    is_new = last_user in analysis.newest and (is_question or not first) and floor_share <= 2
+    attempts = [(first | question, False), (first, is_new), (set(), is_new)]
+    if question and is_question:
         attempts.insert(1, (question, True))  # The first messages give up what the question needs.
     return attempts
 
