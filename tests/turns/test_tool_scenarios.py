@@ -268,12 +268,7 @@ def test_w7_a_reminder_does_not_end_the_window_of_a_running_turn(chat: Chat):
     assert sent.result(60) == ended("completed", "Done.")
 
 
-def test_w7_a_reminder_does_not_block_an_approval(
-    chat: Chat, site: Site, request: pytest.FixtureRequest
-):
-    if site.way == "respond":
-        reason = "TypeScript's `respond` itself requires that the answer is the last message"
-        request.applymarker(pytest.mark.xfail(reason=reason, strict=True))
+def test_w7_a_reminder_does_not_block_an_approval(chat: Chat):
     chat.talk("Hello", "Hi.")
     call_id = paused_payment(chat)
     reminder = remind(chat)
