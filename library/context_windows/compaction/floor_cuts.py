@@ -1,8 +1,8 @@
 """Chooses how to truncate the floor: the messages that are never evicted (W2, W3)."""
 
 from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
-from context_windows.compaction import previous_rules
 from context_windows.compaction.plan import (
     Plan,
     is_due,
@@ -108,9 +108,10 @@ def shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening 
     """Choose how to truncate the messages that cannot be evicted, such as the newest message, in a
     window that is over budget. Returns None if they are small enough, or if no truncation makes
     them fit."""
-    # The newest message and the tool calls that wait for results are truncated first. The last user
-    # message and the protected first messages are truncated too only if the floor does not fit
-    # otherwise, or if they would leave the others less than half of the target.
+    # The newest message and the tool calls that wait for results are truncated first, if they
+    # exceed the target. The last user message, and then the protected first messages, are truncated
+    # too only if the floor does not fit otherwise, or if they would leave the others less than half
+    # of the target. `_floor_attempts` lists the cases.
     if _fits_with_quotes(window, plan):
         return None
     room, target = plan.room(window), plan.target(window)
@@ -119,19 +120,7 @@ def shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening 
         kept := _shorten_around_whole(window, plan, analysis, floor)
     ):
         return kept if kept.depths else None
-    last_user = _last_user_unless_output(window, plan, analysis)
-    attempts: Sequence[tuple[set[Unit], bool]]
-    if previous_rules.apply_to(plan.revision):
-        attempts = previous_rules.floor_attempts(
-            analysis, floor, last_user, plan.strategy, room, target
-        )
-    else:
-        attempts = _attempts(plan, analysis, last_user, _tokens_of(floor) / max(1, room))
-        if _tokens_of(floor) <= room:
-            # It is truncated only if nearly everything else would be evicted for it.
-            leaves_enough = _tokens_of(floor) <= room - target // RESERVE_DIVISOR
-            attempts = [] if leaves_enough else attempts[:1]
-    for spared, may_fill_room in attempts:
+    for spared, may_fill_room in _floor_attempts(window, plan, analysis, floor):
         spared_tokens = _tokens_of(unit for unit in floor if unit in spared)
         if spared_tokens > room - target // 2:
             continue  # The truncated messages would get less than half of the target.
@@ -144,23 +133,6 @@ def shorten_floor(window: Window, plan: Plan, analysis: Analysis) -> Shortening 
         if cuts.depths and spared_tokens + cuts.tokens <= room + plan.notes_tokens:
             return cuts
     return None
-
-
-def _attempts(
-    plan: Plan, analysis: Analysis, last_user: Unit | None, floor_share: float
-) -> list[tuple[set[Unit], bool]]:
-    """Return the ways to truncate the floor, best first. Each has the units that it
-    spares, and whether the others may fill the budget instead of the target. `floor_share` is the
-    floor's size as a multiple of the room."""
-    first, question = set(analysis.first), set() if last_user is None else {last_user}
-    is_question = plan.strategy.is_auto or plan.strategy.keeps_question
-    # A new question loses only what the budget requires, unless that is most of it anyway. After a
-    # task in the first messages, a user message may be the output of a command.
-    is_new = last_user in analysis.newest and (is_question or not first) and floor_share <= 2
-    attempts = [(first | question, False), (first, is_new), (set(), is_new)]
-    if question and is_question:
-        attempts.insert(1, (question, True))  # The first messages give up what the question needs.
-    return attempts
 
 
 def _shorten_around_whole(
@@ -190,6 +162,48 @@ def _shorten_around_whole(
     if cuts.tokens > tokens_max:
         cuts = cut(others, tokens_max, 0)
     return cuts if cuts.tokens <= room + plan.notes_tokens else None
+
+
+class _Attempt(NamedTuple):
+    """One way to truncate the floor (the messages that are never evicted)."""
+
+    spared: set[Unit]
+    """The groups of messages that this attempt leaves untruncated."""
+    may_fill_room: bool
+    """Whether the messages are truncated only enough to fit the budget. Otherwise they are
+    truncated further, to the size that a compaction normally aims for."""
+
+
+def _floor_attempts(
+    window: Window, plan: Plan, analysis: Analysis, floor: Sequence[Unit]
+) -> list[_Attempt]:
+    """Return the possible ways to truncate `floor`, the messages that cannot be evicted, in a
+    window that is over budget. The preferred way comes first."""
+    room, target, tokens = plan.room(window), plan.target(window), _tokens_of(floor)
+    first, last_user = set(analysis.first), _last_user_unless_output(window, plan, analysis)
+    # After a task in the first messages, a user message may be the output of a command. Only
+    # some strategies know that it is a question.
+    question = last_user if plan.strategy.is_auto or plan.strategy.keeps_question else None
+    may_be_output = bool(first) and question is None
+    # A new question loses only what the budget requires, unless that is most of it anyway.
+    is_just_asked = last_user in analysis.newest and not may_be_output and tokens <= 2 * room
+
+    def sparing(units: set[Unit]) -> _Attempt:
+        return _Attempt(units, may_fill_room=is_just_asked and last_user not in units)
+
+    sparing_both = sparing(first if last_user is None else {*first, last_user})
+    if tokens > room:
+        if question is None:
+            return [sparing_both, sparing(first), sparing(set())]
+        # The first messages give up the tokens that the question needs.
+        sparing_question = _Attempt({question}, may_fill_room=True)
+        return [sparing_both, sparing_question, sparing(first), sparing(set())]
+    if tokens > room - target // RESERVE_DIVISOR:
+        # The floor fits, but everything else would be evicted.
+        return [sparing_both, sparing(first)] if may_be_output else [sparing_both]
+    if _tokens_of(unit for unit in floor if unit not in first) > target:
+        return [sparing_both]
+    return []
 
 
 def _last_user_unless_output(window: Window, plan: Plan, analysis: Analysis) -> Unit | None:

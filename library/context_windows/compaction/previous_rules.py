@@ -4,17 +4,12 @@ A cluster follows these rules until its upgrade is finalized. They must never ch
 fix a bug. The next release deletes them, and each branch that uses them.
 """
 
-from collections.abc import Sequence
-from typing import NamedTuple
-
 from context_windows.compaction.gap_notes import LEAD_IN_TOKENS_MAX, LeftOut
 from context_windows.compaction.note_layout import Group
-from context_windows.compaction.plan import Strategy
 from context_windows.compaction.quotes import Quotes
 from context_windows.compaction.revisions import OLDEST_REVISION
 from context_windows.window import sentences
 from context_windows.window.list_entries import ListEntry
-from context_windows.window.units import Analysis, Unit
 
 FACT_MIN = sentences.WORD_WEIGHT // 16
 """The rank from which a statement counts as a fact."""
@@ -73,49 +68,3 @@ class PreviousLeftOut(LeftOut):
     def _reminder(self, sentences: Group) -> Group:
         ends = [last for last in sentences[-1:] if not last.weight]
         return [last for last in ends if last.value_tokens <= LEAD_IN_TOKENS_MAX]
-
-
-class Attempt(NamedTuple):
-    """One way to truncate the floor (the messages that are never evicted)."""
-
-    spared: set[Unit]
-    """The groups of messages that this attempt leaves untruncated."""
-    may_fill_room: bool
-    """Whether the messages are truncated only enough to fit the budget. Otherwise they are
-    truncated further, to the size that a compaction normally aims for."""
-
-
-def floor_attempts(
-    analysis: Analysis,
-    floor: Sequence[Unit],
-    last_user: Unit | None,
-    strategy: Strategy,
-    room: int,
-    target: int,
-) -> list[Attempt]:
-    """Return the possible ways to truncate `floor`, the messages that cannot be evicted, in a
-    window that is over budget. The preferred way comes first."""
-    first, tokens = set(analysis.first), sum([unit.tokens for unit in floor])
-    # After a task in the first messages, a user message may be the output of a command. Only
-    # some strategies know that it is a question.
-    question = last_user if strategy.is_auto or strategy.keeps_question else None
-    may_be_output = bool(first) and question is None
-    # A new question loses only what the budget requires, unless that is most of it anyway.
-    is_just_asked = last_user in analysis.newest and not may_be_output and tokens <= 2 * room
-
-    def sparing(units: set[Unit]) -> Attempt:
-        return Attempt(units, may_fill_room=is_just_asked and last_user not in units)
-
-    sparing_both = sparing(first if last_user is None else {*first, last_user})
-    if tokens > room:
-        if question is None:
-            return [sparing_both, sparing(first), sparing(set())]
-        # The first messages give up the tokens that the question needs.
-        sparing_question = Attempt({question}, may_fill_room=True)
-        return [sparing_both, sparing_question, sparing(first), sparing(set())]
-    if tokens > room - target // 4:
-        # The floor fits, but everything else would be evicted.
-        return [sparing_both, sparing(first)] if may_be_output else [sparing_both]
-    if sum([unit.tokens for unit in floor if unit not in first]) > target:
-        return [sparing_both]
-    return []
