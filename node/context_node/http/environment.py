@@ -17,6 +17,7 @@ from context_node.base.security.key_format import Identity, Scope
 from context_node.cluster.nodes.admin import ClusterAdmin
 from context_node.cluster.nodes.status.reporter import LocalStatus
 from context_node.http.auth import ANYONE, Access
+from context_node.http.heartbeats import Heartbeats
 from context_node.http.routing import Route
 from context_node.http.tickets import Ticket, Tickets
 from context_node.service.service import Service
@@ -46,6 +47,13 @@ class HttpCounts:
     bytes_out: int = 0
 
 
+class WatchedConnection:
+    """A connection that reports its loss. aiohttp does not interrupt a handler whose client has
+    left, so a stream would have to poll."""
+
+    on_lost: Callable[[], None] | None = None
+
+
 class Slot:
     """A handle with which the node can stop one open event stream, for example on shutdown. It
     remembers the stream's API key (`identity`) and required permission (`scope`), so that the
@@ -59,8 +67,9 @@ class Slot:
         self.close_code = WSCloseCode.OK
         self._task: asyncio.Task[object] | None = None
 
-    def attach(self, task: "asyncio.Task[object]") -> None:
-        """Register the task that serves this stream, so that `stop` can cancel it."""
+    def attach(self, task: "asyncio.Task[object] | None") -> None:
+        """Register the task that serves this stream, so that `stop` can cancel it. Pass None when
+        it has sent the last event."""
         self._task = task
 
     def stop(self, reason: str, code: WSCloseCode = WSCloseCode.GOING_AWAY) -> None:
@@ -79,6 +88,7 @@ class OpenStreams:
 
     def __init__(self, limits: HttpLimits, admission: Admission, metrics: HttpCounts) -> None:
         self.is_closed = False
+        self.heartbeats = Heartbeats(limits.heartbeat_s)
         self._streams_max = limits.streams_max
         # By default one key gets three quarters, rounded up, so that other keys always find room.
         self._key_streams_max = limits.key_streams_max or -(-limits.streams_max * 3 // 4)

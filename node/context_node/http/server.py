@@ -23,7 +23,7 @@ from aiohttp.typedefs import Handler
 from context_node.admission.fair_queue import Flow
 from context_node.admission.scheduler import Admission
 from context_node.base.config.settings import HttpLimits
-from context_node.http.environment import ENVIRONMENT, STREAMED_BYTES, HttpCounts
+from context_node.http.environment import ENVIRONMENT, STREAMED_BYTES, HttpCounts, WatchedConnection
 from context_node.http.responses import encode_error
 
 logger = logging.getLogger("contextstore.http")
@@ -268,7 +268,7 @@ class ClientConnections:
         return False
 
 
-class ClientConnection(asyncio.Protocol, asyncio.Transport):
+class ClientConnection(asyncio.Protocol, asyncio.Transport, WatchedConnection):
     """Wraps a client's connection to protect the node from misbehaving clients, such as those that
     send slow or oversized headers or never read their responses.
 
@@ -376,6 +376,9 @@ class ClientConnection(asyncio.Protocol, asyncio.Transport):
         if self._is_admitted:
             self._connections.remove(self)
             self._handler.connection_lost(exc)
+        on_lost, self.on_lost = self.on_lost, None
+        if on_lost is not None:
+            on_lost()
 
     # The transport of aiohttp.
 

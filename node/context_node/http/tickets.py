@@ -118,6 +118,10 @@ class Tickets:
                 return ticket
         return None
 
+    def left_s(self, ticket: Ticket) -> float:
+        """Return the seconds until the streams of a ticket end."""
+        return max(0.0, ticket.ends_at - self._now())
+
     def check_not_ended(self, ticket: Ticket) -> None:
         """Raise `Unauthenticated` if an open event stream has outlived its `ticket`, the temporary
         token that authorized it."""

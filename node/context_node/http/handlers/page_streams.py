@@ -1,7 +1,10 @@
 """Supplies the two streams for web pages: a chat's events, and the chunks of one answer."""
 
+import math
+import random
 from collections import deque
 from collections.abc import AsyncGenerator, Collection
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -16,6 +19,7 @@ from context_node.service.pages.answer_chunks import AnswerChunks
 from context_node.service.pages.page_events import Outdated, PageEvent, PageEvents
 from context_node.service.pages.page_reads import UiPage, Viewer, read_page
 from context_node.service.pages.ui_chunks import Chunk
+from context_node.service.streams.subscriptions import Take
 from context_node.state.api.errors import ContextNotFound, Overloaded
 from context_node.state.api.views import ContextView, Frame, TurnView
 
@@ -24,6 +28,16 @@ RETRY_MS, DELETED_RETRY_MS = 250, 60_000
 
 HAND_IN_S = 2.0
 """How long a stopped answer is followed for the words that only its writer has so far."""
+
+TRIM_S = 2.0
+"""After this pause in its events, a page's stream forgets the messages of a finished turn."""
+
+TIMER_STEP_S = 0.001
+"""The event loop's timers may fire this much early."""
+
+EARLY_SHARE = 0.1
+"""A page's stream ends up to this share of its duration early. Tabs that have connected together,
+as after the loss of a node, thus drift apart."""
 
 _ACCESS_FIELDS = "user", "visibility"
 """The metadata by which an app decides who may read a chat."""
@@ -70,7 +84,8 @@ class PageSource:
         self, call: Call, context_id: str, query: UiEventsQuery, memory: StreamMemory
     ) -> None:
         self._call, self._context_id, self._query, self._memory = call, context_id, query, memory
-        self._ends_at = call.environment.clock() + query.duration_s
+        duration_s = query.duration_s * (1 - EARLY_SHARE * random.random())
+        self._ends_at = call.environment.clock() + duration_s
         self._ready: deque[Frame] = deque()
         self._file_keys: set[str] = set()
         self._view: ContextView | None = None
@@ -78,6 +93,7 @@ class PageSource:
         self._page_id = ""
         """Names the state of the chat while the browser has exactly that. Otherwise empty."""
         self._is_over = False
+        self._needs_trim = False
 
     async def open(self, last_event_id: str) -> None:
         """Read the page. It is not sent if the browser has it already."""
@@ -90,11 +106,15 @@ class PageSource:
         else:
             self._end_as_deleted()
 
-    async def next(self, timeout_s: float) -> Frame | None:
+    async def next(self, send_now: Take) -> Frame | None:
         if not self._ready:
-            if self._is_over or self._call.environment.clock() >= self._ends_at:
+            left_s = self._ends_at - self._call.environment.clock()
+            if self._is_over or left_s <= TIMER_STEP_S:
                 raise StreamEnd("connect again")
-            await (self._follow if self._following else self._wait_for_chat)(timeout_s)
+            if self._following is None:
+                await self._wait_for_chat(left_s)
+            else:
+                await self._follow(left_s, send_now)
         return self._ready.popleft() if self._ready else None
 
     def data(self, frame: Frame) -> AsyncGenerator[bytes, None]:
@@ -124,25 +144,40 @@ class PageSource:
         if self._is_over:
             raise StreamEnd("connect again")
 
-    async def _follow(self, timeout_s: float) -> None:
-        assert self._following is not None
+    async def _follow(self, timeout_s: float, send_now: Take) -> None:
+        assert self._following is not None and self._view is not None
         frames, events = self._following
         self._file_keys = events.tail.file_keys
-        if (frame := await frames.next(timeout_s)) is None:
-            events.trim()
-        elif frame.event in ("tombstoned", "purged"):
-            self._end_as_deleted()
-        elif frame.event == "context_metadata":
-            await self._note_metadata()
-        else:
-            try:
-                self._queue(*events.events(frame))
-            except Outdated:
-                assert self._view is not None
-                await self._read_page(self._view)
-                return
-            self._file_keys |= events.tail.file_keys
+        if self._needs_trim:
+            timeout_s = min(timeout_s, TRIM_S)
+        try:
+            frame = await frames.pull(timeout_s, partial(self._take_text, events, send_now))
+            if frame is None:
+                events.trim()
+                self._needs_trim = False
+            elif frame.event in ("tombstoned", "purged"):
+                self._end_as_deleted()
+            elif frame.event == "context_metadata":
+                await self._note_metadata()
+            else:
+                self._note_frame(events, frame)
+                self._needs_trim = events.tail.size_bytes > 0
+        except Outdated:
+            await self._read_page(self._view)
+            return
         _pin(self._memory, events.tail.size_bytes)
+
+    def _note_frame(self, events: PageEvents, frame: Frame) -> None:
+        """Queue what a frame means for the page. Raises `Outdated`."""
+        self._queue(*events.events(frame))
+        self._file_keys |= events.tail.file_keys
+
+    def _take_text(self, events: PageEvents, send_now: Take, frame: Frame) -> bool:
+        self._note_frame(events, frame)
+        _pin(self._memory, events.tail.size_bytes)
+        while self._ready and send_now(self._ready[0]):
+            self._ready.popleft()
+        return not self._ready
 
     async def _read_page(self, known: ContextView, last_event_id: str = "") -> None:
         """Subscribe before the read, so that no change falls between the two."""
@@ -208,19 +243,25 @@ class ChunkSource:
         self._frames, self._answer = frames, answer
         self._told: dict[str, Any] = {}
         self._gives_up_at: float | None = None
+        self._kept: Frame | None = None
+        """A batch that could not be written at once."""
 
-    async def next(self, timeout_s: float) -> Frame | None:
+    async def next(self, send_now: Take) -> Frame | None:
         answer, clock = self._answer, self._call.environment.clock
         if answer.is_over:
             raise StreamEnd("the answer has ended")
+        timeout_s = math.inf
         if answer.awaits_writer:
             self._gives_up_at = self._gives_up_at or clock() + HAND_IN_S
-            timeout_s = min(timeout_s, self._gives_up_at - clock())
+            timeout_s = self._gives_up_at - clock()
         if timeout_s < 0:
             return self._batch(answer.end())
-        frame = await self._frames.next(timeout_s)
-        chunks = [] if frame is None else answer.chunks(frame)
-        if frame is not None and frame.event == "message":
+        frame = await self._frames.pull(timeout_s, partial(self._take_text, send_now))
+        if frame is None:
+            kept, self._kept = self._kept, None
+            return kept
+        chunks = answer.chunks(frame)
+        if frame.event == "message":
             _pin(self._memory, answer.tail.size_bytes)
         return self._batch(chunks) if chunks else None
 
@@ -230,6 +271,11 @@ class ChunkSource:
 
     def envelope(self, frame: Frame | None) -> tuple[bytes, bytes]:
         return (b": " if frame is None or frame.event == "closing" else b""), b"\n\n"
+
+    def _take_text(self, send_now: Take, frame: Frame) -> bool:
+        if (chunks := self._answer.chunks(frame)) and not send_now(batch := self._batch(chunks)):
+            self._kept = batch
+        return self._kept is None and not self._answer.is_over
 
     def _batch(self, chunks: list[Chunk]) -> Frame:
         lines = [b"data: " + msgspec.json.encode(chunk) for chunk in chunks]

@@ -3,10 +3,14 @@
 A stream fetches events only when the node has memory to spare, and writes large ones in chunks. A
 client that stops reading is disconnected after `stream_write_timeout_s`. Where possible, the client
 is told why its stream ended.
+
+The task of an idle stream sleeps until its context changes. Heartbeats, and the text of an answer
+that is being written, go to the socket without waking it.
 """
 
 import asyncio
 import logging
+import math
 import struct
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping
 from contextlib import aclosing, suppress
@@ -15,12 +19,12 @@ from functools import partial
 from typing import Protocol
 
 import msgspec
-from aiohttp import WSMsgType, web
+from aiohttp import WSCloseCode, WSMsgType, web
 
 from context_node.admission.streams import StreamMemory
 from context_node.http.auth import chosen_protocols
 from context_node.http.calls import TICKET, Call
-from context_node.http.environment import Slot
+from context_node.http.environment import Slot, WatchedConnection
 from context_node.http.handlers.media import json_for_clients, message_as, metadata_keys
 from context_node.http.handlers.visitors import VisitorEvents
 from context_node.http.routing import CONTEXT, EVENTS, PATH, READ, Routes
@@ -29,7 +33,7 @@ from context_node.http.schema.responses import TicketResponse
 from context_node.http.tickets import EventIds, seq_in
 from context_node.service.service import Service
 from context_node.service.streams.streams import FrameSource
-from context_node.service.streams.subscriptions import BYTES_PER_PULL
+from context_node.service.streams.subscriptions import BYTES_PER_PULL, Take
 from context_node.state.api.errors import ApiError, ContextNotFound, InvalidRequest
 from context_node.state.api.views import Frame
 from context_windows.messages.file_stubs import file_keys, inline_bytes
@@ -38,8 +42,11 @@ from context_windows.preparation.fields import SEQ_MAX
 logger = logging.getLogger("contextstore.http")
 routes = Routes("Streams")
 
-POLL_S = 2.0
-"""Interval at which an idle stream checks that its client is still connected."""
+# Without `X-Accel-Buffering`, nginx would hold events back in its buffer.
+SSE_HEADERS = {"Content-Type": EVENTS, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+CONNECTION_CLOSED = "the connection is closed"
+TICKET_CHECK_BEATS = 4
+"""An idle stream checks its ticket at least once in this many heartbeats."""
 CLIENT_MESSAGE_BYTES_MAX = 4096
 CLOSE_TIMEOUT_S = 2.0
 PIECE_BYTES = 64 << 10
@@ -61,8 +68,9 @@ before and after its data. Pass None to get a heartbeat."""
 class EventSource(Protocol):
     """Supplies the events of one stream."""
 
-    async def next(self, timeout_s: float) -> Frame | None:
-        """Return the next event, or None if there is none yet. Raises `StreamEnd`."""
+    async def next(self, send_now: Take) -> Frame | None:
+        """Wait for the next event. Returns None to be called again, and raises `StreamEnd`. While
+        it waits, it may write events with `Outlet.send_now`."""
 
     def data(self, frame: Frame) -> AsyncGenerator[bytes, None]:
         """Yield an event's payload in chunks."""
@@ -159,6 +167,8 @@ class Source:
             self._incarnation = self._ticket.incarnation
         self._visitor = VisitorEvents() if query.visitor else None
         self._subscription: FrameSource | None = None
+        self._kept: Frame | None = None
+        """Text for which the connection had no room."""
 
     async def open(self, cursor: int) -> None:
         """Subscribe to the context's events after the seq `cursor`. Does nothing if the context
@@ -180,16 +190,28 @@ class Source:
             raise
         self._subscription = subscription
 
-    async def next(self, timeout_s: float) -> Frame | None:
+    async def next(self, send_now: Take) -> Frame | None:
+        frame = await self.pull(math.inf, partial(self._send_or_keep, send_now))
+        kept, self._kept = self._kept, None
+        return frame or kept
+
+    async def pull(self, timeout_s: float, take: Take) -> Frame | None:
+        """Return the next event, or None if there is none yet. `timeout_s` may be infinite.
+
+        While this waits, an answer's new text goes straight to `take`. If that returns False, this
+        returns None at once.
+        """
+        if self._ticket is not None:
+            # A ticket ends by the wall clock, which may jump.
+            longest_s = TICKET_CHECK_BEATS * self._call.limits.heartbeat_s
+            timeout_s = min(timeout_s, longest_s, self._tickets.left_s(self._ticket))
         if self._subscription is None:
             await self._service.streams.wait_for_context(self._context_id, timeout_s)
             await self.open(0)
         frame = None
         if self._subscription is not None:
-            frame = await self._pull(self._subscription, timeout_s)
-        if self._ticket is not None:
-            self._tickets.check_not_ended(self._ticket)
-        return self._visitor.filter(frame) if frame and self._visitor else frame
+            frame = await self._pull(self._subscription, timeout_s, take)
+        return self._checked(frame)
 
     async def data(self, frame: Frame) -> AsyncGenerator[bytes, None]:
         """Yield the JSON payload of a stream event in chunks. Messages are converted to the format
@@ -217,10 +239,24 @@ class Source:
         assert self._ticket is not None
         return self._tickets.renew(self._ticket)
 
-    async def _pull(self, subscription: FrameSource, timeout_s: float) -> Frame | None:
+    def _checked(self, frame: Frame | None) -> Frame | None:
+        """Return an event as this client may see it. Raises an `ApiError` if its ticket ended."""
+        if self._ticket is not None:
+            self._tickets.check_not_ended(self._ticket)
+        return self._visitor.filter(frame) if frame and self._visitor else frame
+
+    def _send_or_keep(self, send_now: Take, frame: Frame) -> bool:
+        self._kept = None if send_now(frame) else frame
+        return self._kept is None
+
+    def _pass_on(self, take: Take, frame: Frame) -> bool:
+        shown = self._checked(frame)
+        return shown is None or take(shown)
+
+    async def _pull(self, subscription: FrameSource, timeout_s: float, take: Take) -> Frame | None:
         if not subscription.has_frames:
             subscription.release(self._memory)
-            if not await subscription.wait(timeout_s):
+            if not await subscription.wait(timeout_s, partial(self._pass_on, take)):
                 return None
             if (live := subscription.next_live()) is not None:
                 return live  # It is small and needs no read, so it waits for no memory and no turn.
@@ -272,6 +308,93 @@ def _cursor(request: web.Request, query: StreamQuery) -> int:
     return int(last)
 
 
+class Outlet:
+    """Writes the events of one stream to its client, between `open` and `close`. It also sends the
+    heartbeats, and stops the stream when the client disconnects."""
+
+    __slots__ = "_call", "_envelope", "_framed", "_slot", "_write", "is_truncated"
+
+    def __init__(
+        self,
+        call: Call,
+        slot: Slot,
+        envelope: Envelope,
+        write: Send,
+        framed: Callable[[bytes], bytes | None],
+    ) -> None:
+        """`framed` returns a whole event as it goes on the wire, or None if none may follow."""
+        self._call, self._slot = call, slot
+        self._envelope, self._write, self._framed = envelope, write, framed
+        self.is_truncated = False
+        """Whether only the beginning of an event has been written."""
+
+    def open(self) -> None:
+        self._call.environment.streams.heartbeats.postpone(self._beat)
+        if self._call.is_disconnected:
+            self._note_loss()
+        elif isinstance(connection := self._call.request.transport, WatchedConnection):
+            connection.on_lost = self._note_loss
+
+    def close(self) -> None:
+        self._call.environment.streams.heartbeats.remove(self._beat)
+        if isinstance(connection := self._call.request.transport, WatchedConnection):
+            connection.on_lost = None
+
+    def send_now(self, frame: Frame) -> bool:
+        """Write an event without waiting, if it has only text and the connection has room for it.
+        Returns whether it was written."""
+        # Most events are a few words, which need no conversion, no chunks and no timeout.
+        if frame.event not in ("delta", "text") or not self._has_room(len(frame.data)):
+            return False
+        self._write_whole(frame.data.join(self._envelope(frame)))
+        self._call.environment.streams.heartbeats.postpone(self._beat)
+        return True
+
+    async def send(self, frame: Frame, pieces: AsyncGenerator[bytes, None]) -> None:
+        """Write an event whose payload is `pieces`. A large one goes in chunks, each smaller than
+        twice `PIECE_BYTES`. Raises `TimeoutError` if the client does not read."""
+        unsent, ending = self._envelope(frame)
+        async with aclosing(pieces):
+            async for piece in pieces:
+                for start in range(0, len(piece), PIECE_BYTES):
+                    unsent += piece[start : start + PIECE_BYTES]
+                    if len(unsent) >= PIECE_BYTES:
+                        await self._write_in_time(unsent, False)
+                        unsent = b""
+        await self._write_in_time(unsent + ending, True)
+        self._call.environment.metrics.stream_frames += 1
+        self._call.environment.streams.heartbeats.postpone(self._beat)
+
+    async def _write_in_time(self, piece: bytes, is_last: bool) -> None:
+        self.is_truncated = not is_last
+        async with asyncio.timeout(self._call.limits.stream_write_timeout_s):
+            await self._write(piece, is_last)
+        self._call.environment.metrics.bytes_out += len(piece)
+
+    def _beat(self) -> None:
+        if self._has_room(0):
+            self._write_whole(b"".join(self._envelope(None)))
+        elif self._call.is_disconnected:  # A socket with unsent bytes reports its loss late.
+            self._note_loss()
+
+    def _has_room(self, size: int) -> bool:
+        """Whether the connection takes an event of `size` bytes without waiting for the client."""
+        transport = self._call.request.transport
+        if transport is None or transport.is_closing() or self._slot.stop_reason:
+            return False
+        return not self.is_truncated and transport.get_write_buffer_size() + size < UNBLOCKED_BYTES
+
+    def _write_whole(self, event: bytes) -> None:
+        transport, metrics = self._call.request.transport, self._call.environment.metrics
+        if transport is not None and (data := self._framed(event)) is not None:
+            transport.write(data)
+            metrics.bytes_out += len(event)
+            metrics.stream_frames += 1
+
+    def _note_loss(self) -> None:
+        self._slot.stop(CONNECTION_CLOSED, WSCloseCode.OK)
+
+
 async def _follow_by_websocket(call: Call, slot: Slot, source: Source) -> web.StreamResponse:
     request = call.request
     socket = web.WebSocketResponse(
@@ -286,7 +409,7 @@ async def _follow_by_websocket(call: Call, slot: Slot, source: Source) -> web.St
     writer = await socket.prepare(request)
     opcode = WSMsgType.TEXT
 
-    async def send(piece: bytes, is_last: bool) -> None:
+    async def write(piece: bytes, is_last: bool) -> None:
         nonlocal opcode
         if socket.closed:
             raise ConnectionResetError
@@ -295,14 +418,17 @@ async def _follow_by_websocket(call: Call, slot: Slot, source: Source) -> web.St
         opcode = WSMsgType.TEXT if is_last else WSMsgType.CONTINUATION
         await writer.drain()
 
+    def framed(event: bytes) -> bytes | None:
+        return None if socket.closed else websocket_fragment(WSMsgType.TEXT, event, True)
+
     async def pump() -> None:
-        reason = await _pump(call, slot, source, send, websocket_envelope)
+        outlet = Outlet(call, slot, websocket_envelope, write, framed)
+        reason = await _pump(call, slot, source, outlet)
         # The reason in a close frame may have at most 123 bytes (RFC 6455, section 5.5).
         await socket.close(code=slot.close_code, message=reason.encode()[:120])
 
     async with asyncio.TaskGroup() as tasks:
         pumping = tasks.create_task(pump())
-        slot.attach(pumping)
         # Client messages are ignored, but must be read for pings and the closing handshake.
         async for _ in socket:
             pass
@@ -319,42 +445,51 @@ async def send_events(
     own_headers: Mapping[str, str] | None = None,
 ) -> web.StreamResponse:
     """Respond with server-sent events until the stream ends. `opening` goes out at once."""
-    # Without `X-Accel-Buffering`, nginx would hold events back in its buffer.
-    headers = {"Content-Type": EVENTS, "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-    response = web.StreamResponse(headers={**headers, **(own_headers or {})})
+    response = web.StreamResponse(headers={**SSE_HEADERS, **(own_headers or {})})
     await response.prepare(call.request)
     await response.write(opening)
-    is_between_events = True
 
-    async def send(piece: bytes, is_last: bool) -> None:
-        nonlocal is_between_events
-        is_between_events = is_last
+    async def write(piece: bytes, _is_last: bool) -> None:
         await response.write(piece)
         await call.request.writer.drain()
 
-    async def pump() -> None:
-        reason = await _pump(call, slot, source, send, envelope)
-        if not is_between_events:
-            return call.abort()  # Any further event would complete the truncated one.
-        closing = Frame("closing", None, msgspec.json.encode({"reason": reason}))
-        with suppress(ConnectionError):  # The client disconnected first.
-            await response.write(closing.data.join(envelope(closing)))
-            await response.write_eof()
-
-    async with asyncio.TaskGroup() as tasks:
-        slot.attach(tasks.create_task(pump()))
+    # A proxy that speaks HTTP/1.0, as nginx does by default, gets no chunks.
+    is_chunked = response.headers.get("Transfer-Encoding") == "chunked"
+    outlet = Outlet(call, slot, envelope, write, _http_chunk if is_chunked else bytes)
+    reason = await _pump(call, slot, source, outlet)
+    if outlet.is_truncated:
+        call.abort()  # Any further event would complete the truncated one.
+        return response
+    closing = Frame("closing", None, msgspec.json.encode({"reason": reason}))
+    with suppress(ConnectionError):  # The client disconnected first.
+        await response.write_eof(closing.data.join(envelope(closing)))
     return response
 
 
-async def _pump(call: Call, slot: Slot, source: EventSource, send: Send, envelope: Envelope) -> str:
-    """Send events to the client until the stream ends, and return why it ended. Raises
-    `CancelledError` if the client disconnected."""
+def _http_chunk(data: bytes) -> bytes:
+    """See RFC 9112, section 7.1."""
+    return b"%x\r\n%b\r\n" % (len(data), data)
+
+
+async def _pump(call: Call, slot: Slot, source: EventSource, outlet: Outlet) -> str:
+    """Send events to the client until the stream ends, and return why it ended. `slot.stop` ends it
+    by cancelling the current task."""
+    task = asyncio.current_task()
+    assert task is not None
+    outlet.open()
+    slot.attach(task)
     try:
-        if slot.stop_reason:
-            return slot.stop_reason  # The slot was stopped before it had a task to cancel.
-        return await _pump_frames(call, source, send, envelope)
+        while not slot.stop_reason:
+            if (frame := await source.next(outlet.send_now)) is None:
+                continue
+            if not outlet.send_now(frame):
+                await outlet.send(frame, source.data(frame))
+            if frame.event == "purged":
+                return "the context was purged"
+            del frame  # An idle stream must not hold its last message.
+        return slot.stop_reason
     except asyncio.CancelledError:
-        if not slot.stop_reason:
+        if not slot.stop_reason or task.uncancel():
             raise
         return slot.stop_reason
     except StreamEnd as end:
@@ -362,7 +497,7 @@ async def _pump(call: Call, slot: Slot, source: EventSource, send: Send, envelop
     except ApiError as error:
         return error.message
     except ConnectionError:
-        return "the connection is closed"
+        return CONNECTION_CLOSED
     except TimeoutError:
         # The socket buffer is full, so the client cannot receive a reason.
         call.abort()
@@ -370,57 +505,9 @@ async def _pump(call: Call, slot: Slot, source: EventSource, send: Send, envelop
     except Exception:
         logger.exception("a stream failed", extra={"event": "stream_failed"})
         return "internal error"
-
-
-async def _pump_frames(call: Call, source: EventSource, send: Send, envelope: Envelope) -> str:
-    clock, metrics, limits = call.environment.clock, call.environment.metrics, call.limits
-
-    async def send_in_time(piece: bytes, is_last: bool) -> None:
-        async with asyncio.timeout(limits.stream_write_timeout_s):
-            await send(piece, is_last)
-        metrics.bytes_out += len(piece)
-
-    last_sent = clock()
-    while True:
-        wait_s = max(0.0, last_sent + limits.heartbeat_s - clock())
-        frame = await source.next(min(wait_s, POLL_S))
-        if frame is None:
-            if call.is_disconnected:
-                return "the connection is closed"
-            if clock() < last_sent + limits.heartbeat_s:
-                continue
-        if frame is not None and frame.event in ("delta", "text") and _fits_buffer(call, frame):
-            # Most events are a few words, which need no conversion, no chunks and no timeout.
-            await send(event := frame.data.join(envelope(frame)), True)
-            metrics.bytes_out += len(event)
-        else:
-            await _write(source, frame, send_in_time, envelope)
-        last_sent = clock()
-        metrics.stream_frames += 1
-        if frame is not None and frame.event == "purged":
-            return "the context was purged"
-        del frame  # An idle stream must not hold its last message.
-
-
-def _fits_buffer(call: Call, frame: Frame) -> bool:
-    """Whether the connection takes this event without waiting for the client."""
-    transport = call.request.transport
-    return bool(transport and transport.get_write_buffer_size() + len(frame.data) < UNBLOCKED_BYTES)
-
-
-async def _write(source: EventSource, frame: Frame | None, send: Send, envelope: Envelope) -> None:
-    """Send one stream event, or a heartbeat if `frame` is None. A large event is sent in chunks,
-    each smaller than twice `PIECE_BYTES`."""
-    unsent, ending = envelope(frame)
-    if frame is not None:
-        async with aclosing(source.data(frame)) as pieces:
-            async for piece in pieces:
-                for start in range(0, len(piece), PIECE_BYTES):
-                    unsent += piece[start : start + PIECE_BYTES]
-                    if len(unsent) >= PIECE_BYTES:
-                        await send(unsent, False)
-                        unsent = b""
-    await send(unsent + ending, True)
+    finally:
+        slot.attach(None)
+        outlet.close()
 
 
 def websocket_envelope(frame: Frame | None) -> tuple[bytes, bytes]:

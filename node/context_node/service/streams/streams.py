@@ -21,6 +21,7 @@ from context_node.service.routing import On, Operations, read
 from context_node.service.streams.subscriptions import (
     BYTES_PER_PULL,
     Subscription,
+    Take,
     wait_for_first_event,
 )
 from context_node.service.windows.window_reads import WindowReads
@@ -36,6 +37,9 @@ FORGOTTEN_S = 120.0
 closed after this many seconds without a poll, since its node is probably gone."""
 
 MISSING_POLL_S = 1.0
+MISSING_WAIT_S = 60.0
+"""A node that has the shard also looks again after this time, since a restore creates contexts
+without an event for each."""
 
 ASK_S = 20.0
 """When another node long-polls this one for a chat's events, the poll returns after at most this
@@ -52,7 +56,7 @@ class RemoteSubscription:
         fetch: Callable[[float], Awaitable[list[Frame]]],
         close: Callable[[], Awaitable[None]],
     ) -> None:
-        self.wait = wait
+        self._wait = wait
         self._fetch = fetch
         self._close_there = close
         self._ready: deque[Frame] = deque()
@@ -65,6 +69,10 @@ class RemoteSubscription:
     @property
     def held_bytes(self) -> int:
         return sum([len(frame.data) for frame in self._ready])
+
+    async def wait(self, timeout_s: float, take: Take | None = None) -> bool:
+        """See `Subscription.wait`. All events are fetched, so `take` gets none."""
+        return await self._wait(timeout_s)
 
     def next_live(self) -> Frame | None:
         """Always return None, because this subscription's events must be fetched from another node
@@ -154,7 +162,7 @@ class StreamReads(Operations):
         if replica is None:
             await asyncio.sleep(min(timeout_s, MISSING_POLL_S))
         elif replica.context(context_id) is None:
-            await wait_for_first_event(replica, context_id, timeout_s)
+            await wait_for_first_event(replica, context_id, min(timeout_s, MISSING_WAIT_S))
 
     @read(On.SHARD_LEADER)
     async def open_stream(self, context_id: str, cursor: int, format: str) -> tuple[int, int]:

@@ -14,6 +14,7 @@ queue. The events built here contain placeholders for files, never their content
 """
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -55,6 +56,9 @@ subscriber. Beyond this, older ones are dropped."""
 PATCHED_MAX = 256
 """The most updates of message metadata that are queued for one subscriber. Beyond this, the oldest
 is dropped."""
+
+Take = Callable[[Frame], bool]
+"""Handles an event without waiting. Returns False if the subscriber's task has work left."""
 
 
 class Subscription:
@@ -103,6 +107,8 @@ class Subscription:
         self._has_only_piece = False
         """Whether the only unsent update is more text for the answer that the subscriber is
         following. If so, reading the chat's history can be skipped."""
+        self._take_text: Take | None = None
+        """Set while the subscriber waits, and takes an answer's new text without waking."""
         self._is_live = False
         self._ready: deque[Frame] = deque()
         self._notices: deque[tuple[int, Frame]] = deque()
@@ -188,11 +194,28 @@ class Subscription:
     def notify_piece(self, seq: int) -> None:
         """Tell the subscription that the streaming message `seq` has new text to send to the
         client."""
-        if seq <= max(self._position, self._reading_upto):
+        if seq <= max(self._position, self._reading_upto) and not self._hand_over(seq):
             is_idle = self._has_only_piece or not self._wake.is_set()
             self._has_only_piece = is_idle and seq == self._frames.seq
             self._revised[seq] = None
             self._wake.set()
+
+    def _hand_over(self, seq: int) -> bool:
+        """Give the new text of message `seq` straight to a subscriber that has nothing else to get.
+        Returns False if it takes a read."""
+        take = self._take_text
+        if take is None or self._wake.is_set() or seq != self._frames.seq:
+            return False
+        try:
+            if (frame := self._frames.live_delta()) is None:
+                return False
+            if not take(frame):
+                self._take_text = None
+                self._wake.set()
+        except Exception as error:  # It ends this subscription, and not the writer's request.
+            self._error = error
+            self._wake.set()
+        return True
 
     def next_live(self) -> Frame | None:
         """Return the subscriber's next event without waiting, or None if the caller must use the
@@ -237,15 +260,27 @@ class Subscription:
             self._frames.forget()
             memory.hold(0)
 
-    async def wait(self, timeout_s: float) -> bool:
+    async def wait(self, timeout_s: float, take: Take | None = None) -> bool:
         """Wait until there may be an event for the subscriber, and return True. Returns False if
-        nothing happens within `timeout_s`. Unlike `next`, this does not load the event into
-        memory."""
-        if not self._wake.is_set() and timeout_s > 0:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout_s):
-                    await self._wake.wait()
-        return self._wake.is_set() or self._replica.failure is not None
+        nothing happens within `timeout_s`, which may be infinite. Unlike `next`, this does not load
+        the event into memory.
+
+        Until then, `take` gets the deltas with an answer's new text. If it returns False, so does
+        this. If it raises, so does `next`.
+        """
+        if self._wake.is_set() or self._replica.failure is not None:
+            return True
+        self._take_text = take
+        try:
+            if timeout_s == math.inf:
+                await self._wake.wait()
+            elif timeout_s > 0:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(timeout_s):
+                        await self._wake.wait()
+            return self._wake.is_set() and self._take_text is take
+        finally:
+            self._take_text = None
 
     async def next(self, timeout_s: float) -> Frame | None:
         """Return the subscriber's next event. Returns None after `timeout_s`, or if the stream has
