@@ -5,6 +5,7 @@ import json
 import os
 import threading
 from collections.abc import Iterator
+from contextlib import closing, suppress
 from pathlib import Path
 from queue import Queue
 from typing import Any
@@ -12,8 +13,9 @@ from typing import Any
 import pytest
 
 from contextstore import ChatRequest, Conflict, Context, InvalidRequest, Store, Window
+from contextstore.core.following import Lines
 from support.nodes.processes import three_nodes
-from support.pages.tabs import URL, Tab, chunks_in, outline, read_page, rebuilt
+from support.pages.tabs import URL, Tab, after_event, chunks_in, outline, read_page, rebuilt
 
 Json = dict[str, Any]
 ORDER = {"order": "A-17"}
@@ -184,6 +186,36 @@ def test_an_idle_tab_that_connects_again_gets_no_messages(chat: Context) -> None
     assert b"One" not in b"".join(chat.serve(URL, headers, duration_s=0.001).body)
     chat.patch_message_metadata("q", {"rating": "up"})
     assert b"One" in b"".join(chat.serve(URL, headers, duration_s=0.001).body)
+
+
+@pytest.mark.parametrize("change", ["question", "retry", "rating"])
+def test_a_tab_that_has_connected_again_follows_on(chat: Context, change: str) -> None:
+    def failing(_window: object) -> Iterator[Any]:
+        yield [{**CALL, "content": "Looking."}, STEPS["openai"][1]]
+        raise RuntimeError("The model is down.")
+
+    with suppress(RuntimeError):
+        chat.respond(question := asked("q", "One"), failing).result()
+    first = b"".join(chat.serve(URL, {}, duration_s=0.001).body)
+    ((_, page),) = Lines().events(first)
+    messages, names = json.loads(page)["messages"], []
+    headers = {"Last-Event-ID": first.split(b"id: ")[1].split()[0].decode()}
+
+    with closing(chat.serve(URL, headers).body) as body:
+        next(body)
+        if change == "question":
+            post(chat, asked("next", "Two"))
+        elif change == "retry":
+            post(chat, question, trigger="regenerate-message")
+        else:
+            chat.patch_message_metadata("q", {"rating": "up"})
+        expected, lines = read_page(chat)["messages"], Lines()
+        while messages != expected:
+            for name, data in lines.events(next(body)):
+                messages = after_event(messages, name, json.loads(data))
+                names.append(name)
+
+    assert ("page" in names) == (change != "question")
 
 
 def test_pages_have_whole_answers_even_around_a_question_that_waited(chat: Context) -> None:

@@ -89,7 +89,8 @@ class PageSource:
         self._ready: deque[Frame] = deque()
         self._file_keys: set[str] = set()
         self._view: ContextView | None = None
-        self._following: tuple[Source, PageEvents] | None = None
+        self._frames: Source | None = None
+        self._events: PageEvents | None = None
         self._page_id = ""
         """Names the state of the chat while the browser has exactly that. Otherwise empty."""
         self._is_over = False
@@ -97,11 +98,13 @@ class PageSource:
 
     async def open(self, last_event_id: str) -> None:
         """Read the page. It is not sent if the browser has it already."""
+        frames = await self._subscribe()
         self._view = view = await find_chat(self._call, self._context_id, self._query)
-        is_new = self._query.incarnation in (None, "none")
         if view is not None and view.status == "active":
-            await self._read_page(view, last_event_id)
-        elif view is None and is_new:
+            await self._begin(frames, view, last_event_id)
+            return
+        self.close()
+        if view is None and self._query.incarnation in (None, "none"):
             self._queue(PageEvent("page", page_response(None, UiPage())))
         else:
             self._end_as_deleted()
@@ -111,10 +114,10 @@ class PageSource:
             left_s = self._ends_at - self._call.environment.clock()
             if self._is_over or left_s <= TIMER_STEP_S:
                 raise StreamEnd("connect again")
-            if self._following is None:
+            if self._frames is None or self._events is None:
                 await self._wait_for_chat(left_s)
             else:
-                await self._follow(left_s, send_now)
+                await self._follow(self._frames, self._events, left_s, send_now)
         return self._ready.popleft() if self._ready else None
 
     def data(self, frame: Frame) -> AsyncGenerator[bytes, None]:
@@ -133,8 +136,9 @@ class PageSource:
         return b"%bevent: %b\ndata: " % (fields, frame.event.encode()), b"\n\n"
 
     def close(self) -> None:
-        if self._following is not None:
-            self._following[0].close()
+        if self._frames is not None:
+            self._frames.close()
+            self._frames = None
 
     async def _wait_for_chat(self, timeout_s: float) -> None:
         """End the stream when the chat appears. Only the app can check who owns it."""
@@ -144,9 +148,10 @@ class PageSource:
         if self._is_over:
             raise StreamEnd("connect again")
 
-    async def _follow(self, timeout_s: float, send_now: Take) -> None:
-        assert self._following is not None and self._view is not None
-        frames, events = self._following
+    async def _follow(
+        self, frames: Source, events: PageEvents, timeout_s: float, send_now: Take
+    ) -> None:
+        assert self._view is not None
         self._file_keys = events.tail.file_keys
         if self._needs_trim:
             timeout_s = min(timeout_s, TRIM_S)
@@ -163,7 +168,8 @@ class PageSource:
                 self._note_frame(events, frame)
                 self._needs_trim = events.tail.size_bytes > 0
         except Outdated:
-            await self._read_page(self._view)
+            frames = await self._subscribe()
+            await self._begin(frames, await self._read_view(self._view))
             return
         _pin(self._memory, events.tail.size_bytes)
 
@@ -179,30 +185,37 @@ class PageSource:
             self._ready.popleft()
         return not self._ready
 
-    async def _read_page(self, known: ContextView, last_event_id: str = "") -> None:
-        """Subscribe before the read, so that no change falls between the two."""
+    async def _subscribe(self) -> Source:
+        """Subscribe before each read, so that no change falls between the two. The read then shows
+        whether this is still the context whose owner the app has checked."""
         self.close()
-        call, query = self._call, self._query
-        frames = frames_of(call, known, query, self._memory)
-        await frames.open(-1)
-        try:
+        query = StreamQuery(visitor=self._query.visitor)
+        self._frames = Source(self._call, self._context_id, query, self._memory)
+        await self._frames.open(-1)
+        return self._frames
+
+    async def _begin(self, frames: Source, view: ContextView, last_event_id: str = "") -> None:
+        """Queue the page, and follow the chat from there."""
+        if not frames.is_open:
+            raise StreamEnd("connect again")  # The chat has appeared since the subscription.
+        query, turn = self._query, turn_of(view)
+        page_id = f"{view.incarnation}-{view.revision}-{query.visitor:d}"
+        is_idle = turn is None or turn.state != "running"
+        is_known = is_idle and page_id == last_event_id
+        if is_known and (turn is None or turn.state not in ("waiting", "paused")):
+            # Each idle tab comes here once a minute, so it reads no message.
+            self._events = PageEvents.resumed(view.head_seq, turn, query.files)
+        else:
             with await self._memory.turn():
-                view = await self._read_view(known)
-                page_id = f"{view.incarnation}-{view.revision}-{query.visitor:d}"
-                is_idle = (turn := turn_of(view)) is None or turn.state != "running"
-                is_known = is_idle and page_id == last_event_id
                 limit = 1 if is_known else query.limit
-                page = await read_page(call.service.reads, view.id, viewer_of(query), limit)
+                page = await read_page(self._call.service.reads, view.id, viewer_of(query), limit)
                 if not is_known:
                     self._queue(PageEvent("page", page_response(view, page)))
-            await self._read_view(view)  # Another user may have taken the id during the read.
-        except BaseException:
-            self._ready.clear()
-            frames.close()
-            raise
-        self._following = frames, PageEvents(page, turn, query.files)
+            # Another user may have taken the id during the read. The error then ends the stream.
+            await self._read_view(view)
+            self._events = PageEvents(page, turn, query.files)
+            self._file_keys = page.file_keys
         self._page_id = page_id if is_idle else ""
-        self._file_keys = page.file_keys
 
     async def _read_view(self, known: ContextView) -> ContextView:
         """Read the context again. Raises `StreamEnd` if the app has to check its reader anew."""

@@ -170,6 +170,11 @@ class Source:
         self._kept: Frame | None = None
         """Text for which the connection had no room."""
 
+    @property
+    def is_open(self) -> bool:
+        """Whether the context has been found."""
+        return self._subscription is not None
+
     async def open(self, cursor: int) -> None:
         """Subscribe to the context's events after the seq `cursor`. Does nothing if the context
         does not exist yet, and raises `ContextNotFound` if it existed but was permanently

@@ -45,10 +45,20 @@ class PageEvents:
         answers = [group[-1].key for group in page.groups if group[-1].key]
         self._settled_key = answers[-1] if answers else None
         """The newest answer that the page has, but `tail` has not."""
+        self._knows_answers = True
+        """If False, the page may have answers although `_settled_key` is None."""
         rows = {row.seq: row for group in page.groups for row in group}
         self.tail = Tail([rows[seq] for seq in sorted(rows)], files_url)
         self._shown: list[UiMessage] = []
         self.trim()
+
+    @classmethod
+    def resumed(cls, head_seq: int, turn: TurnView | None, files_url: str | None) -> "PageEvents":
+        """Follow a chat without reading the page that the browser has. Its turn must have ended.
+        New questions and their answers become events, and all else raises `Outdated`."""
+        events = cls(UiPage(head_seq=head_seq), turn, files_url)
+        events._knows_answers = False
+        return events
 
     def trim(self) -> None:
         """Forget the messages that no running turn will change. An idle page then holds none."""
@@ -103,8 +113,7 @@ class PageEvents:
     def _put(self, row: Row) -> list[PageEvent]:
         if not self.tail.has(row.seq):
             is_next = row.parent == self._head_seq == row.seq - 1
-            is_settled = row.key == self._settled_key if row.key else self._goes_on(row)
-            if not is_next or is_settled or self.tail.size_bytes > 2 * PAGE_BYTES_MAX:
+            if not is_next or self._goes_on(row) or self.tail.size_bytes > 2 * PAGE_BYTES_MAX:
                 raise Outdated
             if row.is_question and not _needs_worker(self._turn):
                 self.trim()
@@ -113,8 +122,12 @@ class PageEvents:
         return self._changes()
 
     def _goes_on(self, row: Row) -> bool:
-        """Whether a message without a turn may belong to an answer that `tail` lacks."""
-        return not (self.tail.rows or row.is_question or row.is_ui)
+        """Whether a new message may belong to an answer that `tail` lacks."""
+        if row.key is None:
+            return not (self.tail.rows or row.is_question or row.is_ui)
+        if self._settled_key is None and not self._knows_answers:
+            return not any(each.is_question and each.id == row.key[0] for each in self.tail.rows)
+        return row.key == self._settled_key
 
     def _grown(self, growth: Growth) -> list[PageEvent]:
         for message in reversed(self._shown):
