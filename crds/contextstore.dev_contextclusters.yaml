@@ -541,10 +541,10 @@ spec:
                     batchBytesMax: {type: integer, format: int64, minimum: 1024, maximum: 67108864, description: Maximum size of a request body in bytes (4 MiB).}
                     metadataBytesMax: {type: integer, format: int64, minimum: 0, maximum: 1048576, description: Maximum size of metadata in bytes (16 KiB).}
                     partsMax: {type: integer, format: int32, minimum: 1, maximum: 4096, description: Maximum number of parts in a message (256).}
-                    streamsMax: {type: integer, format: int32, minimum: 0, maximum: 100000, description: Maximum number of open streams on a node (2048).}
+                    streamsMax: {type: integer, format: int32, minimum: 0, maximum: 100000, description: Maximum number of open streams on a node (as many as its memory limit and open files allow).}
                     keyStreamsMax: {type: integer, format: int32, minimum: 1, maximum: 100000, description: Maximum number of open streams of one API key on a node (three quarters of streamsMax).}
                     inFlightBytesMax: {type: integer, format: int64, minimum: 1048576, maximum: 17179869184, description: Maximum size of the requests in progress and the unsent responses on a node in bytes (64 MiB).}
-                    connectionsMax: {type: integer, format: int32, minimum: 1, maximum: 1000000, description: Maximum number of open connections on a node (8192).}
+                    connectionsMax: {type: integer, format: int32, minimum: 1, maximum: 1000000, description: Maximum number of open connections on a node (6144 more than streamsMax).}
                 config:
                   description: >-
                     Other settings of the nodes by their names in docs/reference/settings.md, with

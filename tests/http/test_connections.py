@@ -13,7 +13,7 @@ from aiohttp import WSMsgType
 from context_node.base.config.settings import HttpLimits
 from context_node.http import server
 from context_node.http.server import HEADERS_BYTES_MAX
-from context_node.server.process import CONNECTIONS_MIN, connections_within
+from context_node.server.connections import CONNECTIONS_MIN, connections_within
 from support.api.controlled_service import ControlledService
 from support.api.http_api import RAW_TIMEOUT_S, Api, has_responses
 from support.machine.waiting import until

@@ -232,6 +232,7 @@ async def test_streams_above_the_limit_get_503_with_retry_after() -> None:
                 "overloaded",
                 "1",
             )
+            assert "more memory and open files" in refused.json["message"]
         await until(lambda: api.server.environment.metrics.streams == 0, "the slot to be free")
         async with events(api) as response:
             assert response.status == 200

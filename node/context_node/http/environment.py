@@ -36,6 +36,7 @@ class HttpCounts:
     in_flight: int = 0
     connections: int = 0
     streams: int = 0
+    streams_peak: int = 0
     refused_connections: int = 0
     closed_idle: int = 0
     header_timeouts: int = 0
@@ -89,9 +90,9 @@ class OpenStreams:
     def __init__(self, limits: HttpLimits, admission: Admission, metrics: HttpCounts) -> None:
         self.is_closed = False
         self.heartbeats = Heartbeats(limits.heartbeat_s)
-        self._streams_max = limits.streams_max
+        self._streams_max = limits.streams_allowed
         # By default one key gets three quarters, rounded up, so that other keys always find room.
-        self._key_streams_max = limits.key_streams_max or -(-limits.streams_max * 3 // 4)
+        self._key_streams_max = limits.key_streams_max or -(-self._streams_max * 3 // 4)
         self._ticket_streams_max = limits.ticket_streams_max
         self._budget = StreamBudget(admission, limits.admission.in_flight_bytes_max)
         self._counts: Counter[object] = Counter()
@@ -136,7 +137,9 @@ class OpenStreams:
         if len(self._slots) >= self._streams_max:
             self._metrics.refused_streams += 1
             raise Overloaded(
-                "The node has too many streams; retry shortly.",
+                f"The node has all the {self._streams_max:,} streams that it allows; try another"
+                " node. To hold more, add nodes, or give them more memory and open files, or raise"
+                " the setting streams_max if it is set.",
                 retry_after_s=RETRY_S,
                 streams_max=self._streams_max,
             )
@@ -144,6 +147,7 @@ class OpenStreams:
         self._counts.update(owners)
         self._slots.add(slot)
         self._metrics.streams += 1
+        self._metrics.streams_peak = max(self._metrics.streams_peak, self._metrics.streams)
         try:
             yield slot
         finally:
@@ -171,8 +175,9 @@ class OpenStreams:
 
     def _check(self, owner: object, kind: str, limit_name: str, limit: int) -> None:
         if self._counts[owner] >= limit:
+            remedy = f", or raise the setting {limit_name}" if kind == "API key" else ""
             raise RateLimited(
-                f"This {kind} may have {limit} open streams on a node; close one.",
+                f"This {kind} may have {limit} open streams on a node; close one{remedy}.",
                 retry_after_s=RETRY_S,
                 **{limit_name: limit},
             )

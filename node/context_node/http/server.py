@@ -211,7 +211,7 @@ class ClientConnections:
         At the connection limit, the longest idle connection is closed to make room, preferably one
         that has never authenticated. If all are busy, the result is False.
         """
-        if self.metrics.connections >= self.limits.connections_max and not (
+        if self.metrics.connections >= self.limits.connections_allowed and not (
             self._evict_idle(self._unauthenticated) or self._evict_idle(self._authenticated)
         ):
             self.metrics.refused_connections += 1

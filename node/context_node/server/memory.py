@@ -50,29 +50,31 @@ def tune_allocator(limit_bytes: int) -> None:
         _libc.mallopt(parameter, value)
 
 
-async def watch_memory(limit_bytes: int, release: Callable[[int], None]) -> None:
-    """Watch the process's memory until cancelled. When it nears `limit_bytes`, call `release` with
-    the number of bytes to free. Works only on Linux."""
+async def watch_memory(
+    limit_bytes: int, release: Callable[[int], None], beyond: Callable[[], int] = lambda: 0
+) -> None:
+    """Watch the process's memory until cancelled. When it nears `limit_bytes + beyond()`, call
+    `release` with the number of bytes to free. Works only on Linux."""
     wanted = limit_bytes - min(HEADROOM_BYTES, int(limit_bytes * HEADROOM_SHARE))
     has_statm = await asyncio.to_thread(_STATM.exists)
     while True:
         await asyncio.sleep(coalesced(CHECK_S))
-        if has_statm and private_bytes() > wanted:
+        if has_statm and private_bytes() > wanted + beyond():
             # Returning freed memory to the system may be enough, and costs no cache entries.
             if _HAS_GLIBC:
                 await asyncio.to_thread(_libc.malloc_trim, 0)
-            if (excess := private_bytes() - wanted) > 0:
+            if (excess := private_bytes() - wanted - beyond()) > 0:
                 release(excess)
 
 
-def free_memory(limit_bytes: int) -> Callable[[], float]:
-    """Return a function that measures how many bytes of memory are left below the limit."""
+def free_memory(limit_bytes: int, beyond: Callable[[], int]) -> Callable[[], float]:
+    """Return a function that measures how many bytes are left below `limit_bytes + beyond()`."""
     if not _STATM.exists():
         return lambda: math.inf
     # A large limit may be a default rather than a real one. It may slow large requests down, but
     # must never block them.
     least = FREE_BYTES_MIN if limit_bytes >= UNLIMITED_BYTES else 0
-    return lambda: max(least, limit_bytes - private_bytes())
+    return lambda: max(least, limit_bytes + beyond() - private_bytes())
 
 
 def private_bytes() -> int:

@@ -16,14 +16,13 @@ import gc
 import logging
 import os
 import random
-import resource
 import signal
 import socket
 import sys
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -47,14 +46,16 @@ from context_node.cluster.nodes.members import address
 from context_node.control.admin import balancer
 from context_node.control.health.services import OutsideService
 from context_node.http.app import build_app
+from context_node.http.environment import HttpCounts
 from context_node.http.server import HttpServer, serve
 from context_node.jobs.summaries.runner import STOP_S as COMPACTORS_STOP_S
 from context_node.jobs.summaries.runner import Compactors
+from context_node.server.connections import connection_limits, stream_bytes, stream_memory
 from context_node.server.exits import WORK_FAILED, CannotStart, stopped_by
 from context_node.server.memory import free_memory, tune_allocator, watch_memory
 from context_node.server.metrics import node_registry
 from context_node.server.node import Node, Tasks
-from context_node.server.options import node_options
+from context_node.server.options import NodeOptions, node_options
 from context_node.state.api.errors import Unavailable
 from context_node.state.api.requests import ListContexts
 from context_node.storage.disk import REAL_DISK
@@ -80,18 +81,6 @@ and the request timeout are added to this time."""
 GC_THRESHOLDS = (30_000, 1, 40)
 """Arguments for `gc.set_threshold` that make Python's garbage collector run rarely. A collection
 blocks the event loop and frees little, because requests leave almost no reference cycles."""
-
-FILES_RESERVED = 160
-"""The file descriptors set aside for the Raft log, listening sockets, pipes, and briefly accepting
-connections in order to refuse them."""
-
-FILES_PER_SHARD = 3
-"""The file descriptors to reserve for each shard: its SQLite database, and the `-wal` and `-shm`
-files."""
-
-CONNECTIONS_MIN = 16
-"""The node allows at least this many HTTP connections, even if its limit of open files is very
-low."""
 
 
 @dataclass(slots=True)
@@ -178,8 +167,9 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
         node.cluster.membership.advertise(client_url(settings, server.port))
     tasks = Tasks(lambda _task, error: shutdown.failed(error))
     tasks.spawn(watch_files(files), "files")
-    tasks.spawn(watch_memory(options.memory_bytes, node.windows.release), "memory")
-    node.admission.queue.free_bytes = free_memory(options.memory_bytes)
+    beyond = memory_beyond_limit(options, server.environment.metrics)
+    tasks.spawn(watch_memory(options.memory_bytes, node.windows.release, beyond), "memory")
+    node.admission.queue.free_bytes = free_memory(options.memory_bytes, beyond)
     node.health.use(
         lambda: server.environment.refused_overload,
         [one for one in (client_tls, peer_tls) if one is not None],
@@ -207,6 +197,16 @@ async def run(settings: Settings, *, is_dev: bool) -> int:
         await stop(settings, node, server, shutdown)
         await cancelling
     return WORK_FAILED if shutdown.fatal is not None else 0
+
+
+def memory_beyond_limit(options: NodeOptions, counts: HttpCounts) -> Callable[[], int]:
+    """Return a function that says how many bytes the node may use beyond its memory limit.
+
+    If that limit is only assumed, streams come on top of it, and so do not empty the caches. Their
+    peak counts, because a heap seldom shrinks.
+    """
+    room_bytes, each_bytes = stream_memory(options) - options.memory_bytes, stream_bytes(options)
+    return lambda: min(room_bytes, counts.streams_peak * each_bytes)
 
 
 def now_ms() -> int:
@@ -247,7 +247,7 @@ def build_http_api(
         node.service,
         version=__version__,
         node_name=settings.node_name,
-        limits=replace(settings.limits, connections_max=connections_max(settings)),
+        limits=connection_limits(settings),
         admission=node.admission,
         keyring=keyring,
         open_mode=settings.open_mode,
@@ -281,49 +281,6 @@ def allowed_hosts(settings: Settings) -> tuple[str, ...]:
     if not settings.cluster.is_on:
         return settings.allowed_hosts
     return (*settings.allowed_hosts, client_url(settings, settings.port).partition("://")[2])
-
-
-def connections_max(settings: Settings) -> int:
-    """Return the maximum number of HTTP connections. This is the configured value, unless the
-    process's limit on open files forces a lower one, which logs a warning."""
-    files_max = raise_files_limit()
-    allowed = connections_within(files_max, settings.shards)
-    if allowed >= settings.limits.connections_max:
-        return settings.limits.connections_max
-    logger.warning(
-        "the limit of open files allows fewer connections",
-        extra={
-            "event": "connections_lowered",
-            "connections_max": allowed,
-            "wished": settings.limits.connections_max,
-            "open_files_max": files_max,
-        },
-    )
-    return allowed
-
-
-def raise_files_limit() -> int:
-    """Raise the process's soft limit of open files to the hard limit, if the system allows it.
-    Returns the resulting limit."""
-    # The soft limit is often only 1024 for the sake of select(2), which the node does not use.
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    except (OSError, ValueError):
-        return soft  # some systems refuse a limit above the kernel's own (macOS: "unlimited")
-    return hard
-
-
-def connections_within(files_max: int, shards: int) -> int:
-    """Return how many HTTP connections fit within a limit of `files_max` open files, but at least
-    `CONNECTIONS_MIN`.
-
-    File descriptors for the databases are set aside first, so that a flood of clients cannot make a
-    disk write fail.
-    """
-    if files_max == resource.RLIM_INFINITY:
-        return 2**31
-    return max(CONNECTIONS_MIN, files_max - FILES_RESERVED - FILES_PER_SHARD * shards)
 
 
 async def listen(app: web.Application, settings: Settings, tls: Credentials | None) -> HttpServer:

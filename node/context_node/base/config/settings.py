@@ -160,6 +160,10 @@ class AdmissionLimits:
     )
 
 
+STREAMS_MIN, CONNECTIONS_BESIDE_STREAMS = 2048, 6144
+"""What a node allows by default even with little memory."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class HttpLimits:
     """The limits of the HTTP API."""
@@ -214,19 +218,20 @@ class HttpLimits:
         "with an idempotency key",
     )
     admission: AdmissionLimits = nested(AdmissionLimits)
-    connections_max: int = setting(
-        8192, group=LIMITS, unit="connections", low=1, high=1_000_000,
+    connections_max: int | None = setting(
+        None, group=LIMITS, unit="connections", low=1, high=1_000_000,
         reason="maximum number of open connections; above it, a new connection replaces the "
-        "longest idle one. If the limit of open files is too low, the node reduces this value and "
-        "logs a warning",
+        "longest idle one. If not set, 6,144 more than `streams_max`. The node stays within its "
+        "limit of open files",
     )
     header_timeout_s: float = 20.0
     """Time after which a new connection is closed if it has sent no complete request headers."""
     page_messages_max: int = 1000
     """Maximum number of messages or contexts that a client may request in one page."""
-    streams_max: int = setting(
-        2048, group=STREAMS, unit="streams", low=0, high=100_000,
-        reason="maximum number of open streams; each uses a socket and a buffer",
+    streams_max: int | None = setting(
+        None, group=STREAMS, unit="streams", low=0, high=100_000,
+        reason="maximum number of open streams, such as browsers' tabs; if not set, as many as "
+        "memory and open files allow: 12,288 with a `memory_limit` of 1 GiB, and 28,672 with 2 GiB",
     )
     key_streams_max: int | None = setting(
         None, group=STREAMS, unit="streams", low=1, high=100_000,
@@ -249,6 +254,16 @@ class HttpLimits:
     ticket_ttl_s: float = 60.0
     """How many seconds a ticket is valid for. A ticket is a signed token that lets a browser open
     an event stream without an API key."""
+
+    @cached_property
+    def streams_allowed(self) -> int:
+        """`streams_max`, or the least default. A node's process sets it from its resources."""
+        return STREAMS_MIN if self.streams_max is None else self.streams_max
+
+    @cached_property
+    def connections_allowed(self) -> int:
+        """`connections_max`, or its default."""
+        return self.connections_max or self.streams_allowed + CONNECTIONS_BESIDE_STREAMS
 
     @cached_property
     def append_bytes_max(self) -> int:
