@@ -35,9 +35,8 @@ TRIM_S = 2.0
 TIMER_STEP_S = 0.001
 """The event loop's timers may fire this much early."""
 
-EARLY_SHARE = 0.1
-"""A page's stream ends up to this share of its duration early. Tabs that have connected together,
-as after the loss of a node, thus drift apart."""
+EARLY_SHARE, ENDING_TOGETHER = 0.05, 32
+"""See `_end_time`."""
 
 _ACCESS_FIELDS = "user", "visibility"
 """The metadata by which an app decides who may read a chat."""
@@ -84,8 +83,8 @@ class PageSource:
         self, call: Call, context_id: str, query: UiEventsQuery, memory: StreamMemory
     ) -> None:
         self._call, self._context_id, self._query, self._memory = call, context_id, query, memory
-        duration_s = query.duration_s * (1 - EARLY_SHARE * random.random())
-        self._ends_at = call.environment.clock() + duration_s
+        streams = call.environment.metrics.streams
+        self._ends_at = _end_time(call.environment.clock(), query.duration_s, streams)
         self._ready: deque[Frame] = deque()
         self._file_keys: set[str] = set()
         self._view: ContextView | None = None
@@ -300,6 +299,19 @@ class ChunkSource:
         data = b"%b\nid: %b" % (b"\n\n".join(lines), msgspec.json.encode(news))
         is_text = len(chunks) == 1 and "delta" in chunks[0]
         return Frame("text" if is_text else "chunks", None, data)
+
+
+def _end_time(now_s: float, duration_s: float, streams: int) -> float:
+    """Return when a page's stream ends, on a node that has so many streams.
+
+    That is early by a random time, so that tabs which have connected together, as after the loss of
+    a node, drift apart. It is then rounded down, so that up to `ENDING_TOGETHER` tabs connect again
+    at once: waking the node costs more than a request. Each takes at most `EARLY_SHARE` off.
+    """
+    wanted_s = duration_s * min(EARLY_SHARE, ENDING_TOGETHER / max(1, streams))
+    step_s = 2.0 ** math.floor(math.log2(max(wanted_s, TIMER_STEP_S)))
+    ends_at = now_s + duration_s * (1 - EARLY_SHARE * random.random())
+    return ends_at - ends_at % step_s
 
 
 def _pin(memory: StreamMemory, size_bytes: int) -> None:
