@@ -79,5 +79,9 @@ def free_memory(limit_bytes: int, beyond: Callable[[], int]) -> Callable[[], flo
 
 def private_bytes() -> int:
     """Return the resident memory of the process without mapped files, which the kernel can drop."""
-    resident, shared = map(int, _STATM.read_text().split()[1:3])
+    file = os.open(_STATM, os.O_RDONLY)  # A file object would take longer than the read.
+    try:
+        resident, shared = map(int, os.read(file, 200).split()[1:3])
+    finally:
+        os.close(file)
     return (resident - shared) * os.sysconf("SC_PAGE_SIZE")

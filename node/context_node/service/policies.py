@@ -54,7 +54,7 @@ from context_windows.messages.parts import encode_json
 from context_windows.window.items import timestamp
 from context_windows.window.preambles import Preamble, check_room
 
-COPY_INTERVAL_S = 0.5
+COPY_INTERVAL_S = 1.0
 """Every shard keeps its own copy of each policy. This is how often a leader checks that its shards'
 copies are up to date."""
 

@@ -8,6 +8,7 @@ followers resume their election timers and elect a new leader.
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -34,6 +35,9 @@ REPEAT_ROUNDS = 4
 """How often a node resends an unchanged status report to the other nodes, counted in reporting
 intervals."""
 
+ROOMY_HEARTBEATS = 5
+"""An election timeout of this many heartbeats tolerates one that comes a tick late."""
+
 BULK_BYTES = 16 * 1024
 """A Raft append message of at least this many bytes is sent with low priority, so that it does not
 delay heartbeats."""
@@ -52,6 +56,8 @@ class RaftMessages:
         self._store = store
         self._connections = connections
         self._watch = Watch(connections.options.election_ticks)
+        self._sent_at: dict[int, float] = {}
+        """When each node was last sent a sign of life other than a beat, on the loop's clock."""
         # Reports are no sign of life: a node whose disk is full still sends them, but the groups
         # that it led need a new leader.
         for kind in (RAFT, QUIESCE, AWAKE, BEAT):
@@ -67,10 +73,23 @@ class RaftMessages:
             is_large = len(each[1]) >= BULK_BYTES and peek_message(each[1])[0] == MessageKind.APPEND
             (large if is_large else small).append(each)
         is_sent = not small or self._connections.send(node, RAFT, _encode(small))
+        if small:
+            self._sent_at[node] = asyncio.get_running_loop().time()
         for each in large:
             is_sent &= self._connections.send(node, RAFT, _encode([each]), bulk=True)
         if not is_sent:
             self._lost(node)
+
+    def send_notices(self, node: int, notices: list[QuiesceNotice]) -> None:
+        """Tell a node of the shards that have just been quiesced."""
+        self._connections.send(node, QUIESCE, _encode(notices))
+        self._sent_at[node] = asyncio.get_running_loop().time()
+
+    def send_beat(self, node: int, recent_s: float) -> None:
+        """Tell a node that this one is alive, unless a message has done so in the last `recent_s`
+        seconds."""
+        if asyncio.get_running_loop().time() - self._sent_at.get(node, -math.inf) >= recent_s:
+            self._connections.send(node, BEAT)
 
     def tick(self) -> None:
         """Detect nodes that have stopped sending messages, so that the shards they led can elect
@@ -126,32 +145,38 @@ class Heartbeat:
         self.pauses = Pauses(options.raft_tick_s * options.election_ticks)
 
     async def run_ticks(self) -> None:
-        """Advance the timers of all Raft groups every `raft_tick_s` seconds. Ticks that were missed
-        while the process was stalled are skipped, because a burst of ticks would start needless
-        elections."""
+        """Advance the timers of all Raft groups by one tick for every `raft_tick_s` seconds. Ticks
+        that were missed while the process was stalled are skipped, because a burst of ticks would
+        start needless elections."""
         loop = asyncio.get_running_loop()
         options = self._options
+        # Waking costs more than ticking, so the ticks of one heartbeat run together. Timeouts keep
+        # their mean, but vary by one more tick. A short election timeout has no room for that.
+        has_room = options.election_ticks >= ROOMY_HEARTBEATS * options.heartbeat_ticks
+        ticks_at_once = options.heartbeat_ticks if has_room else 1
+        recent_s = options.raft_tick_s if has_room else 0.0
         due, ticks = loop.time(), 0
         while True:
-            due = max(due + options.raft_tick_s, loop.time())
+            due = max(due + ticks_at_once * options.raft_tick_s, loop.time())
             await asyncio.sleep(due - loop.time())
             self.pauses.note(loop.time() - due)
-            ticks += 1
+            ticks += ticks_at_once
             engine = self.store.engine
             if engine is None or engine.is_failed:
                 continue
-            for node, notices in engine.tick().items():
-                self.connections.send(node, QUIESCE, _encode(notices))
+            for _ in range(ticks_at_once):
+                for node, notices in engine.tick().items():
+                    self.raft_messages.send_notices(node, notices)
+                self.raft_messages.tick()
             if ticks % options.heartbeat_ticks == 0:
                 for node in watchers(engine.replicas.values()):
                     if node != self.members.number:
-                        self.connections.send(node, BEAT)
+                        self.raft_messages.send_beat(node, recent_s)
             if engine.has_new_leader:
                 engine.has_new_leader = False
                 self.reports.report_due.set()
                 self.reports.changed.set()
             engine.leaderships.log_losses(logger)
-            self.raft_messages.tick()
 
     async def run_reports(self) -> None:
         """Periodically tell the other nodes which shards this node leads, and refresh this node's

@@ -27,7 +27,7 @@ logger = logging.getLogger("contextstore.cluster")
 SNAPSHOT_KEPT_S = 60.0
 """A leader deletes a snapshot when no follower has fetched a chunk of it for this long."""
 
-SNAPSHOT_CHECK_S = 0.25
+SNAPSHOT_CHECK_S = 0.5
 """Interval at which a leader checks whether any follower needs a snapshot. A shorter one would cost
 an idle node more CPU time."""
 

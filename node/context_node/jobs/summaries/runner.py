@@ -47,7 +47,7 @@ from context_windows.preparation.new_messages import NewMessage
 
 logger = logging.getLogger("contextstore.compactors")
 
-LOOK_S = 0.25
+LOOK_S = 1.0
 """Maximum seconds between checks for contexts whose summary can be started."""
 
 BACKOFF_MAX_S = 600.0

@@ -62,7 +62,7 @@ from context_windows.window.window import Window
 
 # --- contexts that wait --------------------------------------------------------------------------
 
-WATCH_S = 0.5
+WATCH_S = 1.0
 """Interval between checks for shards that this node has begun to lead."""
 
 Key = tuple[int, str]
