@@ -248,7 +248,9 @@ def test_files_come_by_url_and_are_only_revalidated(chat: Context) -> None:
     body, status, headers = chat.serve(link, {})
     assert link.startswith(f"{URL}?file=") and (b"".join(body), status) == (content, 200)
     assert "sandbox" in headers["Content-Security-Policy"]
-    assert chat.serve(link, {"If-None-Match": headers["ETag"]}).status == 304
+    body, status, again = chat.serve(link, {"If-None-Match": headers["ETag"]})
+    assert (b"".join(body), status, again["ETag"]) == (b"", 304, headers["ETag"])
+    assert again["Cache-Control"] == headers["Cache-Control"] == "private, no-cache"
     assert chat.serve(f"{URL}?file={'0' * 64}", {}).status == 404
     assert read_page(chat, "before=&files=")["messages"][0]["parts"][1]["url"] == url
 

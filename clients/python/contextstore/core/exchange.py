@@ -219,7 +219,7 @@ class Exchange:
                     self.nodes.leave(given, 0.0)  # Otherwise a frozen node would be tried twice.
                 continue
             if isinstance(outcome, Response):
-                if outcome.status < 300:
+                if outcome.status < 300 or outcome.status == 304:
                     return outcome
                 # In a variable, the error would form a reference cycle with its traceback, and
                 # keep the data of all callers alive until a garbage collection.

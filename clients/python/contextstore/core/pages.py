@@ -197,7 +197,7 @@ def _file(context: ContextCalls, sha256: str, given: Mapping[str, str]) -> Steps
     try:
         response = yield from context.exchange.send(Request("GET", path, headers=conditions))
     except ContextStoreError as error:
-        if error.status not in (304, 416):
+        if error.status != 416:
             raise
         return Served(b"", error.status, {})
     kept = {name: response.headers[name] for name in _FILE_HEADERS if name in response.headers}
