@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from context_node.cluster.transport.frames import TransportLimits
 from context_node.control.placement.shard_ids import shard_for
 from context_node.service.streams import streams
 from context_node.service.streams.streams import RemoteSubscription
@@ -205,6 +206,26 @@ def test_waiting_fetches_nothing_and_the_leader_counts_an_open_message(tmp_path:
             return leader.service.streams.budget.kept_bytes == 0
 
         await until(is_released)
+        await cluster.stop()
+
+    run(check())
+
+
+@pytest.mark.slow
+def test_relayed_streams_leave_room_for_other_calls(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert TransportLimits().requests_max >= 2 * streams.RELAYED_MAX
+    monkeypatch.setattr(streams, "RELAYED_MAX", 1)
+
+    async def check() -> None:
+        cluster, empty = await with_an_empty_node(tmp_path)
+        await append(empty.service, "c", "first")
+        first = await empty.service.streams.subscribe("c", 0)
+        with pytest.raises(ApiError, match="connect to the chat's leader"):
+            await empty.service.streams.subscribe("c", 0)
+        first.close()
+        (await empty.service.streams.subscribe("c", 0)).close()
         await cluster.stop()
 
     run(check())

@@ -6,11 +6,12 @@ and the client reconnects from its last seq.
 """
 
 import asyncio
-from collections import deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import takewhile
 
 from context_node.admission.streams import StreamBudget, StreamMemory
 from context_node.control.placement.shard_ids import shard_for
@@ -31,6 +32,12 @@ from context_node.state.api.views import Frame
 FOLLOWED_MAX = 10_000
 """The maximum number of event subscriptions that this node serves for other nodes. A node
 subscribes remotely when it has no replica of the chat that its client is watching."""
+
+RELAYED_MAX = 4096
+"""The maximum number of subscriptions that this node has on one other node. Each is a request that
+waits there, and they must leave half of a connection's `requests_max` to writes and reads."""
+
+NO_ROOM = "The nodes relay too many streams; retry shortly, or connect to the chat's leader."
 
 FORGOTTEN_S = 120.0
 """Other nodes can subscribe to a chat's events on this node and poll for them. A subscription is
@@ -128,9 +135,11 @@ class StreamReads(Operations):
     budget: StreamBudget
     """The memory limit for event streams that this node sends to other nodes, which relay them to
     clients."""
-    _followed: dict[int, _Followed] = field(default_factory=dict)
+    _followed: OrderedDict[int, _Followed] = field(default_factory=OrderedDict)
     """The event streams that other nodes have opened on this node, keyed by the handle that
-    `open_stream` returned."""
+    `open_stream` returned. The least recently polled comes first."""
+    _relayed: Counter[int] = field(default_factory=Counter)
+    """How many subscriptions this node has on each other node."""
     _last_handle: int = 0
 
     async def subscribe(self, context_id: str, cursor: int, format: str = "parts") -> FrameSource:
@@ -148,12 +157,21 @@ class StreamReads(Operations):
         if self.router is None or self.router.can_read(context_id):
             return await self._subscribe_here(context_id, cursor, format)
         node, handle = await self.open_stream(context_id, cursor, format)
+        self._relayed[node] += 1
         wait_s_max = self.router.wait_s_max
-        return RemoteSubscription(
+        subscription = RemoteSubscription(
             lambda timeout_s: self.wait_stream(node, handle, min(timeout_s, wait_s_max)),
             lambda timeout_s: self.fetch_stream(node, handle, min(timeout_s, wait_s_max)),
-            lambda: self.close_stream(node, handle),
+            partial(self._close_relayed, node, handle),
         )
+        if self._relayed[node] > RELAYED_MAX:
+            subscription.close()
+            raise Overloaded(NO_ROOM, retry_after_s=1, streams_max=RELAYED_MAX)
+        return subscription
+
+    async def _close_relayed(self, node: int, handle: int) -> None:
+        self._relayed[node] -= 1
+        await self.close_stream(node, handle)
 
     async def wait_for_context(self, context_id: str, timeout_s: float) -> None:
         """Wait until a missing context may have been created. A node that has its shard knows that
@@ -174,11 +192,7 @@ class StreamReads(Operations):
         assert self.router is not None
         self._close_abandoned()
         if len(self._followed) >= FOLLOWED_MAX:
-            raise Overloaded(
-                "The node has too many streams; retry shortly.",
-                retry_after_s=1,
-                streams_max=FOLLOWED_MAX,
-            )
+            raise Overloaded(NO_ROOM, retry_after_s=1, streams_max=FOLLOWED_MAX)
         subscription = await self._subscribe_here(context_id, cursor, format)
         self._last_handle += 1
         memory, now_s = StreamMemory(self.budget, "other nodes"), asyncio.get_running_loop().time()
@@ -233,6 +247,7 @@ class StreamReads(Operations):
                 retry_after_s=1,
             )
         followed.used_s = asyncio.get_running_loop().time()
+        self._followed.move_to_end(handle)
         yield followed.subscription
         if handle in self._followed:
             followed.subscription.release(followed.memory)
@@ -246,7 +261,8 @@ class StreamReads(Operations):
         """Close the event subscriptions that another node opened here but has not polled for
         `FORGOTTEN_S` seconds."""
         until = asyncio.get_running_loop().time() - FORGOTTEN_S
-        for handle in [handle for handle, each in self._followed.items() if each.used_s < until]:
+        abandoned = takewhile(lambda each: each[1].used_s < until, self._followed.items())
+        for handle, _ in list(abandoned):
             self._close(handle)
 
     async def _subscribe_here(self, context_id: str, cursor: int, format: str) -> Subscription:
