@@ -725,7 +725,7 @@ spec:
                         - rule: "self.all(name, name.matches('^[a-zA-Z][a-zA-Z0-9_]*$'))"
                           message: the name of a Prometheus label has only letters, digits and underscores, and begins with a letter
                 resources:
-                  description: Resources of a node's container. The node sizes its caches from the memory limit, and assumes 512Mi without one.
+                  description: Resources of a node's container. The node sizes its caches from the memory limit, and assumes 512Mi without one. The limit also decides how many streams it takes, such as 28,672 with 2Gi.
                   type: object
                   properties:
                     requests: {type: object, additionalProperties: {x-kubernetes-int-or-string: true}, description: Reserved resources.}
