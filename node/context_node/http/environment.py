@@ -48,7 +48,7 @@ class HttpCounts:
     bytes_out: int = 0
 
 
-class WatchedConnection:
+class WatchedConnection(asyncio.Transport):
     """A connection that reports its loss. aiohttp does not interrupt a handler whose client has
     left, so a stream would have to poll."""
 

@@ -268,7 +268,7 @@ class ClientConnections:
         return False
 
 
-class ClientConnection(asyncio.Protocol, asyncio.Transport, WatchedConnection):
+class ClientConnection(asyncio.Protocol, WatchedConnection):
     """Wraps a client's connection to protect the node from misbehaving clients, such as those that
     send slow or oversized headers or never read their responses.
 
