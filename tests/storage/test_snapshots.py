@@ -3,6 +3,7 @@ like its source."""
 
 import asyncio
 import random
+from contextlib import suppress
 from pathlib import Path
 
 import apsw
@@ -219,6 +220,34 @@ def test_a_damaged_or_foreign_snapshot_changes_nothing(tmp_path: Path) -> None:
         await append(target.service, "mine", "and goes on")
         names = {path.name for path in (tmp_path / "b" / "state").iterdir()}
         assert not [name for name in names if "partial" in name], names
+        await source.stop()
+        await target.stop()
+
+    run(check())
+
+
+@pytest.mark.parametrize("is_switching", [False, True])
+def test_a_replica_may_be_removed_while_it_installs_a_snapshot(
+    tmp_path: Path, is_switching: bool
+) -> None:
+    async def check() -> None:
+        source = await life(tmp_path / "a", shards=1).start()
+        target = await life(tmp_path / "b", shards=1).start()
+        for _ in range(5):
+            await append(source.service, "c", "secret text")
+        incoming = received(target.node, await source.node.store.take_snapshot(0))
+        old, store = target.replicas[0], target.node.store
+        replica_id = old.group.replica_id
+
+        installing = asyncio.create_task(store.install_snapshot(incoming, replica_id))
+        for _ in iter(lambda: is_switching and old.failure is None, False):
+            await asyncio.sleep(0)
+        await store.drop_replica(0, replica_id)
+        with suppress(SnapshotRefused):
+            await installing
+
+        assert 0 not in target.engine.replicas
+        assert not await asyncio.to_thread(Path(incoming.path).exists)
         await source.stop()
         await target.stop()
 

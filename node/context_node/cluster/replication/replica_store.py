@@ -8,6 +8,7 @@ Two safety rules apply (see `docs/internals/rules.md`):
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -80,6 +81,8 @@ class ReplicaStore:
         """The paths of corrupt replicas' databases, by shard. They are kept until the replica is
         replaced."""
         self._releasing = asyncio.Lock()
+        self._switching: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
+        """Held while a shard's replica is removed or replaced, which takes several steps."""
         self._options = options
         self.pace = ApplyPace(loop)
         self._loop = loop
@@ -342,6 +345,10 @@ class ReplicaStore:
     async def drop_replica(self, shard: int, replica_id: int) -> None:
         """Remove this node's replica of a shard, and delete its files. Does nothing unless that
         replica's id is `replica_id`."""
+        async with self._switching[shard]:
+            await self._drop_replica(shard, replica_id)
+
+    async def _drop_replica(self, shard: int, replica_id: int) -> None:
         engine = self.running_engine()
         replica = engine.replicas.get(shard)
         if replica is None or replica.group.replica_id != replica_id:
@@ -381,6 +388,10 @@ class ReplicaStore:
     async def reopen_replica(self, replica: Replica) -> None:
         """Close a replica and open it again from its data on disk. Its Raft term and vote are
         preserved, so that it cannot vote twice in one term."""
+        async with self._switching[replica.shard]:
+            await self._reopen_replica(replica)
+
+    async def _reopen_replica(self, replica: Replica) -> None:
         engine, shard = self.running_engine(), replica.shard
         if engine.replicas.get(shard) is not replica:
             return
@@ -427,12 +438,18 @@ class ReplicaStore:
         downloaded. The resulting replica has the id `replica_id`.
 
         Raises `SnapshotRefused`, and changes nothing, if the snapshot is damaged or is no newer
-        than the replica's current state.
+        than the replica's current state, or if the replica has been removed.
         """
-        engine, manifest = self.running_engine(), incoming.manifest
         await self._worker.run(incoming.finish)
+        async with self._switching[incoming.manifest.shard]:
+            await self._switch_to(incoming, replica_id)
+
+    async def _switch_to(self, incoming: IncomingSnapshot, replica_id: int) -> None:
+        engine, manifest = self.running_engine(), incoming.manifest
         generation = incoming.path.removesuffix(".db").rpartition("-")[2]
-        old = engine.replicas[manifest.shard]
+        if (old := engine.replicas.get(manifest.shard)) is None:
+            await asyncio.to_thread(incoming.discard)
+            raise SnapshotRefused(f"this node no longer holds shard {manifest.shard}")
         hard_state = HardState(manifest.term, 0, manifest.index)
         status = old.group.status()
         if status.replica_id == replica_id:
