@@ -14,6 +14,9 @@ bench-answers: setup-optimized ## Compare a chat's turn with Postgres and Redis,
 bench-growth: setup-optimized ## Compare a letter of a long answer with one of a short, and a regeneration with a plain turn (8 min; ARGS="--ref COMMIT")
 	$(BIN)/python bench/answers/growth.py $(ARGS)
 
+bench-tabs: setup-optimized ## Compare what opening a long chat and holding idle tabs cost with 0.4, and kill a node that has 20,000 tabs (8 min; ARGS="open photos" for some parts; ARGS="--ref COMMIT")
+	$(BIN)/python bench/tabs/tabs.py $(ARGS)
+
 bench-sql: setup-optimized ## Time the manual's queries on an archive of a million messages (3 min; ARGS="--messages 100000")
 	PYTHONPATH=tests $(WITH) postgres $(BIN)/python bench/report/analytics.py $(ARGS)
 
