@@ -275,20 +275,20 @@ def test_the_cache_measures_only_contexts_that_were_used(
     run(check())
 
 
-def test_contexts_with_changes_or_followers_stay_in_memory(tmp_path: Path) -> None:
+def test_contexts_with_changes_stay_in_memory_and_a_follower_needs_none(tmp_path: Path) -> None:
     async def check() -> None:
         limits = MaintenanceLimits(dirty_age_s_max=1e6, hot_bytes_max=1, interval_s=1e6)
         node = await life(tmp_path, maintenance=limits).start()
         await append(node.service, "followed", "words")
         await node.flush_all()
         follower = await node.service.streams.subscribe("followed", -1)
+        assert (frame := await follower.next(0)) and frame.event == "context"
         await append(node.service, "dirty", "words")
         for _ in range(5):
             await node.maintenance.round()
-        assert {one for replica in node.replicas for one in replica.machine.contexts} == {
-            "followed",
-            "dirty",
-        }
+        assert {one for replica in node.replicas for one in replica.machine.contexts} == {"dirty"}
+        await append(node.service, "followed", "more")
+        assert (frame := await follower.next(0)) and b"more" in frame.data
         follower.close()
         await node.flush_all()
         for _ in range(5):

@@ -11,7 +11,7 @@ from context_node.server.options import RESERVED_BYTES
 logger = logging.getLogger("contextstore.process")
 
 STREAM_BYTES, TLS_STREAM_BYTES = 32 * KIB, 80 * KIB
-"""The memory of an idle stream, with its connection and the record of its context."""
+"""The memory of an idle stream, with its connection."""
 
 STREAMS_SHARE = 0.5
 """The share of the memory beyond `RESERVED_BYTES` that streams may take. The cache of windows gives

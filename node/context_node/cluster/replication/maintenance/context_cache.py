@@ -4,7 +4,8 @@ The least recently used contexts are dropped in two stages. First the older mess
 windows are dropped, since an append does not need them. Later the whole context is evicted, and is
 read from the database again on its next use.
 
-A context is never evicted while it has unsaved changes, or while a client is streaming its events.
+A context is never evicted while it has unsaved changes. An open stream does not keep it, because a
+node may have more idle tabs than this cache has room for.
 """
 
 from collections import OrderedDict
@@ -94,7 +95,7 @@ class ContextCache:
             if should_unload:
                 self._unload(replica, context)
                 self._unloaded.add(key, context_bytes(context))
-            elif context_id not in dirty and context_id not in replica.followed:
+            elif context_id not in dirty:
                 del replica.machine.contexts[context_id]
                 self.evicted += 1
             else:
