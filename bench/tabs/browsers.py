@@ -6,6 +6,7 @@ and each further line of input gets their `Counts`.
 
 import asyncio
 import json
+import logging
 import re
 import resource
 import sys
@@ -212,4 +213,5 @@ async def main() -> None:
 if __name__ == "__main__":
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    logging.getLogger("contextstore").setLevel(logging.ERROR)  # It reports each retry.
     asyncio.run(main())
