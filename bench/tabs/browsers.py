@@ -133,8 +133,8 @@ class BareTab:
         """Read one stream to its end. Returns whether to connect again."""
 
         async def get(path: str) -> tuple[bool, bytes]:
-            headers = f"{HEADERS}Last-Event-ID: {self._last_id}"
-            writer.write(f"GET {path} HTTP/1.1\r\n{headers}\r\n\r\n".encode())
+            resuming = f"Last-Event-ID: {self._last_id}\r\n" if self._last_id else ""
+            writer.write(f"GET {path} HTTP/1.1\r\n{HEADERS}{resuming}\r\n".encode())
             head = await reader.readuntil(b"\r\n\r\n")
             length = re.search(rb"Content-Length: (\d+)", head)
             body = await reader.readexactly(int(length[1])) if length else b""
