@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import msgspec
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from context_node.control.health.conditions import NodeCondition
@@ -91,6 +91,7 @@ def check_goal(world: World, desired: Desired) -> None:
     ),
     st.integers(1, 4),
 )
+@example(changes=[(5, NEW, False)], moves_max=1)
 def test_any_sequence_of_changes_completes_by_safe_steps(
     changes: list[tuple[int, str, bool]], moves_max: int
 ) -> None:

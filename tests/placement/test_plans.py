@@ -1,6 +1,7 @@
 """Plans for clusters that are small enough to check by hand."""
 
 from dataclasses import replace
+from random import Random
 
 import pytest
 
@@ -12,7 +13,7 @@ from context_node.control.placement.model import (
     Remove,
     TransferLeader,
 )
-from context_node.control.placement.planner import TRANSFERS_MAX, plan
+from context_node.control.placement.planner import MOVES_MAX, TRANSFERS_MAX, plan
 from support.cluster.planned_cluster import (
     MANY,
     SYSTEM,
@@ -52,6 +53,22 @@ def test_two_new_nodes_get_their_share_from_three_old_ones() -> None:
     assert sorted(counts(it.state).values()) == [19, 19, 19, 19, 20]
     assert it.moved() == least_moves(state) == 96 - 20 - 19 - 19
     assert sorted(leaders(it.state).values()) == [6, 6, 6, 7, 7]
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("machines", ["abcab", "abcde", "abca"])
+def test_no_old_node_gains_leaders_while_a_cluster_grows(machines: str, seed: int) -> None:
+    nodes = [NodeInfo(number, machine=at) for number, at in enumerate(machines, start=1)]
+    first_leaders = [1 + number % 3 for number in range(32)]
+    Random(seed).shuffle(first_leaders)
+    shards = [shard(number, 1, 2, 3, leader=node) for number, node in enumerate(first_leaders)]
+    it = Cluster(cluster(nodes, *shards))
+
+    it.run(MOVES_MAX, Random(seed) if seed else None)
+
+    assert [it.most_led[node] for node in (1, 2, 3)] == [11, 11, 10]
+    assert max(leaders(it.state).values()) - min(leaders(it.state).values()) <= 1
 
 
 def test_after_draining_two_of_five_nodes_the_others_have_all_shards() -> None:

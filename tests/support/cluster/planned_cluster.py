@@ -114,6 +114,8 @@ class Cluster:
     def __init__(self, state: ClusterInfo) -> None:
         self.state = state
         self.taken: list[Step] = []
+        self.most_led = leaders(state)
+        """The most ordinary shards that each node has led at any moment."""
         self._next_id = 10_000_000
 
     def take(self, step: Step) -> None:
@@ -127,6 +129,9 @@ class Cluster:
             shards=tuple(after if s.shard == step.shard else s for s in self.state.shards),
         )
         self.taken.append(step)
+        if isinstance(step, TransferLeader) and step.shard != SYSTEM:
+            led = sum(s.leader == step.to_node for s in self.state.shards if s.shard != SYSTEM)
+            self.most_led[step.to_node] = max(led, self.most_led[step.to_node])
 
     def _after(self, before: ShardInfo, step: Step) -> ShardInfo:
         by_id = {replica.replica_id: replica for replica in before.replicas}

@@ -22,6 +22,7 @@ Repeated planning always finishes. Every change of replicas gets closer to a tar
 suitable node or evens out the leaders.
 """
 
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from itertools import combinations, product
 
@@ -67,10 +68,13 @@ def plan(cluster: ClusterInfo, moves_max: int) -> PlacementPlan:
     under_way = [shard.shard for shard in cluster.shards if view.is_moving(shard)]
     free_moves = moves_max - len(under_way)
     transfers = 0
+    postponed: dict[int, TransferLeader] = {}
     for shard in sorted(cluster.shards, key=view.urgency):
         match view.next_step(shard):
             case str(reason):
                 blocked.append(reason)
+            case TransferLeader() as step if view.is_burden(shard, step):
+                postponed.setdefault(step.to_node, step)
             case TransferLeader() as step:
                 if transfers < TRANSFERS_MAX:
                     transfers += 1
@@ -86,6 +90,9 @@ def plan(cluster: ClusterInfo, moves_max: int) -> PlacementPlan:
                 pass
     busy = [*under_way, *(step.shard for step in steps)]
     steps += view.leader_steps(busy)[: TRANSFERS_MAX - transfers]
+    if not any(isinstance(step, Promote | TransferLeader) for step in steps):
+        # No relief is on its way, so each node takes one leader beyond its share for a moment.
+        steps += list(postponed.values())[:TRANSFERS_MAX]
     return PlacementPlan(
         tuple(steps), sum(view.moves_left(shard) for shard in cluster.shards), tuple(blocked)
     )
@@ -222,15 +229,21 @@ class _View:
         )
         return sorted(leavers, key=lambda voter: (self._nodes[voter.node].alive, voter.node))
 
-    def urgency(self, shard: ShardInfo) -> tuple[int, int, bool, int]:
+    def urgency(self, shard: ShardInfo) -> tuple[int, int, bool, bool, bool, int]:
         """Return a sort key that puts the shards in most urgent need of new replicas first.
 
         Shards are ranked by how many of their voting replicas are missing or down, and then by how
-        many are on draining nodes.
+        many are on draining nodes. A shard whose leader has to leave comes last: it must hand over
+        to another old node, which should first lose some leaders to the new ones.
         """
         short = max(0, self._wanted(shard) - len(self._live(_voters(shard))))
         draining = sum(self._nodes[voter.node].draining for voter in self._leavers(shard))
-        return (-short, -draining, not self._is_system(shard), shard.shard)
+        target = self._targets[shard.shard]
+        # Its move is half done. A caller that skips the moves for balance must not wait for them.
+        has_surplus = len(_voters(shard)) > len(target)
+        loses_leader = shard.leader not in target
+        is_ordinary = not self._is_system(shard)
+        return (-short, -draining, is_ordinary, not has_surplus, loses_leader, shard.shard)
 
     # --- the current state --------------------------------------------------------------------
 
@@ -462,6 +475,14 @@ class _View:
 
     # --- leaders ------------------------------------------------------------------------------
 
+    def is_burden(self, shard: ShardInfo, step: TransferLeader) -> bool:
+        """Return whether a transfer that could wait would give a node more than its share of
+        leaders."""
+        is_broken = any(replica.is_broken for replica in shard.replicas)
+        if is_broken or self._is_system(shard) or not self._may_lead(shard.leader):
+            return False
+        return self._led[step.to_node] * len(self._takers) >= len(self._ordinary)
+
     def count_transfer(self, shard: ShardInfo, step: TransferLeader) -> None:
         if shard.leader is not None and not self._is_system(shard):
             self._led[shard.leader] -= 1
@@ -474,21 +495,29 @@ class _View:
         not wait until all replicas have moved, because a leader carries its shard's live answers.
         The shards in `busy` keep their leaders, and the others make up for them.
         """
-        steps: list[TransferLeader] = []
-        for group in (self._system, self._ordinary):
-            led = [shard for shard in group if self._is_led(shard)]
-            zones = dict.fromkeys(self._nodes, "")
-            demands = [
-                Demand(
-                    1, {shard.leader or 0: 0} if shard.shard in busy else self._leader_costs(shard)
-                )
-                for shard in led
-            ]
-            for shard, nodes in zip(led, spread(demands, zones, {}), strict=True):
-                if nodes[0] != shard.leader and self._has_majority(_voters(shard)):
-                    steps.append(TransferLeader(shard.shard, nodes[0]))
+        steps = [*self._even_out(self._system, busy), *self._even_out(self._ordinary, busy)]
         leaders = {shard.shard: shard.leader for shard in self._cluster.shards}
         return sorted(steps, key=lambda step: self._may_lead(leaders[step.shard]))
+
+    def _even_out(self, shards: Sequence[ShardInfo], busy: Sequence[int]) -> list[TransferLeader]:
+        led = [shard for shard in shards if self._is_led(shard)]
+        demands = []
+        for shard in led:
+            is_fixed = shard.shard in busy or not self._has_majority(_voters(shard))
+            costs = {shard.leader or 0: 0} if is_fixed else self._leader_costs(shard)
+            demands.append(Demand(1, costs))
+        chosen = [nodes[0] for nodes in spread(demands, dict.fromkeys(self._nodes, ""), {})]
+
+        # If A hands a leader to B, and B one to C, then B must go first, or it would have one more
+        # in between. A later plan has the transfer of A.
+        room = Counter[int | None](chosen)
+        room.subtract(shard.leader for shard in led)
+        steps = []
+        for shard, node in zip(led, chosen, strict=True):
+            if node != shard.leader and (room[node] > 0 or not self._may_lead(shard.leader)):
+                room[node] -= 1
+                steps.append(TransferLeader(shard.shard, node))
+        return steps
 
     def _leader_costs(self, shard: ShardInfo) -> Mapping[int, int]:
         """Return the nodes that could lead a shard, as `{node number: cost}`. The current leader
@@ -498,12 +527,16 @@ class _View:
             for v in self._live(_voters(shard))
             if self._may_lead(v.node) and (v.is_caught_up or v.node == shard.leader)
         ]
-        # Replicas that are about to be removed are only a last resort.
+        # Replicas that are about to be removed are only a last resort. But one that leads may go on
+        # until its own move begins, or the others would get all its shards long before a new node
+        # can take any.
         staying = [node for node in able if node in self._targets[shard.shard]]
         leading = [voter.node for voter in _voters(shard) if voter.node == shard.leader]
         # Before the last membership change, `_change_voters` moves the leadership to a remaining
         # voter, even on a cordoned node. It must stay there until the change is done.
         is_waiting = shard.leader in self._targets[shard.shard] and not self._missing(shard)
+        if staying and self._may_lead(shard.leader):
+            staying += leading
         return {
             node: int(node != shard.leader)
             for node in staying or (leading if is_waiting else able) or leading
