@@ -60,6 +60,12 @@ class Metrics:
             ["cluster_namespace", "context_cluster", "kind", "name", "type", "status"],
             registry=self.registry,
         )
+        self.listed = Gauge(
+            "contextstore_operator_namespace_listed",
+            "1 if the last scan could read a watched namespace. An empty label stands for all.",
+            ["cluster_namespace"],
+            registry=self.registry,
+        )
         self.oldest = Gauge(
             "contextstore_operator_oldest_reconcile_seconds",
             "Age of the oldest last reconcile of a cluster.",
@@ -223,12 +229,10 @@ class Manager:
                 self._conditions[namespace] = await self._read_conditions(namespace)
             except KubeError as problem:
                 # The namespace may be gone, or the API server down. A restart would not help.
-                logger.warning(
-                    "clusters of %s cannot be listed: %s",
-                    namespace or "all namespaces",
-                    problem,
-                    extra={"event": "clusters_not_listed"},
-                )
+                _log_unlisted(namespace, problem)
+                self.metrics.listed.labels(namespace or "").set(0)
+            else:
+                self.metrics.listed.labels(namespace or "").set(1)
         self.metrics.conditions.clear()  # A deleted resource must not keep its alert.
         for labels in chain.from_iterable(self._conditions.values()):
             self.metrics.conditions.labels(*labels).set(1)
@@ -293,3 +297,20 @@ class Manager:
         del self._loops[key]
         self.metrics.reconciled.remove(*key)
         self.metrics.clusters.set(len(self._loops))
+
+
+def _log_unlisted(namespace: str | None, problem: KubeError) -> None:
+    advice = ""
+    # A deleted namespace takes the operator's Role with it, so Kubernetes says "forbidden".
+    if namespace is not None and problem.status == 403:
+        advice = (
+            ". Other namespaces are not affected. If this one was deleted, remove it from the"
+            " chart's watchNamespaces; if it was created again, run `helm upgrade`"
+        )
+    logger.warning(
+        "clusters of %s cannot be listed: %s%s",
+        namespace or "all namespaces",
+        problem,
+        advice,
+        extra={"event": "clusters_not_listed"},
+    )

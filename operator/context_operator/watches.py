@@ -6,10 +6,13 @@ would block deleting a cluster while the operator is down. Watches can stop sile
 (nolar/kopf#787, #957, #996, #1145, #1276), so clusters are also reconciled on a timer.
 """
 
+from collections.abc import Iterator
+from itertools import count
 from typing import Any
 
 import kopf
 
+from context_node.base.backoff import Backoff
 from context_operator.manager import Manager
 from context_operator.resources import names
 from context_operator.resources.spec import GROUP, VERSION
@@ -17,6 +20,19 @@ from context_operator.resources.spec import GROUP, VERSION
 WATCH_S = 120
 """How long a Kubernetes watch stays open before it is restarted. A watch can stop delivering events
 without any error, and the restart repairs that."""
+
+RETRIES = Backoff(first_s=1.0, max_s=30.0)
+
+
+class _EndlessPauses:
+    """The pauses between kopf's attempts of one request. kopf iterates over them for each request.
+
+    When they run out for one watch, kopf ends all watches, and cancels every task that began after
+    it, including our reconciles. A deleted namespace refuses its watches for ever.
+    """
+
+    def __iter__(self) -> Iterator[float]:
+        return map(RETRIES.pause_s, count())
 
 
 def build_registry(manager: Manager) -> kopf.OperatorRegistry:
@@ -67,4 +83,5 @@ def kopf_settings() -> kopf.OperatorSettings:
     settings.watching.client_timeout = WATCH_S + 10
     settings.watching.connect_timeout = 10
     settings.networking.request_timeout = 30
+    settings.networking.error_backoffs = _EndlessPauses()
     return settings
