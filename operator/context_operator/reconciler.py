@@ -9,6 +9,7 @@ because the next one reads everything afresh.
 cluster has ever started. It is created before any pod and never replaced.
 """
 
+import json
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -54,7 +55,7 @@ from context_operator.planning.observed import (
     without_tls,
 )
 from context_operator.planning.scaling import keep_factor
-from context_operator.planning.shortfall import SILENCE, find_shortfall
+from context_operator.planning.shortfall import SILENCE, find_lost_majority, find_shortfall
 from context_operator.planning.steps import Decision, Diagnosis, Problem, ReconcileOutcome
 from context_operator.planning.storage import Claim
 from context_operator.resources import identity, names
@@ -145,9 +146,8 @@ class _ClusterState:
     admin: OperatorAdmin | None
     """An admin API client connected to one of the cluster's nodes, or None if no node has reported
     the cluster's state."""
-    scaling_stall: Diagnosis | None
-    """Why the operator refuses to scale the cluster down to the requested number of nodes, or
-    None."""
+    stalls: tuple[Diagnosis, ...]
+    """The problems that need a person at once, such as a refused image or number of nodes."""
     probe: Object | None
     """The pod with which to look for a free machine, or None if none is needed."""
 
@@ -255,12 +255,14 @@ class ClusterReconciler:
             # A pod that is restarted for TLS could not start without the certificate.
             cluster = without_tls(cluster)
 
-        default_image = identity.default_image(cluster, identity_map)
-        image = choose_image(cluster, default_image, self._environment.default_image)
-        desired = build_desired(cluster, image, self._pod_to_replace(cluster))
         claims = await self._claims()
         observed, admin = await self._observe(cluster, identity_map, stateful_set, pods, claims)
+        default_image = identity.default_image(cluster, identity_map)
+        image = choose_image(cluster, default_image, self._environment.default_image)
+        image, image_stall = upgrade.usable_image(cluster, observed, image)
+        desired = build_desired(cluster, image, self._pod_to_replace(cluster))
         cluster, desired, scaling_stall = keep_factor(cluster, desired, observed)
+        stalls = find_lost_majority(observed), image_stall, scaling_stall
         refusal = self._probe.refusal or self._executor.refused_move
         observed = replace(observed, probes=self._probe.tries, move_refusal=refusal)
         probe = _wanted_probe(cluster, desired, observed, stateful_set) if credentials else None
@@ -282,7 +284,7 @@ class ClusterReconciler:
             desired=desired,
             observed=observed,
             admin=admin,
-            scaling_stall=scaling_stall,
+            stalls=tuple(stall for stall in stalls if stall is not None),
             probe=probe,
         )
 
@@ -304,6 +306,7 @@ class ClusterReconciler:
             waiting = await self._deliver_credentials(cluster, credentials, observed, state.pods)
             progress.outcome = replace(progress.outcome, credentials=waiting)
         try:
+            await self._record_image_levels(observed)
             await self._apply_objects(state, progress)
             await self._take_step(state, progress)
         except AdminError as problem:
@@ -462,7 +465,8 @@ class ClusterReconciler:
                 if not self._has_read_epoch:
                     self._has_read_epoch = True
                     self._nodes.raise_epoch_above(view.epoch)
-            else:
+            # Without a leader, the cluster's view lacks the nodes that wait to join it.
+            if view is None or view.shards_leaderless:
                 self_views = await self._nodes.self_views(addresses)
         kept = self._pods_to_cover(pods, claims) if has_begun and stateful_set is None else 0
         if stateful_set is not None and not has_pods:
@@ -562,6 +566,12 @@ class ClusterReconciler:
             body = {"data": {names.DEFAULT_IMAGE: image}}
             await self._kube.patch("ConfigMap", self._namespace, names.identity(self._name), body)
             data[names.DEFAULT_IMAGE] = image
+
+    async def _record_image_levels(self, observed: Observed) -> None:
+        """Remember what the running images support. Once they are replaced, no node can tell."""
+        if (levels := upgrade.image_levels(observed)) != observed.image_levels:
+            body = {"data": {names.IMAGE_LEVELS: json.dumps(levels)}}
+            await self._kube.patch("ConfigMap", self._namespace, names.identity(self._name), body)
 
     async def _id_on_volumes(
         self, cluster: Cluster, stateful_set: Object | None, pods: list[Object]
@@ -670,8 +680,9 @@ def _plan(state: _ClusterState, errors: list[Problem]) -> ReconcileOutcome:
     else:
         # The first error says why the credentials could not be prepared.
         decision = Decision(steps.Wait(), message=errors[0].message)
-    outcome = ReconcileOutcome(decision, state.image, default_image=state.default_image)
-    return outcome if state.scaling_stall is None else outcome.with_stall(*state.scaling_stall)
+    return ReconcileOutcome(
+        decision, state.image, default_image=state.default_image, stalls=state.stalls
+    )
 
 
 @contextmanager

@@ -66,3 +66,36 @@ def test_the_operator_ends_an_upgrade_in_time_unless_it_is_rolled_back(run: Run)
         assert (world.level, operator.status["featureLevel"]) == (2, 2)
 
     run(check)
+
+
+def test_the_old_image_is_refused_after_finalizing_before_a_pod_stops(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        kubernetes = operator.kubernetes
+        operator.wish(image="image:1")
+        await operator.rest(3)
+        await upgrade(operator)
+        operator.cluster.world.level = 2
+        await operator.restart()
+        uids = [pod["metadata"]["uid"] for pod in kubernetes.all("Pod")]
+
+        operator.wish(image="image:1")
+        await operator.reconcile_for(30)
+
+        assert operator.stall().startswith("ImageTooOld: The image image:1 supports only")
+        assert operator.condition("Ready")["reason"] == "ImageTooOld"
+        assert [pod["metadata"]["uid"] for pod in kubernetes.all("Pod")] == uids
+        # Nor does a pod get it that restarts for another reason, even if no node responds.
+        operator.cluster.silent = {0, 1, 2}
+        await operator.reconcile()
+        kubernetes.delete("Pod", "apps", "demo-1")
+        await operator.reconcile()
+        assert {pod["spec"]["containers"][0]["image"] for pod in kubernetes.all("Pod")} == {
+            "image:2"
+        }
+
+        operator.cluster.silent = set()
+        operator.wish(image="image:2")
+        await operator.rest(3)
+        assert not operator.stall()
+
+    run(check)

@@ -162,7 +162,7 @@ class Executor:
 
     async def _move_pod(self, cluster: Cluster, step: steps.MovePod) -> None:
         meta, self.refused_move = cluster.metadata, ""
-        await self._record(cluster, names.LAST_MOVE, step.record)
+        await self._record(cluster, names.LAST_MOVE, step.record.encode())
         try:
             # Unlike a deletion, an eviction cannot coincide with the drain of another machine.
             await self._kube.evict(meta.namespace, names.pod(meta.name, step.ordinal), step.uid)

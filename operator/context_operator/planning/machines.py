@@ -28,6 +28,7 @@ from context_operator.planning.steps import (
     DeletePod,
     Diagnosis,
     ForgetMove,
+    LastMove,
     MarkNodes,
     Move,
     MovePod,
@@ -201,29 +202,30 @@ def pod_for_free_machine(desired: Desired, observed: Observed) -> Pod | None:
 def has_moved_in_vain(observed: Observed) -> bool:
     """Return whether the last pod that was moved has come back on a machine that was in use, and no
     other pod has been created again since."""
-    if not observed.last_move or _has_move_helped(observed):
+    move = observed.last_move
+    if move is None or _has_move_helped(observed):
         return False
-    _, moved, *others = observed.last_move.split()
     present = {pod.uid for pod in observed.pods}
-    return moved not in present and present.issuperset(others)
+    return move.moved_uid not in present and present.issuperset(move.other_uids)
 
 
 def use_free_machine(desired: Desired, observed: Observed) -> Decision | None:
     """Plan to move one pod to a free machine, or return None if none should move now."""
-    if observed.last_move and is_complete(observed) and _has_move_helped(observed):
+    if is_complete(observed) and _has_move_helped(observed):
         return Decision(ForgetMove())
     pod = pod_for_free_machine(desired, observed)
     if pod is None or not observed.has_free_machine:
         return None
     machines, name = _machines(observed), f"pod {pod.ordinal}"
-    others = [other.uid for other in observed.pods if other is not pod]
-    record = " ".join([str(len(set(machines.values()))), pod.uid, *others])
+    others = tuple(other.uid for other in observed.pods if other is not pod)
+    record = LastMove(len(set(machines.values())), pod.uid, others)
     message = f"Moving {name} to a free machine, so that no machine holds a majority."
     return Decision(MovePod(pod.ordinal, pod.uid, record), "Rebalance", name, message)
 
 
 def _has_move_helped(observed: Observed) -> bool:
-    return len(set(_machines(observed).values())) > int(observed.last_move.split()[0])
+    move = observed.last_move
+    return move is not None and len(set(_machines(observed).values())) > move.machines
 
 
 def _machines(observed: Observed) -> dict[int, str]:

@@ -2,12 +2,14 @@
 (`Observed`). The operator compares the two to choose its next action."""
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 
+import msgspec
 from msgspec.structs import replace
 
 from context_node.control.health.cluster_view import ClusterView, NodeView, SelfView, ShardView
+from context_operator.planning.steps import LastMove
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object, TlsSpec
 from context_operator.resources.statefulset import restart_hash, template_hash
@@ -59,7 +61,7 @@ class Pod:
     """What the operator has observed about a pod that runs a node.
 
     `state` is the node's progress in joining the cluster: `starting`, `waiting` or `member`. It is
-    empty if the node did not respond or was not asked.
+    empty if the node did not respond, or was not asked because every shard has a leader.
     """
 
     ordinal: int
@@ -116,8 +118,11 @@ class Observed:
     has_free_machine: bool = False
     """Whether Kubernetes has a spare machine for a pod whose machine is lost or crowded. The
     operator finds out by scheduling a test pod."""
-    last_move: str = ""
+    last_move: LastMove | None = None
     """The `record` of the last `MovePod`, until that has succeeded."""
+    image_levels: Mapping[str, int] = field(default_factory=dict)
+    """The highest feature level that each image supports, as recorded while it ran here. The
+    newest record comes last."""
     probes: int = 0
     """How often the operator has looked for a free machine for a crowded pod."""
     move_refusal: str = ""
@@ -195,7 +200,8 @@ def build_observed(
         cluster_id=data.get("clusterId", ""),
         is_bootstrapped=data.get(names.BOOTSTRAPPED) == "true",
         is_restoring=data.get(names.RESTORE) == names.RESTORE_PENDING,
-        last_move=data.get(names.LAST_MOVE, ""),
+        last_move=LastMove.parse(data.get(names.LAST_MOVE, "")),
+        image_levels=_parse_image_levels(data.get(names.IMAGE_LEVELS, "{}")),
         set_replicas=None if stateful_set is None else stateful_set["spec"].get("replicas", 1),
         pods=tuple(
             sorted(
@@ -211,6 +217,13 @@ def build_observed(
         set_hash="" if stateful_set is None else template_hash(stateful_set),
         ordinals={number: ordinal for number, ordinal in members if ordinal is not None},
     )
+
+
+def _parse_image_levels(text: str) -> dict[str, int]:
+    try:
+        return msgspec.json.decode(text, type=dict[str, int])
+    except msgspec.DecodeError:
+        return {}  # The operator writes the record again, from the running pods.
 
 
 def parse_pod(

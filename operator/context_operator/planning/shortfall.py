@@ -10,6 +10,8 @@ from context_operator.planning.steps import Diagnosis
 
 QUORUM_RUNBOOK = "docs/operating/troubleshooting.md#shards-have-lost-their-quorum"
 
+MAJORITY_RUNBOOK = "docs/operating/troubleshooting.md#the-majority-is-lost"
+
 DISK_RUNBOOK = f"docs/operating/troubleshooting.md#{RUNBOOK[NodeCondition.DISK_FULL]}"
 
 SILENCE = frozenset({"NoResponse", "QuorumLost", "NodesUnreachable", "NoLeader"})
@@ -35,6 +37,8 @@ def find_shortfall(observed: Observed) -> Diagnosis | None:
     view = observed.view
     if view is None:
         return Diagnosis("NoResponse", f"No node reports the state of the cluster.{error}")
+    if (for_good := find_lost_majority(observed)) is not None:
+        return Diagnosis("QuorumLost", for_good.message)
     if lost := _count_quorum_lost(view):
         return Diagnosis("QuorumLost", _quorum_lost(lost, view) + error)
     if full := [node.name for node in view.nodes if NodeCondition.DISK_FULL in node.conditions]:
@@ -51,6 +55,49 @@ def find_shortfall(observed: Observed) -> Diagnosis | None:
         verb = wording.agree(silent, "does", "do")
         return Diagnosis("NodesUnreachable", f"{', '.join(silent)} {verb} not respond.{error}")
     return _shard_shortfall(view)
+
+
+def find_lost_majority(observed: Observed) -> Diagnosis | None:
+    """Return a diagnosis if shards can never get their quorum back, because the pods of most of
+    their replicas have returned with empty volumes."""
+    view = observed.view
+    if view is None:
+        return None
+    emptied = _emptied_members(observed, view)
+    away = {node.number for node in view.nodes if not node.is_alive}
+
+    def is_lost(shard: ShardView) -> bool:
+        voters = [one.node for one in shard.replicas if one.is_voter]
+        if not voters:
+            # No node that responds has this shard, so any of the others may.
+            return away == emptied.keys()
+        return 2 * sum(node not in emptied for node in voters) <= len(voters)
+
+    leaderless = [one for one in view.shards if one.leader is None and not one.is_system]
+    lost = sum(map(is_lost, leaderless))
+    if not (emptied and lost):
+        return None
+    ordinals = sorted(set(emptied.values()))
+    has = wording.agree(ordinals, "has an empty volume", "have empty volumes")
+    message = (
+        f"{wording.pods(ordinals).capitalize()} {has}, so {lost} of {view.shards_total} shards have"
+        " lost their quorum and cannot recover by themselves. Delete nothing: put the old volumes"
+        f" back, or rescue the others into a new cluster. Runbook: {MAJORITY_RUNBOOK}"
+    )
+    return Diagnosis("MajorityLost", message)
+
+
+def _emptied_members(observed: Observed, view: ClusterView) -> dict[int, int]:
+    """Return the members whose pod now has another volume, as `{node number: ordinal}`."""
+    newest = members_by_ordinal(observed)
+    # A node with an empty volume joins as a new member, or waits while no leader can admit it.
+    waiting = {pod.ordinal for pod in observed.pods if pod.state == "waiting"}
+    return {
+        node.number: ordinal
+        for node in view.nodes
+        if not node.is_alive and (ordinal := observed.ordinals.get(node.number)) is not None
+        if ordinal in waiting or newest[ordinal].number != node.number
+    }
 
 
 def _unavailable_pods(observed: Observed) -> list[int]:
@@ -84,8 +131,8 @@ def _count_quorum_lost(view: ClusterView) -> int:
 def _quorum_lost(lost: int, view: ClusterView) -> str:
     return (
         f"{lost} of {view.shards_total} shards have lost their quorum: writes to them are refused,"
-        " local reads still work. They recover when enough of their nodes are back; the operator"
-        f" forces nothing. Runbook: {QUORUM_RUNBOOK}"
+        " local reads still work. They recover when enough of their nodes are back with their"
+        f" volumes; the operator forces nothing. Runbook: {QUORUM_RUNBOOK}"
     )
 
 

@@ -95,14 +95,35 @@ class DeletePod:
 
 
 @dataclass(frozen=True, slots=True)
+class LastMove:
+    """The record of a `MovePod`, with which even a restarted operator repeats no useless move."""
+
+    machines: int
+    """How many machines the cluster's pods used before the move."""
+    moved_uid: str
+    other_uids: tuple[str, ...]
+
+    @classmethod
+    def parse(cls, text: str) -> "LastMove | None":
+        """Read what `encode` has written. Returns None for any other text, which can cost at most
+        one more move."""
+        match text.split():
+            case [machines, moved_uid, *other_uids] if machines.isdecimal():
+                return cls(int(machines), moved_uid, tuple(other_uids))
+        return None
+
+    def encode(self) -> str:
+        return " ".join([str(self.machines), self.moved_uid, *self.other_uids])
+
+
+@dataclass(frozen=True, slots=True)
 class MovePod:
     """Evict a pod, so that Kubernetes creates it again on a free machine."""
 
     ordinal: int
     uid: str
-    record: str
-    """What to store first, so that even a restarted operator does not repeat a useless move: the
-    number of machines in use, the pod's uid, and the uids of the other pods."""
+    record: LastMove
+    """What to store before the eviction."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,18 +2,23 @@
 rollback.
 
 The operator finalizes once all pods have run the new version for `updateStrategy.finalizeAfter`, if
-that is set. The `UpgradeFinalized` condition records when this wait began.
+that is set. The `UpgradeFinalized` condition records when this wait began. Afterwards, it refuses
+the images that are known to be too old.
 """
 
 from datetime import datetime, timedelta
 
 from context_node.base.durations import parse_duration_s
 from context_operator.planning.health import find_condition
-from context_operator.planning.observed import Desired, Observed, is_complete
+from context_operator.planning.observed import Desired, Observed, is_complete, members_by_ordinal
+from context_operator.planning.steps import Diagnosis
 from context_operator.resources import names
 from context_operator.resources.spec import Cluster, Object
 
 KIND = "UpgradeFinalized"
+
+IMAGES_MAX = 16
+"""How many images a cluster remembers the feature level of."""
 
 
 def condition(
@@ -51,6 +56,40 @@ def level_due(cluster: Cluster, desired: Desired, observed: Observed, now: str) 
     if _is_rolling(desired, observed) or not is_complete(observed):
         return None
     return _next_level(observed)
+
+
+def image_levels(observed: Observed) -> dict[str, int]:
+    """Return `observed.image_levels`, with what the running nodes report about their images."""
+    members = members_by_ordinal(observed)
+    running: dict[str, int] = {}
+    for pod in observed.pods:
+        node = members.get(pod.ordinal)
+        if node is not None and node.is_alive and pod.is_ready and not pod.is_deleting:
+            # A tag may have been pushed again, and then stands for the newer build.
+            running[pod.image] = max(node.revision, running.get(pod.image, 0))
+    earlier = [each for each in observed.image_levels.items() if each[0] not in running]
+    return dict([*earlier, *running.items()][-IMAGES_MAX:])
+
+
+def usable_image(cluster: Cluster, observed: Observed, wanted: str) -> tuple[str, Diagnosis | None]:
+    """Return the image for the nodes, and the reason if that is not `wanted`.
+
+    An image is refused if it has run here before, and the cluster has since been finalized beyond
+    it. The StatefulSet must not get it either, or the next pod that restarts would crash.
+    """
+    view, levels = observed.view, image_levels(observed)
+    level = cluster.status.get("featureLevel", 0) if view is None else view.feature_level
+    able = [image for image, supported in levels.items() if supported >= level]
+    if levels.get(wanted, level) >= level or not able:
+        return wanted, None
+    running = [pod.image for pod in observed.pods if pod.image in able]
+    kept = (running or able)[-1]
+    message = (
+        f"The image {wanted} supports only feature level {levels[wanted]}, but the cluster was"
+        f" finalized at level {level}, so the pods keep {kept}. Set spec.version or spec.image to"
+        " that again. To go back, restore a backup from before the upgrade into a new cluster."
+    )
+    return kept, Diagnosis("ImageTooOld", message)
 
 
 def event(before: Object, status: Object) -> tuple[str, str, str] | None:

@@ -128,6 +128,9 @@ BOOTSTRAPPED = "bootstrapped"
 DEFAULT_IMAGE = "defaultImage"
 """The key under which a cluster's ConfigMap and status record the container image to use if the
 spec names none."""
+IMAGE_LEVELS = "imageLevels"
+"""The key under which a cluster's ConfigMap records the highest feature level that each of its
+recent images supports, as a JSON object."""
 LAST_MOVE = "lastMove"
 """The key under which a cluster's ConfigMap records the last attempt to move a pod to a free
 machine."""

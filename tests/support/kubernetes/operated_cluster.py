@@ -162,7 +162,7 @@ class World:
                 continue
             self.pods.setdefault(ordinal, wanted_hash)
             store = self.stores.get(ordinal, 0)
-            if self.shards and (not store or store in self.removed):
+            if self._admits_members() and (not store or store in self.removed):
                 self.stores[ordinal] = self.join(ordinal)
         for ordinal in [o for o in self.pods if o >= (self.size or 0)]:
             del self.pods[ordinal]
@@ -170,6 +170,12 @@ class World:
             living = [n for n, votes in replicas.items() if votes and n in self.alive()]
             if leader not in living and 2 * len(living) > sum(replicas.values()):
                 self.shards[number] = living[0], replicas
+
+    def _admits_members(self) -> bool:
+        """A new member is a write to the system shard, which needs its majority."""
+        replicas = self.shards[SYSTEM][1] if self.shards else {}
+        voters = {n for n, votes in replicas.items() if votes}
+        return 2 * len(voters & self.alive()) > len(voters)
 
     def join(self, ordinal: int) -> int:
         number = max(self.numbers, default=0) + 1
