@@ -1,7 +1,7 @@
 """Conditions of three plain nodes, seen by a real Prometheus.
 
 In each one the status begins with the sentence of the page "Troubleshooting", exactly the alert
-of that page fires, and the command of that page works.
+of that page fires, if it has one, and the command of that page works.
 """
 
 import os
@@ -29,7 +29,7 @@ from support.api.cluster_calls import call
 from support.archive.postgres import PostgresServer, postgres_server
 from support.machine.waiting import wait_until
 from support.monitoring.grafana import Dashboard
-from support.monitoring.prometheus import DOCS, Prometheus, program, prometheus
+from support.monitoring.prometheus import DOCS, SYMPTOMS, Prometheus, program, prometheus
 from support.nodes.processes import PlainNode, clean_environment, plain_cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.needs_root]
@@ -268,11 +268,12 @@ def test_a_condition_has_a_name_an_alert_and_a_command(
     sentence = re.search(r"^> (.*)$", section, re.MULTILINE)
     command = re.search(r"```sh\n(.*?)```", section, re.DOTALL)
     assert sentence is not None and command is not None
-    alerts = set(re.findall(r"`(ContextStore\w+)`", section))
+    alerts = set(re.findall(r"`(ContextStore\w+)`", section)) - SYMPTOMS
 
     def is_alone() -> bool:
         # Some conditions begin with a restart of the node, which is unreachable for a moment.
-        return bool(firing := world.prometheus.firing()) and firing <= alerts
+        firing = world.prometheus.firing()
+        return bool(firing) == bool(alerts) and firing <= alerts
 
     try:
         begin(world)

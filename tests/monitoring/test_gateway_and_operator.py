@@ -48,7 +48,7 @@ RESOURCE: dict[str, Any] = {
 CLUSTER = parse_cluster(RESOURCE)
 OVERVIEW = Path(__file__).resolve().parents[2] / "helm/contextstore/dashboards/overview.json"
 CHAT = [user("Hi"), {"role": "assistant", "content": "Hello"}, user("Go on")]
-IGNORED = SYMPTOMS | {"ContextStoreDiskLow", "ContextStoreDiskSlow"}
+IGNORED = SYMPTOMS | {"ContextStoreDiskLow"}
 HEALTHY = ("Healthy", PLAIN)
 WELL = {"Health": HEALTHY, "Gateway": HEALTHY, "Operator": HEALTHY, "Stalled": ("None", PLAIN)}
 
@@ -242,7 +242,8 @@ def test_good_calls_give_no_error_responses(world: World) -> None:
     wait_until(lambda: recordings(gateway) >= ended + 30, "the recordings", every_s=0.1)
     now, scraped = world.number("vector(time())"), 'timestamp(contextstore_ready{job="apps/demo"})'
     wait_until(lambda: world.number(scraped) > now, "a scrape", every_s=0.1)
-    assert total("Not found and conflicts") >= 10
+    lookups = 'contextstore_http_requests_total{job="contextstore",status=~"404|409"}'
+    assert world.number(f"sum({lookups})") >= 10
     assert total("Error responses") == errors
 
 

@@ -23,6 +23,10 @@ FAST, BELOW_5_S, TIMED = (
 )
 BACKUP, STORED = "last_backup_timestamp_seconds", 'key_storage_bytes key="k"'
 CALLS, RECORDINGS = "gateway_upstream_calls_total outcome=", "gateway_recordings_total outcome="
+ENDED = "answers_total ending="
+LIVE_OK, LIVE_FAILED = (
+    f'http_requests_total {alerts.LIVE},status="{kind}"' for kind in ("2xx", "5xx")
+)
 
 WELL: Values = {
     "ready": 1,
@@ -39,7 +43,12 @@ WELL: Values = {
     f'{CALLS}"refused"': "0+50x40",  # the mistakes of a caller
     f'{RECORDINGS}"ok"': "0+100x40",
     "operator_clusters": 1,
-    "archive_late": 0,
+    f'{ENDED}"completed"': "0+50x40",
+    f'{ENDED}"stopped"': "0+30x40",
+    f'{ENDED}"length"': "0+10x40",
+    f'{ENDED}"failed"': "0+2x40",
+    'takeovers_total outcome="after_handover"': "0+50x40",
+    LIVE_OK: "0+2000x40",
     BACKUP: 0,
     STORED: "80x19 160 80x20",  # two leaders of one shard, for a moment
     'key_storage_limit_bytes key="k"': 100,
@@ -69,8 +78,6 @@ CONDITIONS: dict[str, tuple[Values, tuple[str, ...]]] = {
     "FileCorrupt": ({}, (NodeCondition.FILE_CORRUPT,)),
     "DiskFull": ({}, (NodeCondition.DISK_FULL,)),
     "DiskLow": ({}, (NodeCondition.DISK_LOW,)),
-    "DiskSlow": ({}, (NodeCondition.DISK_SLOW,)),
-    "NodeOverloaded": ({}, (NodeCondition.OVERLOADED,)),
     "MachineMajority": ({}, (NodeCondition.MACHINE_MAJORITY,)),
     "FutureTimestamps": ({}, (NodeCondition.FUTURE_TIMESTAMPS,)),
     "ClockSkew": ({}, (NodeCondition.CLOCK_SKEW,)),
@@ -88,7 +95,7 @@ CONDITIONS: dict[str, tuple[Values, tuple[str, ...]]] = {
         f"{service.capitalize()}NotHealthy": ({f'service_healthy service="{service}"': 0}, ())
         for service in OutsideService
     },
-    "ArchiveLate": ({"archive_late": 1}, ()),
+    "TurnsFailing": ({f'{ENDED}"failed"': "0+4x40", f'{ENDED}"abandoned"': "0+4x40"}, ()),
     "RequestsFailing": ({FAILED: "0+10x40"}, ()),
     "RequestsSlow": ({FAST: "0+90x40"}, ()),
     "TenantNearStorageLimit": ({STORED: "95x24 0 95x15"}, ()),
@@ -169,6 +176,22 @@ def test_each_alert_fires_in_its_condition_and_only_there(tmp_path: Path) -> Non
     series = node(N1, {**WELL, **UNREACHABLE}, ["unreachable"])
     series |= node(f'{OURS},instance="n2"', isolated)
     stories.append(story("n2 is isolated", series, f'NodeUnreachable {OURS},node="n2"'))
+    check(tmp_path, ALERTS, stories)
+
+
+@pytest.mark.slow
+def test_the_alerts_on_turns_fire_when_users_are_hurt(tmp_path: Path) -> None:
+    def turns(completed: str, failed: str) -> Values:
+        return node(N1, {"ready": 1, f'{ENDED}"completed"': completed, f'{ENDED}"failed"': failed})
+
+    failing, refused = f"TurnsFailing {OURS}", f"RequestsFailing {OURS}"
+    stories = [
+        story("60 of 60 fail at once", turns("0x40", "0x26 60x13"), failing),
+        story("two of two fail at night", turns("0x40", "0x26 2x13")),
+        story("live text is refused", node(N1, {**WELL, LIVE_FAILED: "0+200x40"}), refused),
+        story("heartbeats hide no errors", node(N1, {**WELL, FAILED: "0+10x40"}), refused),
+        story("a node copes", node(N1, WELL, [NodeCondition.DISK_SLOW, NodeCondition.OVERLOADED])),
+    ]
     check(tmp_path, ALERTS, stories)
 
 

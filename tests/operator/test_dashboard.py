@@ -56,9 +56,25 @@ def test_every_query_and_alert_uses_an_existing_metric() -> None:
     assert {name.removesuffix("_bucket") for name in asked} <= known_metrics()
 
 
-def test_the_tiles_of_errors_and_latency_speak_of_the_same_routes() -> None:
-    pattern = alerts.API.split('"')[1]
-    assert all(re.fullmatch(pattern, route.path) for route in all_routes() if route.is_timed)
+def test_the_alert_on_errors_covers_every_route_of_apps() -> None:
+    pattern = "|".join(routes.split('"')[1] for routes in (alerts.API, alerts.LIVE))
+    paths = {route.path for route in all_routes() if route.is_for_apps}
+    assert {"/v1/live", "/v1/takeovers", "/v1/contexts/{id}/ui/events"} <= paths
+    assert [path for path in paths if not re.fullmatch(pattern, path)] == []
+
+
+def test_only_failing_chats_wake_a_person() -> None:
+    rules = alerts.rules("", alerts.Target("a", "demo", 3, 600, {}, (*alerts.STATUS_ALERTS,), True))
+    critical = {rule["alert"] for rule in rules[1:] if rule["labels"]["severity"] == "critical"}
+    page = (ROOT / "docs/operating/monitoring.md").read_text("utf-8")
+    table = [line for line in page.splitlines() if line.startswith("| [`ContextStore")]
+    assert critical == set(re.findall(r"ContextStore\w+", "".join(table)))
+
+
+def test_every_alert_that_the_runbook_names_exists() -> None:
+    rules = alerts.rules("", alerts.Target("a", "demo", 3, 600, {}, (*alerts.STATUS_ALERTS,), True))
+    page = (ROOT / "docs/operating/troubleshooting.md").read_text("utf-8")
+    assert set(re.findall(r"ContextStore\w+", page)) == {rule["alert"] for rule in rules[1:]}
 
 
 def test_panels_fit_the_grid_without_overlaps_and_the_details_are_folded() -> None:
@@ -92,7 +108,7 @@ def test_what_is_bad_is_red_and_what_is_unknown_is_grey() -> None:
     def colours(title: str, *values: float) -> list[str]:
         return [show(TILES[title], value).colour for value in values]
 
-    assert colours("Health", *range(6)) == [PLAIN, "orange", *["red"] * 4]
+    assert colours("Health", *range(7)) == [PLAIN, "orange", *["red"] * 5]
     assert colours("Disk", 0.5, 0.8, 0.9) == [PLAIN, "orange", "red"]
     assert colours("Backups", -1, 0, 1) == ["orange", PLAIN, "red"]
     assert {show(panel, None).colour for panel in TILES.values()} == {GREY}

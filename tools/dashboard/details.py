@@ -2,9 +2,9 @@
 
 from grafana_foundation_sdk.builders.timeseries import Panel
 
-from context_operator.resources.alerts import API, STORAGE_SHARE_MAX
+from context_operator.resources.alerts import API, LIVE, STORAGE_SHARE_MAX
 from context_operator.resources.dashboard import CHOSEN, GATEWAYS
-from dashboard.panels import OVER_TIME, Line, graph, latency, rate, series, total
+from dashboard.panels import OVER_TIME, Line, graph, latency, rate, series
 
 
 def rows(*, has_operator: bool) -> list[tuple[str, list[Panel]]]:
@@ -14,7 +14,6 @@ def rows(*, has_operator: bool) -> list[tuple[str, list[Panel]]]:
         ("Requests", _requests()),
         ("CPU and memory", _cpu_and_memory()),
         ("Disks", _disks()),
-        ("Contexts", _contexts()),
         ("Tenants", _tenants()),
         ("Shards", _shards()),
         ("Outside services", _services()),
@@ -67,8 +66,10 @@ def _usage() -> list[Panel]:
 
 
 def _requests() -> list[Panel]:
-    errors = rate("http_requests_total", "status", f'{API},status=~"4xx|5xx"')
-    ordinary = rate("http_requests_total", "status", f'{API},status=~"404|409"')
+    errors, live_errors = (
+        rate("http_requests_total", "status", f'{routes},status=~"4xx|5xx"')
+        for routes in (API, LIVE)
+    )
     return [
         graph(
             "Requests by route",
@@ -87,12 +88,7 @@ def _requests() -> list[Panel]:
             "4xx are errors of clients, 5xx errors of the service or overload.",
             "reqps",
             Line(errors, "{{status}}"),
-        ),
-        graph(
-            "Not found and conflicts",
-            "Normal for clients, such as the gateway, that look up chats and write on a condition.",
-            "reqps",
-            Line(ordinary, "{{status}}"),
+            Line(live_errors, "{{status}} of /v1/live"),
         ),
         graph(
             "Refused requests",
@@ -102,7 +98,6 @@ def _requests() -> list[Panel]:
             Line(rate("http_refused_connections_total"), "{{instance}} connections"),
         ),
         graph("Streams", "Open now.", "none", Line(series("http_streams"))),
-        graph("Connections", "Open now.", "none", Line(series("http_connections"))),
     ]
 
 
@@ -122,13 +117,6 @@ def _cpu_and_memory() -> list[Panel]:
             Line(f"min({series('memory_limit_bytes')})", "limit"),
         ),
         graph(
-            "Caches",
-            "",
-            "bytes",
-            Line(series("hot_bytes"), "{{instance}} contexts"),
-            Line(series("window_cache_bytes"), "{{instance}} windows"),
-        ),
-        graph(
             "Cache misses",
             "Converting a whole window is normal after a compaction. If there are many more of"
             " these, the memory limit is too low for the contexts in use.",
@@ -140,7 +128,6 @@ def _cpu_and_memory() -> list[Panel]:
 
 
 def _disks() -> list[Panel]:
-    records = f"{rate('log_records_total')} / ({rate('log_commits_total')} > 0)"
     return [
         graph(
             "Used disk space",
@@ -155,28 +142,7 @@ def _disks() -> list[Panel]:
             "bytes",
             Line(f"sum by (instance) ({series('shard_size_bytes')})"),
         ),
-        graph("fsyncs", "Commits of the log.", "ops", Line(rate("log_commits_total"))),
-        graph("Records per fsync", "", "none", Line(records, without="No writes")),
         graph("Duration of an fsync", "Running mean.", "s", Line(series("commit_mean_seconds"))),
-        graph(
-            "Data to replay after a restart",
-            "",
-            "bytes",
-            Line(series("log_memory_bytes"), "{{instance}} log"),
-            Line(series("dirty_bytes"), "{{instance}} dirty"),
-        ),
-    ]
-
-
-def _contexts() -> list[Panel]:
-    return [
-        graph(f"{title} over time", "", "short", Line(total(metric), title.lower()))
-        for title, metric in (
-            ("Contexts", "shard_contexts"),
-            ("Messages", "shard_messages"),
-            ("Saved tokens", "shard_saved_tokens"),
-            ("Windows over budget", "shard_windows_over_budget"),
-        )
     ]
 
 
@@ -225,19 +191,12 @@ def _shards() -> list[Panel]:
             Line(f"max({series('shards_under_replicated')})", "under-replicated"),
             Line(f"min({series('shards_leaderless')})", "quorum lost"),
         ),
-        graph("Applied entries", "", "ops", Line(rate("entries_applied_total"))),
         graph(
             "Lost leaderships",
             "`handed_over` is intended. Otherwise a node died, paused or was isolated.",
             "ops",
             Line(rate("leaderships_lost_total", "reason"), "{{reason}}", "No node reports"),
             Line(rate("pauses_total"), "{{instance}} paused"),
-        ),
-        graph(
-            "Received snapshots",
-            "For new replicas, and those that are far behind.",
-            "Bps",
-            Line(rate("snapshot_received_bytes_total")),
         ),
     ]
 
@@ -289,12 +248,6 @@ def _gateway() -> list[Panel]:
             Line(by("outcome", "recordings_total"), "{{outcome}}", off),
         ),
         graph(
-            "Tokens of the model",
-            "Per second. The cached ones are a part of the input.",
-            "none",
-            Line(by("kind", "tokens_total"), "{{kind}}", off),
-        ),
-        graph(
             "Time before the model is asked, p99",
             "To store the input and to get its window.",
             "s",
@@ -325,7 +278,6 @@ def _archive() -> list[Panel]:
             "s",
             Line(series("archive_lag_seconds"), without=off),
         ),
-        graph("Copied messages", "", "ops", Line(rate("archive_messages_total"), without=off)),
     ]
 
 
@@ -337,7 +289,6 @@ def _compactors() -> list[Panel]:
             "short",
             Line(series("compactions_due")),
         ),
-        graph("Shortened windows", "", "ops", Line(rate("compactions_done_total"))),
         graph(
             "Paused endpoints",
             "They keep failing, and are tried again within 5 minutes.",
@@ -353,10 +304,10 @@ def _operator() -> list[Panel]:
     return [
         graph("Reconciles", "All clusters.", "ops", Line(reconciles, "{{outcome}}", off)),
         graph(
-            "Oldest reconcile",
-            "Above 300 s the liveness probe fails.",
-            "s",
-            Line("contextstore_operator_oldest_reconcile_seconds", without=off),
-            red_from=300,
+            "Unreadable namespaces",
+            "1 for each watched namespace that Kubernetes refuses, as after its deletion.",
+            "none",
+            Line("1 - contextstore_operator_namespace_listed", "{{cluster_namespace}}", off),
+            red_from=1,
         ),
     ]

@@ -7,8 +7,10 @@ from context_operator.resources.alerts import (
     API,
     ERROR_SHARE_MAX,
     LATENCY_S_MAX,
+    error_share,
     gateway_faults,
     operator_down,
+    turns_failing,
 )
 from context_operator.resources.dashboard import (
     BACKUP_AGE_MAX,
@@ -81,6 +83,7 @@ def _health() -> list[stat.Panel]:
     state = (
         f"2 * group(min({series('shards_leaderless')}) > 0)"
         f" or 4 * group({GATEWAY_DOWN}) or 5 * group({GATEWAY_FAILS})"
+        f" or 6 * group({turns_failing(series)})"
         f" or group({' or '.join(signs)}) or vector(0)"
     )
     return [
@@ -96,6 +99,7 @@ def _health() -> list[stat.Panel]:
                 3: ("Down", RED),
                 4: ("Gateway down", RED),
                 5: ("Gateway failing", RED),
+                6: ("Turns failing", RED),
             },
         ),
         tile(
@@ -123,11 +127,11 @@ def _stalled() -> stat.Panel:
 
 
 def _errors() -> stat.Panel:
-    errors = rate("http_requests_total", "", f'{API},status="5xx"', NOW)
     return tile(
         "Errors",
-        "The share of the apps' requests with a status of 5xx, in the last 5 minutes.",
-        while_serving(f"{errors} / ({REQUESTS} > 0) or vector({NONE})"),
+        "The share of the apps' requests that failed in the last 5 minutes, or that of /v1/live if"
+        " it is higher.",
+        while_serving(f"max({error_share(series)}) or vector({NONE})"),
         "percentunit",
         {0: PLAIN, 0.01: ORANGE, ERROR_SHARE_MAX: RED},
         IDLE,
@@ -195,7 +199,7 @@ def _speed() -> list[stat.Panel]:
         ),
         tile(
             "Latency p99",
-            "Of those requests, without streams and exports.",
+            "Of those requests, without streams, exports and waits for a model.",
             while_serving(f"{latency(0.99, over=NOW)} or vector({NONE})"),
             "s",
             {0: PLAIN, 0.25: ORANGE, LATENCY_S_MAX: RED},
@@ -312,11 +316,19 @@ def _graphs() -> list[timeseries.Panel]:
         ),
         graph(
             "Latency",
-            "Without streams and exports.",
+            "The store's own, without streams, exports and waits for a model.",
             "s",
             Line(latency(0.5), "p50", without="No requests"),
             Line(latency(0.99), "p99", without="No requests"),
             red_from=LATENCY_S_MAX,
+        ),
+        graph(
+            "Time to the first word",
+            "From the start of a turn to its model's first text or tool call. If this is high and"
+            " Latency is not, the model or the app is slow.",
+            "s",
+            Line(latency(0.5, metric="first_word_seconds"), "p50", without="No answers"),
+            Line(latency(0.95, metric="first_word_seconds"), "p95", without="No answers"),
         ),
     ]
 
@@ -330,9 +342,22 @@ def _answers() -> list[timeseries.Panel]:
             Line(f"sum({series('live_answers')})", "live"),
         ),
         graph(
+            "Waiting questions",
+            "Questions that wait until an earlier answer of their chat has ended.",
+            "short",
+            Line(f"sum({series('waiting_questions')})", "waiting"),
+        ),
+        graph(
             "Endings of answers",
             "`length`: the model reached its output limit. `abandoned`: the writer disappeared.",
             "ops",
             Line(rate("answers_total", "ending"), "{{ending}}"),
+        ),
+        graph(
+            "Takeovers",
+            "Answers that have lost their worker. `after_handover` is normal in a deploy, and"
+            " `after_crash` went on too. With any other outcome, the user has to retry.",
+            "ops",
+            Line(rate("takeovers_total", "outcome"), "{{outcome}}"),
         ),
     ]

@@ -46,9 +46,14 @@ def rate(metric: str, by: str = "instance", only: str = "", over: str = OVER_TIM
     return f"sum by ({by}) (rate({series(metric, only)}{over}))"
 
 
-def latency(share: float, by: str = "le", over: str = OVER_TIME) -> str:
+def latency(
+    share: float,
+    by: str = "le",
+    over: str = OVER_TIME,
+    metric: str = "http_request_duration_seconds",
+) -> str:
     """A quantile in seconds. It has no series without requests, where Prometheus would give NaN."""
-    buckets = rate("http_request_duration_seconds_bucket", by, over=over)
+    buckets = rate(f"{metric}_bucket", by, over=over)
     return f"histogram_quantile({share}, {buckets}) >= 0"
 
 

@@ -68,7 +68,7 @@ groups:
     expr: max by (namespace, job, node) (contextstore_node_condition{condition="replica_diverged"}) > 0
     for: 0m
     labels:
-      severity: critical
+      severity: warning
     annotations:
       summary: A replica on {{ $labels.node }} differs from the others.
       runbook_url: http://127.0.0.1:4000/runbook#replicas-have-diverged
@@ -76,7 +76,7 @@ groups:
     expr: max by (namespace, job, node) (contextstore_node_condition{condition="data_corrupt"}) > 0
     for: 5m
     labels:
-      severity: critical
+      severity: warning
     annotations:
       summary: Corrupt data on {{ $labels.node }} is not repaired.
       runbook_url: http://127.0.0.1:4000/runbook#data-is-corrupt
@@ -84,7 +84,7 @@ groups:
     expr: max by (namespace, job, node) (contextstore_node_condition{condition="replica_stopped"}) > 0
     for: 1m
     labels:
-      severity: critical
+      severity: warning
     annotations:
       summary: A replica on {{ $labels.node }} stopped because of a fault.
       runbook_url: http://127.0.0.1:4000/runbook#a-replica-has-stopped
@@ -100,7 +100,7 @@ groups:
     expr: max by (namespace, job, node) (contextstore_node_condition{condition="disk_full"}) > 0
     for: 1m
     labels:
-      severity: critical
+      severity: warning
     annotations:
       summary: The disk of {{ $labels.node }} is full.
       runbook_url: http://127.0.0.1:4000/runbook#a-disk-is-full
@@ -112,22 +112,6 @@ groups:
     annotations:
       summary: The disk of {{ $labels.node }} is nearly full.
       runbook_url: http://127.0.0.1:4000/runbook#a-disk-is-nearly-full
-  - alert: ContextStoreDiskSlow
-    expr: max by (namespace, job, node) (contextstore_node_condition{condition="disk_slow"}) > 0
-    for: 10m
-    labels:
-      severity: warning
-    annotations:
-      summary: The disk of {{ $labels.node }} is slow.
-      runbook_url: http://127.0.0.1:4000/runbook#a-disk-is-slow
-  - alert: ContextStoreNodeOverloaded
-    expr: max by (namespace, job, node) (contextstore_node_condition{condition="overloaded"}) > 0
-    for: 5m
-    labels:
-      severity: warning
-    annotations:
-      summary: '{{ $labels.node }} refuses requests.'
-      runbook_url: http://127.0.0.1:4000/runbook#a-node-is-overloaded
   - alert: ContextStoreClockSkew
     expr: max by (namespace, job, node) (contextstore_node_condition{condition="clock_skew"}) > 0
     for: 2m
@@ -201,13 +185,21 @@ groups:
       summary: '{{ $value }} shards are under-replicated, though all nodes are reachable.'
       runbook_url: http://127.0.0.1:4000/runbook#shards-are-under-replicated
   - alert: ContextStoreRequestsFailing
-    expr: sum by (namespace, job) (rate(contextstore_http_requests_total{route=~"/v1/(contexts|policies|compactions|key|search|profile|usage).*",status="5xx"}[5m])) / sum by (namespace, job) (rate(contextstore_http_requests_total{route=~"/v1/(contexts|policies|compactions|key|search|profile|usage).*"}[5m])) > 0.05 and on (namespace, job) contextstore_ready unless on (namespace, job) min by (namespace, job) (contextstore_shards_leaderless) > 0
+    expr: max by (namespace, job) (sum by (namespace, job) (rate(contextstore_http_requests_total{route=~"/v1/(contexts|policies|key|search|profile|usage|takeovers|erasures|export).*",status="5xx"}[5m])) / (sum by (namespace, job) (rate(contextstore_http_requests_total{route=~"/v1/(contexts|policies|key|search|profile|usage|takeovers|erasures|export).*"}[5m])) > 0) or sum by (namespace, job, route) (rate(contextstore_http_requests_total{route="/v1/live",status="5xx"}[5m])) / (sum by (namespace, job, route) (rate(contextstore_http_requests_total{route="/v1/live"}[5m])) > 0)) > 0.05 and on (namespace, job) contextstore_ready unless on (namespace, job) min by (namespace, job) (contextstore_shards_leaderless) > 0
     for: 5m
     labels:
       severity: critical
     annotations:
       summary: '{{ $value | humanizePercentage }} of the requests fail with 5xx.'
       runbook_url: http://127.0.0.1:4000/runbook#requests-fail
+  - alert: ContextStoreTurnsFailing
+    expr: (sum by (namespace, job) (increase(contextstore_answers_total{ending=~"failed|abandoned"}[5m])) >= 5) / sum by (namespace, job) (increase(contextstore_answers_total[5m])) > 0.05 and on (namespace, job) contextstore_ready unless on (namespace, job) min by (namespace, job) (contextstore_shards_leaderless) > 0
+    for: 2m
+    labels:
+      severity: critical
+    annotations:
+      summary: '{{ $value | humanizePercentage }} of the turns fail or are abandoned.'
+      runbook_url: http://127.0.0.1:4000/runbook#turns-fail
   - alert: ContextStoreRequestsSlow
     expr: histogram_quantile(0.99, sum by (namespace, job, le) (rate(contextstore_http_request_duration_seconds_bucket[5m]))) > 1 and on (namespace, job) contextstore_ready unless on (namespace, job) min by (namespace, job) (contextstore_shards_leaderless) > 0
     for: 10m
@@ -292,7 +284,7 @@ groups:
     expr: group by (namespace, job) (present_over_time(contextstore_operator_clusters[1d]) or up{contextstore="operator"} or (up and on (namespace, job) ALERTS{alertname="ContextStoreOperatorDown",context_cluster=""})) unless on (namespace, job) contextstore_operator_clusters
     for: 5m
     labels:
-      severity: critical
+      severity: warning
     annotations:
       summary: 'No operator works: backups wait, and deleted keys stay valid.'
       runbook_url: http://127.0.0.1:4000/runbook#the-operator-is-down
@@ -304,14 +296,6 @@ groups:
     annotations:
       summary: '{{ $labels.kind }} {{ $labels.name }} is stalled, and needs a person.'
       runbook_url: http://127.0.0.1:4000/runbook#a-resource-is-stalled
-  - alert: ContextStoreArchiveLate
-    expr: max by (namespace, job) (contextstore_archive_late) == 1
-    for: 1m
-    labels:
-      severity: critical
-    annotations:
-      summary: More than archive_lag_warn_bytes of history wait for Postgres and fill the disks.
-      runbook_url: http://127.0.0.1:4000/runbook#the-archive-is-not-healthy
   - alert: ContextStoreBackupOverdue
     expr: time() - max by (namespace, job) (contextstore_last_backup_timestamp_seconds) > max by (namespace, job) (contextstore:backup_age_max_seconds)
     for: 5m

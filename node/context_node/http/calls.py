@@ -8,10 +8,11 @@ This happens before the response is sent, whether the request succeeded or faile
 import asyncio
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import unquote
 
 import msgspec
@@ -19,14 +20,19 @@ from aiohttp import HttpVersion11, web
 from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.typedefs import Handler
 
-from context_node.admission.scheduler import grow_body, hold_body, in_thread, take_turn
+from context_node.admission.scheduler import grow_body, hold_body, idle, in_thread, take_turn
 from context_node.admission.storage_limits import Reserve
 from context_node.base.config.settings import MIB
 from context_node.base.security.key_format import Identity, Scope
 from context_node.http import auth
 from context_node.http.compression import REQUEST_CODINGS, decompress
 from context_node.http.environment import ENVIRONMENT, Environment
-from context_node.http.responses import ExpectationFailed, InternalError, UnsupportedMediaType
+from context_node.http.responses import (
+    ERROR_STATUS,
+    ExpectationFailed,
+    InternalError,
+    UnsupportedMediaType,
+)
 from context_node.http.routing import JSON, MERGE_PATCH, MSGPACK, Route
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import PatchBody
@@ -51,6 +57,11 @@ client's storage quota. It is set only for writes by clients that have a quota."
 CONTEXT_ID = web.RequestKey("context_id", str)
 """The key under which an aiohttp request stores the id of the context being accessed. The id is
 used to name the leader of that context's shard in the `X-Context-Leader` response header."""
+IDLE_S = web.RequestKey("idle_s", float)
+"""For how many seconds a request has waited for an app's model. That is not the store's latency."""
+HAS_FAILED = web.RequestKey("has_failed", bool)
+"""Set if the node has failed a request whose status cannot say so, such as a stream that has begun.
+The metrics count it as 5xx."""
 
 JOINED_BYTES_MAX = 64 * 1024
 """When a response body consists of many small byte strings, they are concatenated into socket
@@ -62,6 +73,8 @@ _ID = re.compile(r"[A-Za-z0-9._:~@-]+\Z")
 _SHA256 = re.compile(r"[0-9a-fA-F]{64}\Z")
 _OBJECT = msgspec.json.Decoder(dict[str, Any])
 _encode = msgspec.json.Encoder().encode
+
+Result = TypeVar("Result")
 
 
 class Call:
@@ -114,6 +127,27 @@ class Call:
         """Set the status 201 and the `Location` header for a newly created context."""
         self.status, self.request[CONTEXT_ID] = 201, context_id
         self.headers["Location"] = f"/v1/contexts/{context_id}"
+
+    @asynccontextmanager
+    async def idle(self, wait: Callable[[], Awaitable[Result]]) -> AsyncIterator[Result]:
+        """Wait for an app, as `scheduler.idle` does, and leave that time out of the latency."""
+
+        async def timed() -> Result:
+            clock = self.environment.clock
+            began_s = clock()
+            try:
+                return await wait()
+            finally:
+                self.request[IDLE_S] = self.request.get(IDLE_S, 0.0) + clock() - began_s
+
+        async with idle(timed) as result:
+            yield result
+
+    def note_error(self, code: str) -> None:
+        """Note an error that a successful response reports. It counts as a failed request if its
+        status would have been 5xx."""
+        if ERROR_STATUS.get(code, 500) >= 500:
+            self.request[HAS_FAILED] = True
 
     def abort(self) -> None:
         """Drop the client's connection. This is the only way to signal an error once the response's

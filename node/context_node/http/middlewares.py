@@ -27,7 +27,15 @@ from context_node.base.config.settings import KIB, HttpLimits
 from context_node.base.security.key_format import Identity
 from context_node.http import auth, compression
 from context_node.http.auth import ANYONE
-from context_node.http.calls import CONTEXT_ID, IDENTITY, REQUEST_ID, RESERVE, TICKET
+from context_node.http.calls import (
+    CONTEXT_ID,
+    HAS_FAILED,
+    IDENTITY,
+    IDLE_S,
+    REQUEST_ID,
+    RESERVE,
+    TICKET,
+)
 from context_node.http.environment import ENVIRONMENT, Environment
 from context_node.http.responses import (
     ERROR_STATUS,
@@ -153,7 +161,8 @@ class Middlewares:
             metrics.in_flight -= 1
         seconds = environment.clock() - started
         route = environment.routes.get(request.match_info.route)
-        self._metrics.observe(route, response.status, seconds)
+        counted_status = 500 if HAS_FAILED in request else response.status
+        self._metrics.observe(route, counted_status, seconds - request.get(IDLE_S, 0.0))
         if environment.access_log:
             _log_access(request, response.status, seconds)
         if type(response) is web.Response and isinstance(body := response.body, bytes):
@@ -301,6 +310,8 @@ class Middlewares:
             case Overloaded() | RateLimited() | Unavailable() if _resumes_stream(request):
                 # An empty stream, instead of a temporary error. A browser's `EventSource` gives up
                 # at an error, but opens a stream that ended again.
+                if ERROR_STATUS[error.code] >= 500:
+                    request[HAS_FAILED] = True
                 headers = {"Content-Type": EVENTS, "Cache-Control": "no-store"}
                 return web.Response(body=b": not ready\n\n", headers=headers)
             case ApiError() if ERROR_STATUS.get(error.code, 500) != 500:
@@ -342,17 +353,18 @@ class HttpMetrics(Collector):
         durations = Histogram(
             f"{PREFIX}_request_duration_seconds",
             "Time from a request's headers to its response, by route. Without streams, exports,"
-            " probes and administration.",
+            " probes, administration and the time that a question waits for its turn.",
             ["route"],
             registry=environment.registry,
             buckets=BUCKETS_S,
         )
         # Export these series as 0 from the start, because `rate()` ignores the value that a series
         # has at its first scrape.
-        timed = [route for route in environment.routes.values() if route.is_timed]
+        of_apps = [route for route in environment.routes.values() if route.is_for_apps]
+        timed = [route for route in of_apps if route.is_timed]
         self._durations = {route.name: durations.labels(route.path) for route in timed}
         kinds = "2xx", "4xx", "5xx", *map(str, EXPECTED_STATUSES)
-        self._requests.update({(route.path, kind): 0 for route in timed for kind in kinds})
+        self._requests.update({(route.path, kind): 0 for route in of_apps for kind in kinds})
         environment.registry.register(self)
 
     def observe(self, route: Route | None, status: int, seconds: float) -> None:

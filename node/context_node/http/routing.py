@@ -133,11 +133,16 @@ class Route:
     tries paths in order."""
 
     @property
+    def is_for_apps(self) -> bool:
+        """Whether apps call the route for their users. Probes and administration are not."""
+        return self.scope in (Scope.READ, Scope.WRITE) and not self.is_exempt
+
+    @property
     def is_timed(self) -> bool:
         """Whether the route is included in the latency histogram. Streams, exports, probes, user
         erasures and administration are excluded, because they would distort it."""
         is_long = self.is_stream or self.is_waiting or self.makes_room
-        return self.scope in (Scope.READ, Scope.WRITE) and not (is_long or self.is_exempt)
+        return self.is_for_apps and not is_long
 
 
 class Routes(list[Route]):

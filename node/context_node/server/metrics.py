@@ -216,6 +216,12 @@ def _chat_metrics(node: Node) -> Iterator[Metric]:
     )
     answers = node.service.answers
     yield gauge("live_answers", "Drafts in the shards that this node leads.", answers.count_led())
+    yield gauge(
+        "waiting_questions",
+        "Questions that wait for an earlier answer, in the shards that this node leads.",
+        answers.count_waiting(),
+    )
+    yield from answers.first_words.collect()
     yield by_cause("answers", "Answers that have ended, by ending.", answers.endings, "ending")
     yield by_cause(
         "takeovers",

@@ -4,12 +4,16 @@ Nodes export their health problems (`NodeCondition`) as a metric, and most alert
 of them. The rules avoid several alerts for one cause: a lost quorum, for example, silences the
 alerts about unreachable nodes. Alerts on errors and latency may fire in addition.
 
+An alert is `critical` only if chats fail, so that it may wake a person. A `warning` can wait for
+working hours. A problem that needs no action has no alert, and shows only on the dashboard.
+
 The labels `namespace` and `job` identify a cluster, so every alert keeps both. The scrape job may
 have any name.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import NamedTuple
 
 from context_node.control.health import conditions
@@ -17,11 +21,20 @@ from context_node.control.health.conditions import ABSENT, MISSING, RUNBOOK, Nod
 from context_node.control.health.services import SERVICE_RUNBOOK, OutsideService
 
 Rule = dict[str, object]
+Series = Callable[[str, str], str]
+"""Builds the PromQL selector of a node's metric, from its name and further label matchers."""
 
 CLUSTER = "namespace, job"
-API = 'route=~"/v1/(contexts|policies|compactions|key|search|profile|usage).*"'
+API = 'route=~"/v1/(contexts|policies|key|search|profile|usage|takeovers|erasures|export).*"'
 """A PromQL label matcher that selects the routes which apps call. The alert on the error rate uses
 it, so that health probes, scrapes and admin calls do not dilute that rate."""
+
+LIVE = 'route="/v1/live"'
+"""The heartbeats and streamed text of turns. They outnumber all other requests, so their errors
+have a share of their own."""
+
+BAD_ENDINGS = 'ending=~"failed|abandoned"'
+"""A stop is the user's choice, and an answer that another worker takes over does not end."""
 
 WINDOW = "[5m]"
 """The time range of the PromQL `rate()` queries in alerts. It is long enough even if Prometheus
@@ -29,6 +42,10 @@ scrapes only once a minute."""
 
 UNANSWERED_PER_MINUTE_MAX = 1
 ERROR_SHARE_MAX = 0.05
+BAD_ENDINGS_MIN = 5
+"""The fewest turns that must end badly within `WINDOW`, so that one user's bad luck in a quiet hour
+wakes nobody."""
+
 LATENCY_S_MAX = 1
 STORAGE_SHARE_MAX = 0.9
 BACKUP_AGE_MAX = "contextstore:backup_age_max_seconds"
@@ -136,27 +153,25 @@ CONDITION_ALERTS = {
         "{} cannot reach all other nodes.",
     ),
     NodeCondition.REPLICA_DIVERGED: (
-        *("ReplicaDiverged", "0m", "critical"),
+        *("ReplicaDiverged", "0m", "warning"),
         "A replica on {} differs from the others.",
     ),
     NodeCondition.DATA_CORRUPT: (
         "DataCorrupt",
         "5m",
-        "critical",
+        "warning",
         "Corrupt data on {} is not repaired.",
     ),
     NodeCondition.REPLICA_STOPPED: (
-        *("ReplicaStopped", "1m", "critical"),
+        *("ReplicaStopped", "1m", "warning"),
         "A replica on {} stopped because of a fault.",
     ),
     NodeCondition.FILE_CORRUPT: (
         *("FileCorrupt", "1m", "critical"),
         "{} has found files of messages that are corrupt or missing.",
     ),
-    NodeCondition.DISK_FULL: ("DiskFull", "1m", "critical", "The disk of {} is full."),
+    NodeCondition.DISK_FULL: ("DiskFull", "1m", "warning", "The disk of {} is full."),
     NodeCondition.DISK_LOW: ("DiskLow", "5m", "warning", "The disk of {} is nearly full."),
-    NodeCondition.DISK_SLOW: ("DiskSlow", "10m", "warning", "The disk of {} is slow."),
-    NodeCondition.OVERLOADED: ("NodeOverloaded", "5m", "warning", "{} refuses requests."),
     NodeCondition.CLOCK_SKEW: ("ClockSkew", "2m", "warning", "The clock of {} is skewed."),
     NodeCondition.FUTURE_TIMESTAMPS: (
         *("FutureTimestamps", "2m", "warning"),
@@ -172,7 +187,11 @@ CONDITION_ALERTS = {
     ),
 }
 """Maps each health problem that a node can have, such as a full disk, to its Prometheus alert:
-`(name, delay, severity, summary)`. `{}` in the summary stands for the node's name."""
+`(name, delay, severity, summary)`. `{}` in the summary stands for the node's name.
+
+A slow disk and an overload have none. The node copes with both, and if users notice them, the
+alerts on latency and errors fire.
+"""
 
 SERVICE_ALERTS = {
     OutsideService.FILES: (
@@ -215,7 +234,7 @@ def rules(runbook: str, target: Target | None = None) -> list[Rule]:
         _of_services,
         _of_gateways,
         _of_operator,
-        _of_archive_and_backups,
+        _of_backups,
     )
     found: list[Rule] = [
         {
@@ -229,6 +248,31 @@ def rules(runbook: str, target: Target | None = None) -> list[Rule]:
         for alert in group(target)
     ]
     return [recorded, *found]
+
+
+def error_share(series: Series) -> str:
+    """Build the PromQL for the share of the apps' requests that fail, in each cluster. It is that
+    of `API` or that of `LIVE`, whichever is higher, and has no value without requests."""
+
+    def share(routes: str, by: str) -> str:
+        failed, every = (
+            f"sum by ({by}) (rate({series('http_requests_total', only)}{WINDOW}))"
+            for only in (f'{routes},status="5xx"', routes)
+        )
+        return f"{failed} / ({every} > 0)"
+
+    # `or` would drop a series with the same labels, so the second keeps its route.
+    return f"max by ({CLUSTER}) ({share(API, CLUSTER)} or {share(LIVE, f'{CLUSTER}, route')})"
+
+
+def turns_failing(series: Series) -> str:
+    """Build the PromQL for the share of turns that end badly, in the clusters where it is too
+    high."""
+    bad, every = (
+        f"sum by ({CLUSTER}) (increase({series('answers_total', only)}{WINDOW}))"
+        for only in (BAD_ENDINGS, "")
+    )
+    return f"({bad} >= {BAD_ENDINGS_MIN}) / {every} > {ERROR_SHARE_MAX}"
 
 
 def gateway_faults(matchers: str) -> GatewayFaults:
@@ -340,7 +384,7 @@ def _of_requests(target: Target | None) -> Iterator[Alert]:
     def rate(metric: str, only: str = "", by: str = CLUSTER) -> str:
         return f"sum by ({by}) (rate({_series(target, metric, only)}{WINDOW}))"
 
-    errors = rate("http_requests_total", f'{API},status="5xx"')
+    series = partial(_series, target)
     buckets = rate("http_request_duration_seconds_bucket", by=f"{CLUSTER}, le")
     # A cluster that is down or has lost its quorum has a critical alert already.
     serves = (
@@ -349,11 +393,20 @@ def _of_requests(target: Target | None) -> Iterator[Alert]:
     )
     yield Alert(
         "RequestsFailing",
-        f"{errors} / {rate('http_requests_total', API)} > {ERROR_SHARE_MAX} {serves}",
+        f"{error_share(series)} > {ERROR_SHARE_MAX} {serves}",
         "5m",
         "critical",
         "{{ $value | humanizePercentage }} of the requests fail with 5xx.",
         "requests-fail",
+    )
+    yield Alert(
+        "TurnsFailing",
+        f"{turns_failing(series)} {serves}",
+        # Shorter than the window, which the endings of a sudden outage would leave unreported.
+        "2m",
+        "critical",
+        "{{ $value | humanizePercentage }} of the turns fail or are abandoned.",
+        "turns-fail",
     )
     yield Alert(
         "RequestsSlow",
@@ -435,7 +488,7 @@ def _of_operator(target: Target | None) -> Iterator[Alert]:
         nodes = f"group by ({CLUSTER}) ({_series(target, 'ready')})"
         down = f"{nodes} and on () ({operator_down(target.operator_matchers)})"
     summary = "No operator works: backups wait, and deleted keys stay valid."
-    yield Alert("OperatorDown", down, "5m", "critical", summary, "the-operator-is-down")
+    yield Alert("OperatorDown", down, "5m", "warning", summary, "the-operator-is-down")
     # A failed backup stays stalled for ever, and has alerts of its own.
     matchers = 'type="Stalled",status="True",kind!="ContextBackup"'
     metric = "contextstore_operator_condition"
@@ -457,16 +510,7 @@ def _of_operator(target: Target | None) -> Iterator[Alert]:
     )
 
 
-def _of_archive_and_backups(target: Target | None) -> Iterator[Alert]:
-    """Yield the alerts about the Postgres archive and backups."""
-    yield Alert(
-        "ArchiveLate",
-        f"{_highest(target, 'archive_late')} == 1",
-        "1m",
-        "critical",
-        "More than archive_lag_warn_bytes of history wait for Postgres and fill the disks.",
-        SERVICE_RUNBOOK[OutsideService.ARCHIVE],
-    )
+def _of_backups(target: Target | None) -> Iterator[Alert]:
     for name in target.problems if target else ():
         yield Alert(
             name, f"group by ({CLUSTER}) ({_series(target, 'ready')})", *STATUS_ALERTS[name]

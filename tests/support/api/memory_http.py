@@ -8,6 +8,7 @@ from aiohttp import web
 
 from context_node.admission.scheduler import Admission
 from context_node.http.app import build_app
+from context_node.http.environment import ENVIRONMENT
 from context_node.service.service import Service
 from support.api.http_api import has_responses
 
@@ -18,10 +19,18 @@ class MemoryHttp:
     def __init__(self, service: Service) -> None:
         admission = Admission(clock=asyncio.get_running_loop().time)
         app = build_app(service, version="0.0.0", open_mode=True, admission=admission)
+        self.environment = app[ENVIRONMENT]
         self._runner = web.AppRunner(app, access_log=None)
 
     async def send(self, method: str, path: str, body: Any, key: str | None) -> tuple[int, Any]:
         """Return the status and the JSON of the response. `key` is the idempotency key."""
+        received = await self.exchange(method, path, body, key)
+        assert has_responses(received, 1), received
+        headers, _, content = received.partition(b"\r\n\r\n")
+        return int(headers.split()[1]), msgspec.json.decode(content) if content else None
+
+    async def exchange(self, method: str, path: str, body: Any, key: str | None) -> bytes:
+        """As `send`, but return the bytes of the response."""
         if self._runner.server is None:
             await self._runner.setup()
         assert self._runner.server is not None
@@ -35,9 +44,7 @@ class MemoryHttp:
             await connection.closed.wait()
         finally:
             handler.connection_lost(None)
-        assert has_responses(connection.received, 1), connection.received
-        headers, _, content = connection.received.partition(b"\r\n\r\n")
-        return int(headers.split()[1]), msgspec.json.decode(content) if content else None
+        return connection.received
 
 
 class _Connection(asyncio.Transport):

@@ -214,7 +214,7 @@ def _open_stream(url: str) -> Any:
 
 def _firing(source: Prometheus) -> set[str]:
     """Without alerts that depend on the machine of the test."""
-    ignored = SYMPTOMS | {"ContextStoreDiskLow", "ContextStoreDiskSlow"}
+    ignored = SYMPTOMS | {"ContextStoreDiskLow"}
     return {
         f"{labels['alertname'].removeprefix('ContextStore')} of "
         + (

@@ -63,6 +63,9 @@ async def report_progress(call: Call) -> LiveResponse:
             report.cancel()
     late = "The context's leader did not respond in time; report again."
     statuses = [each.result() if each in done else _failed(Unavailable(late)) for each in reports]
+    for status in statuses:
+        if isinstance(status.error, Problem):
+            call.note_error(status.error.error)
     return LiveResponse(statuses)
 
 

@@ -27,6 +27,7 @@ from context_node.http.calls import TICKET, Call
 from context_node.http.environment import Slot, WatchedConnection
 from context_node.http.handlers.media import json_for_clients, message_as, metadata_keys
 from context_node.http.handlers.visitors import VisitorEvents
+from context_node.http.responses import InternalError
 from context_node.http.routing import CONTEXT, EVENTS, PATH, READ, Routes
 from context_node.http.schema.queries import StreamQuery
 from context_node.http.schema.responses import TicketResponse
@@ -500,6 +501,7 @@ async def _pump(call: Call, slot: Slot, source: EventSource, outlet: Outlet) -> 
     except StreamEnd as end:
         return str(end)
     except ApiError as error:
+        call.note_error(error.code)
         return error.message
     except ConnectionError:
         return CONNECTION_CLOSED
@@ -509,6 +511,7 @@ async def _pump(call: Call, slot: Slot, source: EventSource, outlet: Outlet) -> 
         return "the client is too slow"
     except Exception:
         logger.exception("a stream failed", extra={"event": "stream_failed"})
+        call.note_error(InternalError.code)
         return "internal error"
     finally:
         slot.attach(None)

@@ -3,7 +3,6 @@
 import asyncio
 from functools import partial
 
-from context_node.admission.scheduler import idle
 from context_node.http import auth
 from context_node.http.calls import Call
 from context_node.http.routing import CONTEXT, HANDLER, PATH, READ, WRITE, Routes
@@ -42,7 +41,7 @@ async def claim_takeovers(call: Call, body: ClaimBody) -> TakeoversResponse:
     while (left_s := until_s - clock()) > 0 and not call.environment.streams.is_closed:
         call.environment.renew_deadline()
         wait_s = min(left_s, call.limits.request_timeout_s / 2)
-        async with idle(partial(takeovers.wait_for_offer, claim, wait_s)) as has_offer:
+        async with call.idle(partial(takeovers.wait_for_offer, claim, wait_s)) as has_offer:
             if call.is_disconnected:
                 break  # An offer would stay reserved for nobody.
             call.environment.access.check_still_allowed(call.identity)

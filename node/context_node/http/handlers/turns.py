@@ -11,7 +11,6 @@ from aiohttp import web
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import idle
 from context_node.http.calls import Call, pre_encoded, valid_id
 from context_node.http.handlers.appends import (
     Upload,
@@ -83,7 +82,7 @@ async def begin_turn(call: Call, context_id: str, query: BeginQuery) -> TurnResp
     question = body.question or step.turn.question_seq
     again = replace(request, append=append, question=question, retry=False, decisions=(), page=None)
     while step.turn.state in awaited and not step.turn.is_own and (left_s := until_s - clock()) > 0:
-        async with idle(partial(turns.wait_for_turn, context_id, step.view, left_s)):
+        async with call.idle(partial(turns.wait_for_turn, context_id, step.view, left_s)):
             if call.is_disconnected:
                 break  # Nobody would write the turn.
             step = await turns.begin_turn(context_id, again, read, timeout_s)

@@ -85,6 +85,8 @@ class Drafts(Operations):
         if not live.is_run_by(token):
             return live.status(token)
         live.note_writer()
+        if progress.text:
+            self.answers.note_output(live, token)
         # While a stop is being stored, followers must not see text that its entry lacks.
         async with self.write_locks.hold(context_id) if progress.text else nullcontext():
             if not (status := live.status(token)).seq:

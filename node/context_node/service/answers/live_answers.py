@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, get_args
 
 import msgspec
+from prometheus_client import Histogram
 
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.context_ref import ContextRef
@@ -73,6 +74,10 @@ class LiveContext:
         """How often workers have claimed the orphan, and for how long the last one still has it."""
         self.saved_bytes = 0
         """The total size of the saves of its drafts, which their writer pays for."""
+        self.timed_token = ""
+        self.asked_at_s: float | None = None
+        """When the writer with `timed_token` got its turn, on the event loop's clock. None once
+        its model has produced something."""
         self._waiters: dict[asyncio.Event, Callable[[], bool]] = {}
 
     @property
@@ -178,6 +183,8 @@ _ENDINGS = get_args(Ending)
 
 TAKEOVER_OUTCOMES = "after_crash", "after_handover", "unsafe", "declined", "too_old", "failed"
 
+FIRST_WORD_BUCKETS_S = 0.1, 0.25, 0.5, 1, 2, 3, 5, 10, 20, 30, 60, 120, 300, 600
+
 
 class LiveAnswers:
     """Tracks the answers that are currently streaming, for all contexts on this node."""
@@ -187,6 +194,12 @@ class LiveAnswers:
         self.endings = Counter[str](dict.fromkeys(_ENDINGS, 0))
         """Counts streamed answers by how they ended, such as `stopped` or `abandoned`. Only the
         shard's leader counts an answer."""
+        self.first_words = Histogram(
+            "contextstore_first_word_seconds",
+            "Time from the start of a turn to its model's first text or tool call.",
+            buckets=FIRST_WORD_BUCKETS_S,
+            registry=None,
+        )
         self.offered: dict[str, LiveContext] = {}
         """The contexts that have or had an offer."""
         self.takeovers = Counter[str](dict.fromkeys(TAKEOVER_OUTCOMES, 0))
@@ -200,6 +213,22 @@ class LiveAnswers:
     def count_led(self) -> int:
         """Count the unfinished answers in the shards that this node leads."""
         return sum([len(live.drafts) for live in self.contexts.values() if live.replica.leads])
+
+    def count_waiting(self) -> int:
+        """Count the questions that wait for a running turn, in the shards that this node leads."""
+        led = [live.turn for live in self.contexts.values() if live.replica.leads]
+        return sum([len(turn.waiting) for turn in led if turn is not None])
+
+    def note_asked(self, live: LiveContext, token: str) -> None:
+        """Note that a writer is about to ask its model. A repeated request changes nothing."""
+        if live.timed_token != token:
+            live.timed_token, live.asked_at_s = token, asyncio.get_running_loop().time()
+
+    def note_output(self, live: LiveContext, token: str) -> None:
+        """Note that a writer has sent some of its model's output, and time the first."""
+        if live.asked_at_s is not None and live.timed_token == token:
+            self.first_words.observe(asyncio.get_running_loop().time() - live.asked_at_s)
+            live.asked_at_s = None
 
     def of(self, replica: Replica, context_id: str) -> LiveContext:
         """Return the in-memory state of a context's streaming answers, creating it if needed."""

@@ -226,7 +226,9 @@ class TurnLog:
             # The message accepts no new content, because of its age, later messages or a fork.
             patch = PatchMetadata({ENDING: ending, UNFINISHED: None, LEASE: None})
             await self.writes.patch_message_metadata(ref.id, seq, patch)
-        self.answers.endings[ending] += 1
+        # Nobody has lost an answer if a fork's copy of a draft ends. Its original counts.
+        if ending != "abandoned" or seq > ref.meta.history.copied_seq:
+            self.answers.endings[ending] += 1
 
     async def forget_closed_draft(self, ref: ContextRef) -> None:
         """Go on without the draft if it was closed because too much was appended after it."""

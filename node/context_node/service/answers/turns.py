@@ -107,6 +107,8 @@ class Turns(Operations):
             request = replace(request, append=replace(append, if_version=None))
             begin = partial(self.questions.begin, ref, request)
             result = await self.write_locks.repeat(context_id, begin)
+            if result.is_own and not ref.turn.calls:  # With open calls, a tool runs first.
+                self.answers.note_asked(self.answers.of(ref.replica, context_id), request.token)
             step = await self._step(ref, result, request.append, read, timeout_s)
             return replace(step, incarnation=incarnation)
 
@@ -235,7 +237,10 @@ class Turns(Operations):
         if not ref.is_run_by(token):
             return TurnStep(await self._write_late(ref, request))
 
-        self.answers.of(ref.replica, ref.id).note_writer()
+        live = self.answers.of(ref.replica, ref.id)
+        live.note_writer()
+        if live.asked_at_s is not None and _has_content(append):
+            self.answers.note_output(live, token)
         if request.hands_over:
             return TurnStep(await self._hand_over(ref))
         append = await self.appends.with_settings(ref.replica, ref.id, append, read)
@@ -437,6 +442,10 @@ def _verdict(request: Write, open_calls: Sequence[str], asked: Sequence[str]) ->
     if request.ending is None or (request.ending == "completed" and verdict.is_rejected):
         return verdict
     return Verdict(verdict.messages, request.ending, verdict.is_rejected)
+
+
+def _has_content(append: Append) -> bool:
+    return any(marks.has_content(message.parts) for message in append.messages)
 
 
 def _draft_with_content(ref: ContextRef) -> bytes | None:
