@@ -34,6 +34,10 @@ STALE_S = 300.0
 """If a cluster has not been reconciled for this long, the operator counts as stuck and fails its
 liveness probe."""
 
+SHUTDOWN_S = 10.0
+"""How long kopf may take to stop. After an error that it does not retry, it cancels our reconciles
+and can then wait for ever for its own tasks, while this process holds the Lease."""
+
 CRASHES = "CONTEXTSTORE_OPERATOR_CRASHES"
 """The environment variable with which tests make the operator crash and restart.
 
@@ -202,14 +206,25 @@ async def watch(manager: Manager, namespaces: tuple[str, ...] | None, stop: asyn
         "all namespaces" if namespaces is None else ", ".join(namespaces),
         extra={"event": "watching"},
     )
+    registry = watches.build_registry(manager)
+
+    @kopf.on.cleanup(registry=registry)
+    async def limit_the_shutdown(**_: Any) -> None:
+        asyncio.get_running_loop().call_later(SHUTDOWN_S, _exit_at_once)
+
     await kopf.operator(
-        registry=watches.build_registry(manager),
+        registry=registry,
         settings=watches.kopf_settings(),
         standalone=True,
         namespaces=namespaces or (),
         clusterwide=namespaces is None,
         stop_flag=stop,
     )
+
+
+def _exit_at_once() -> None:
+    logger.error("the watches did not end in time; exiting", extra={"event": "watches_stuck"})
+    os._exit(1)
 
 
 def _now() -> str:

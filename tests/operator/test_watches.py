@@ -4,7 +4,8 @@ import asyncio
 import json
 import os
 import sys
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import aiohttp
@@ -13,6 +14,8 @@ from aiohttp import web
 
 from support.machine.ports import free_port
 from support.machine.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 GROUPS = {
     "apps/v1": ["statefulsets"],
@@ -25,16 +28,26 @@ WITHOUT_PAUSES = """
 import asyncio, types
 from kopf._cogs.clients import api
 api.asyncio = types.SimpleNamespace(**{**vars(asyncio), "sleep": lambda _: asyncio.sleep(0.02)})
-from context_operator.process import operator
-operator()
 """
-"""Runs the operator, but shortens the pauses between kopf's attempts, which add up to minutes."""
+"""Shortens the pauses between kopf's attempts, which add up to minutes."""
+
+STUCK_WATCHES = """
+import asyncio
+from kopf._core.reactor import queueing
+async def wait_for_depletion(**_):
+    if not any('multitasker' in task.get_name() for task in asyncio.all_tasks()):
+        await asyncio.Event().wait()
+queueing._wait_for_depletion = wait_for_depletion
+process.SHUTDOWN_S = 7
+"""
+"""Keeps the watches from ending once kopf has failed. In reality, that depends on a race."""
 
 
 class ApiServer:
-    """Has discovery, empty lists and watches. The namespace `gone` is forbidden."""
+    """Has discovery, empty lists and watches. The namespace `gone` is refused with `status`."""
 
-    def __init__(self) -> None:
+    def __init__(self, status: int) -> None:
+        self._status = status
         self.refusals = 0
         self.events: asyncio.Queue[str] = asyncio.Queue()
         """The names of new clusters in `apps`, which only its watch reports."""
@@ -45,8 +58,8 @@ class ApiServer:
         self.paths.add(path)
         if "/namespaces/gone/" in path:
             self.refusals += path.endswith("/statefulsets")  # Only kopf lists these.
-            status = {"kind": "Status", "code": 403, "message": "forbidden"}
-            return web.json_response(status, status=403)
+            status = {"kind": "Status", "code": self._status, "message": "refused"}
+            return web.json_response(status, status=self._status)
         if "watch" in request.query:
             return await self._watch(request)
         if (found := self._document(path)) is not None:
@@ -99,43 +112,60 @@ def kubeconfig(url: str) -> str:
     )
 
 
-@pytest.mark.slow
-@pytest.mark.full
-def test_the_other_namespaces_go_on_while_one_is_refused(tmp_path: Path) -> None:
-    asyncio.run(check(tmp_path))
-
-
-async def check(tmp_path: Path) -> None:
-    server, port, log = ApiServer(), free_port(), tmp_path / "log"
+@asynccontextmanager
+async def running_operator(
+    server: ApiServer, folder: Path, patches: str, port: int = 0
+) -> AsyncIterator[asyncio.subprocess.Process]:
+    """Run the Python code `patches` and then the operator. Its log is in the file `log`."""
     async with AsyncExitStack() as stack:
         handler = web.Server(server.respond, handler_cancellation=True)
         runner = web.ServerRunner(handler, shutdown_timeout=0.1)
         await runner.setup()
         stack.push_async_callback(runner.cleanup)
         await web.TCPSite(runner, "127.0.0.1", 0).start()
-        (tmp_path / "config").write_text(kubeconfig(f"http://127.0.0.1:{runner.addresses[0][1]}"))
+        (folder / "config").write_text(kubeconfig(f"http://127.0.0.1:{runner.addresses[0][1]}"))
+        code = f"from context_operator import process\n{patches}\nprocess.operator()"
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-c", WITHOUT_PAUSES, "--namespace=gone", "--namespace=apps"),
+            *(sys.executable, "-c", code, "--namespace=gone", "--namespace=apps"),
             *("--image=image:1", "--host=127.0.0.1", f"--port={port}"),
-            env={**os.environ, "KUBECONFIG": str(tmp_path / "config")},
-            stderr=stack.enter_context(log.open("w")),
+            env={**os.environ, "KUBECONFIG": str(folder / "config")},
+            stderr=stack.enter_context((folder / "log").open("w")),
         )
         stack.push_async_callback(process.wait)
         stack.callback(lambda: process.returncode is None and process.kill())
-
         async with asyncio.timeout(90):
+            yield process
+
+
+def test_the_other_namespaces_go_on_while_one_is_refused(tmp_path: Path) -> None:
+    server, port = ApiServer(403), free_port()
+    listed = 'contextstore_operator_namespace_listed{cluster_namespace="%s"} %s'
+
+    async def check() -> None:
+        async with (
+            running_operator(server, tmp_path, WITHOUT_PAUSES, port) as process,
+            aiohttp.ClientSession() as session,
+        ):
             await until(lambda: server.refusals >= ATTEMPTS, "further attempts of kopf", 60)
             server.events.put_nowait("new")
             read = "/apis/contextstore.dev/v1alpha1/namespaces/apps/contextclusters/new"
             await until(lambda: read in server.paths, "a reconcile of the new cluster")
-            listed = 'contextstore_operator_namespace_listed{cluster_namespace="%s"} %s'
-            session = await stack.enter_async_context(aiohttp.ClientSession())
             metrics = ""
             while listed % ("apps", "1.0") not in metrics:
                 async with session.get(f"http://127.0.0.1:{port}/metrics") as response:
                     metrics = await response.text()
+            assert listed % ("gone", "0.0") in metrics
             process.terminate()
             assert await process.wait() == 0
 
-    assert listed % ("gone", "0.0") in metrics
-    assert "clusters of gone cannot be listed" in log.read_text()
+    asyncio.run(check())
+    assert "clusters of gone cannot be listed" in (tmp_path / "log").read_text()
+
+
+def test_the_operator_exits_if_kopf_has_failed_and_does_not_end(tmp_path: Path) -> None:
+    async def check() -> None:
+        async with running_operator(ApiServer(400), tmp_path, STUCK_WATCHES) as process:
+            assert await process.wait() == 1
+
+    asyncio.run(check())
+    assert "watches_stuck" in (tmp_path / "log").read_text()
