@@ -214,8 +214,10 @@ class Takeovers(Operations):
         await self.log.change(ref, orphans.without_caller(ref.turn, orphan))
         self.answers.of(ref.replica, ref.id).forget_claims()
         self.answers.takeovers[reason] += 1
-        fields = {"event": "turn_left_to_user", "context_id": ref.id, "reason": reason}
-        logger.info("no worker takes a turn over", extra=fields)
+        logger.info(
+            "no worker takes a turn over",
+            extra={"event": "turn_left_to_user", "context_id": ref.id, "reason": reason},
+        )
         if ref.state == "running":
             await self.log.interrupt(ref, "abandoned")
 
