@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from drivers import validator
 from drivers.kubernetes_cli import apply, condition, exec_with_long_output, get, kubectl, until
 from drivers.watches import PodWatch
-from support.cluster.leader_shares import excess, longest_excess_s
+from support.cluster.leader_shares import excess, longest_excess_s, most_gained
 
 LOAD = Path(__file__).resolve().parent / "load.py"
 ANSWERS = LOAD.with_name("answers.py")
@@ -43,6 +43,8 @@ class Answered(NamedTuple):
     """How often a second tab got new text during an answer of 20 words, in the median."""
     excess_s: float
     """The longest time for which a node led far more shards than its share."""
+    gained: int
+    """The most shards that one of the first nodes has ever led beyond those that it began with."""
 
 
 @dataclass
@@ -307,7 +309,8 @@ class Cluster:
         answers = [each[1:] for each in records if each[0] == "answer"]
         samples = [(each[1], excess(each[2])) for each in records if each[0] == "view"]
         endings = Counter((ending, is_whole) for ending, is_whole, _ in answers)
-        found = Answered(median(each[2] for each in answers), longest_excess_s(samples))
+        gained = most_gained([each[2] for each in records if each[0] == "view"])
+        found = Answered(median(each[2] for each in answers), longest_excess_s(samples), gained)
         print(f"{run_name}: {dict(endings)}, {len(samples)} looks at the leaders, {found}")
         assert endings.keys() == {("completed", True)}
         return found

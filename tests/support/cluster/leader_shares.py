@@ -1,7 +1,7 @@
 """Measures how evenly the nodes of a changing cluster lead its shards."""
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 SHARE_MAX, EXCESS_S_MAX = 1.5, 10.0
@@ -14,6 +14,16 @@ def excess(view: dict[str, Any]) -> float:
     nodes = sum(each["is_alive"] and not each["draining"] for each in view["nodes"])
     led = Counter(each["leader"] for each in shards if each["leader"])
     return float(max(led.values(), default=0) * nodes / len(shards))
+
+
+def most_gained(views: Sequence[dict[str, Any]]) -> int:
+    """The most shards that a node leads in any view, beyond those that it leads in the first. Nodes
+    that lead none there do not count."""
+    counts = [
+        Counter(each["leader"] for each in view["shards"] if not each["is_system"])
+        for view in views
+    ]
+    return max(led[node] - first for node, first in counts[0].items() if node for led in counts)
 
 
 def longest_excess_s(samples: Iterable[tuple[float, float]]) -> float:
