@@ -36,6 +36,7 @@ spec:
       - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
     egress:
       - ports: [{port: 443}]  # the bucket, and models
+      - ports: [{port: 5432}]  # Postgres; remove this line if you have no archive
   topologySpreadConstraints:
     - maxSkew: 1
       topologyKey: kubernetes.io/hostname

@@ -499,6 +499,11 @@ def chart(values: str) -> list[dict[str, Any]]:
 
 
 @pytest.mark.slow
+def test_the_chart_renders_its_pod_monitor_without_a_connection() -> None:
+    assert "PodMonitor" in {one["kind"] for one in chart("metrics.podMonitor=true")}
+
+
+@pytest.mark.slow
 def test_the_chart_sets_the_operators_namespace() -> None:
     deployment = next(one for one in chart("") if one["kind"] == "Deployment")
     pod = deployment["spec"]["template"]
@@ -652,3 +657,12 @@ def test_the_reference_page_matches_the_crds() -> None:
     assert (ROOT / "docs/reference/resources.md").read_text() == module.document(), (
         "run `make generate`"
     )
+
+
+def test_the_manifest_for_production_lets_nodes_reach_a_bucket_and_postgres() -> None:
+    """The manual invites both. The local Kubernetes enforces no policies, so it cannot tell."""
+    cluster, _ = yaml.safe_load_all((ROOT / "examples/kubernetes/production.yaml").read_text())
+    cluster["metadata"] |= {"namespace": "apps", "uid": "u"}
+    rules = access.network_policy(parse_cluster(cluster), "ops")["spec"]["egress"]
+    anywhere = {port["port"] for rule in rules if "to" not in rule for port in rule["ports"]}
+    assert {443, 5432} <= anywhere

@@ -91,3 +91,12 @@ the release {{ $name }} in namespace {{ $namespace }}
 {{- end }}
 {{- end }}
 {{- end }}
+
+{{/*
+Not empty if Kubernetes is known to lack the Prometheus operator's CRD. Without a connection, as in
+`helm template`, Helm knows no kinds at all, and the PodMonitor is rendered.
+*/}}
+{{- define "contextstore.lacksPodMonitors" -}}
+{{- $known := .Capabilities.APIVersions }}
+{{- if and ($known.Has "apps/v1/Deployment") (not ($known.Has "monitoring.coreos.com/v1/PodMonitor")) }}true{{ end }}
+{{- end }}

@@ -99,7 +99,7 @@ spec:
                 labelSelector:
                   matchLabels: {{- include "contextstore.selector" . | nindent 20 }}
         {{- end }}
-{{- if .Values.metrics.podMonitor }}
+{{- if and .Values.metrics.podMonitor (not (include "contextstore.lacksPodMonitors" .)) }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
