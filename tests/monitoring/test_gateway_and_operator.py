@@ -229,7 +229,7 @@ def test_jobs_that_are_named_after_the_product_raise_no_alert(world: World) -> N
 def test_good_calls_give_no_error_responses(world: World) -> None:
     def total(title: str) -> float:
         """The counters whose rates a panel draws."""
-        (target,) = world.boards()[0].panel(title)["targets"]
+        target, _of_live = world.boards()[0].panel(title)["targets"]
         return world.number(target["expr"].replace("rate(", "(").replace("[$__rate_interval]", ""))
 
     gateway, errors, ended = world.gateway, total("Error responses"), recordings(world.gateway)
@@ -336,7 +336,8 @@ def test_an_answer_is_drawn_while_it_is_live_and_then_by_its_ending(world: World
 
     wait_until(is_drawn_live, "a live answer", 60, 0.5)
     assert "stopped" not in drawn_endings()
-    save(metadata={"ending": "stopped"})
+    stop, key = f"{world.node_url}/v1/contexts/acme:live/stop", f"Bearer {ACME[0]}"
+    httpx.post(stop, json={}, headers={"Authorization": key}, timeout=60).raise_for_status()
     wait_until(lambda: "stopped" in drawn_endings(), "its ending", 60, 0.2)
     wait_until(lambda: board.value("Live answers") == [0], "no live answer", 60, 0.2)
 

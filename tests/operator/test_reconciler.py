@@ -322,6 +322,7 @@ def test_a_deleted_identity_is_restored_from_the_nodes(run: Run) -> None:
         await operator.rest(3)
         found = operator.kubernetes.get("ConfigMap", "apps", "demo-identity")
         assert found["data"] == {
+            "imageLevels": '{"image:1": 1}',
             "clusterId": known,
             "bootstrapped": "true",
             "defaultImage": "image:1",
