@@ -200,7 +200,7 @@ def append_draft(
 ) -> CommandOutcome:
     """Append the empty answer that keeps a place for a turn's model. This cannot fail."""
     alone = AppendMessages(command.context_id, command.at_ms, command.rules, (draft,))
-    return _carry_out_append(state, context, alone, [])
+    return _carry_out_append(state, context, alone, [], is_draft=True)
 
 
 def _replacing(context: Context, seq: int) -> Growth:
@@ -420,6 +420,8 @@ def _carry_out_append(
     late: list[int],
     former: FormerRevision | None = None,
     resent: Resent | None = None,
+    *,
+    is_draft: bool = False,
 ) -> CommandOutcome:
     """Store the messages of a validated append, and compact the window if necessary.
 
@@ -428,12 +430,13 @@ def _carry_out_append(
             window by supplying their results.
         former: The previous state of the streaming message being updated, if any.
         resent: Any messages in the request that were already stored.
+        is_draft: Whether the message is a turn's new draft, which comes without the turn.
     """
     meta, window = context.meta, context.window
     has_left_scope = meta.sharing.received_in is not None and state.leave_scope(context)
     items_before, earlier_ms = window.count, meta.last_message_at_ms if meta.last_seq else 0
     meta.version += 1
-    items = _add_messages(state, context, command, former, late)
+    items = _add_messages(state, context, command, former, late, is_draft=is_draft)
     _mark_changes(state, context, former, late)
     if command.extra_tokens is not None:
         context.calibrate(command.extra_tokens)
@@ -511,6 +514,8 @@ def _add_messages(
     command: AppendMessages,
     former: FormerRevision | None,
     late: list[int],
+    *,
+    is_draft: bool,
 ) -> list[MessageItem]:
     """Add the command's messages to the chat's history and window, and return them as window items.
 
@@ -518,6 +523,7 @@ def _add_messages(
         former: If the command updates a streaming message, that message's previous state.
         late: An output list. If a message is inserted in the middle of the window, such as
             a delayed tool result next to its call, the seq at that place is added.
+        is_draft: Whether the message is a turn's new draft, and so no aside.
     """
     meta, window, items = context.meta, context.window, []
     first_seq, replaced = meta.last_seq + 1, former
@@ -533,7 +539,7 @@ def _add_messages(
             precedes = replaced.info.precedes
         elif message.window_version is not None and message.window_version < meta.version - 1:
             precedes = later_question(context, message.window_version, first_seq)
-        elif has_asides:
+        elif has_asides and not is_draft:
             precedes = open_question(context, message)
         if message.usage is not None:
             _charge(state, context, command.payer or Payer(), message, replaced)
