@@ -82,11 +82,18 @@ def echo(window: Window[Any]) -> Iterator[Any]:
 
 
 def post(
-    chat: Context, *messages: Json, ask: Any = echo, branches: bool = False, **more: Any
+    chat: Context,
+    *messages: Json,
+    ask: Any = echo,
+    runs_tools: bool = False,
+    branches: bool = False,
+    **more: Any,
 ) -> Json:
-    """Send what `useChat` would, and return the answer as it then shows it."""
+    """Send what `useChat` would, and return the answer as it then shows it. `runs_tools` says that
+    `ask` yields the results of its calls itself."""
     request = ChatRequest({"id": chat.id, "messages": [*messages], **more}, branches)
-    reply = chat.respond(request, ask, run_tool=lambda _: "Oslo", needs_approval=["track"])
+    run_tool = None if runs_tools else lambda _: "Oslo"
+    reply = chat.respond(request, ask, run_tool=run_tool, needs_approval=["track"])
     shown = messages[-1] if messages[-1]["role"] == "assistant" else None
     message = rebuilt(chunks_in(reply.sse()), shown)
     reply.result()
@@ -300,7 +307,7 @@ def test_regenerate_retries_a_failed_answer_and_the_page_hears_why(chat: Context
         yield from STEPS["openai"]
         raise type("Overloaded", (Exception,), {"status_code": 529})
 
-    failed = post(chat, asked("q", "Where?"), ask=failing)
+    failed = post(chat, asked("q", "Where?"), ask=failing, runs_tools=True)
     assert failed["last"]["type"] == "error" and "529" in failed["last"]["errorText"]
 
     again = post(chat, asked("q", "Where?"), trigger="regenerate-message")
@@ -310,7 +317,8 @@ def test_regenerate_retries_a_failed_answer_and_the_page_hears_why(chat: Context
 
 def test_with_branches_a_question_follows_the_messages_of_its_page(chat: Context) -> None:
     one = asked("q", "One")
-    answer = post(chat, one, ask=lambda _: iter([*STEPS["openai"], "Oslo."]), branches=True)
+    steps = [*STEPS["openai"], "Oslo."]
+    answer = post(chat, one, ask=lambda _: iter(steps), runs_tools=True, branches=True)
     post(chat, one, answer, asked("r", "Two"), branches=True)
     post(chat, one, answer, asked("s", "Three"), branches=True)
     post(chat, asked("t", "Four"), branches=True)

@@ -112,7 +112,7 @@ async def test_a_stop_seals_a_draft_that_belongs_to_no_turn(tmp_path: Path) -> N
         (answer,) = (await api.get(f"{CHAT}/tail")).json["messages"]
         text, file, result = answer["parts"]
         assert (text["text"], file, result["state"]) == ("It", picture, "output-error")
-        assert answer["metadata"] == {"ending": "stopped"}
+        assert answer["metadata"] == {"ending": "stopped", "outcomes": {"c": "unknown"}}
         assert (await save(api, "It is late")).status == 409
         assert (await api.call("POST", f"{CHAT}/stop")).json == {"stopped": 0}
         assert one.service.answers.endings["stopped"] == 1
