@@ -2,7 +2,6 @@
 
 from contextlib import asynccontextmanager
 
-from chats import chats, refusal, store
 from fake_model import fake_model
 from fastapi import FastAPI, Request
 from fastapi.responses import StreamingResponse
@@ -10,6 +9,7 @@ from login import User, pages
 from openai import AsyncOpenAI
 from tools import TOOLS, run_tool
 
+from chats import chats, refusal, store
 from contextstore import ChatRequest, ContextStoreError
 
 MODEL = "gpt-5.2"
