@@ -30,6 +30,7 @@ from contextstore import (
 )
 from contextstore.core import live
 from contextstore.core.chunks import BrokenStream
+from contextstore.core.turns import TurnCalls
 from support.machine.ports import free_port
 from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode, running_node
@@ -452,6 +453,26 @@ def test_a_closing_client_hands_over_before_its_next_tool_and_a_bot_hears_of_the
         wait_until(lambda: second.take_over(resume), "the offer", every_s=0.1)
 
     assert sent == [({"thread": 7}, "Serve Ann.", Answer("It is with ann", "completed", True))]
+
+
+@pytest.mark.slow
+def test_a_worker_that_wakes_up_after_a_takeover_has_no_answer_for_its_bot(
+    node: RunningNode, chat: Context, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def frozen_model(_window: object) -> Iterator[str]:
+        yield "Too "
+        wait_until(lambda: second.take_over(resume), "the takeover", 60, every_s=0.2)
+        yield "late."
+
+    def resume(takeover: Takeover) -> None:
+        answers.append(takeover.chat.respond(takeover, lambda _: "In Oslo.").result())
+
+    answers: list[Answer] = []
+    monkeypatch.setattr(TurnCalls, "progress", lambda *_: None)  # No heartbeat leaves the worker.
+    with Store(node.url, app=chat.id) as first, Store(node.url, app=chat.id) as second:
+        answers.append(first.context(chat.id).respond(QUESTION, frozen_model).result())
+
+    assert [each.text for each in answers if each.is_new] == ["In Oslo."]
 
 
 async def test_an_answer_that_is_declined_is_left_to_its_user(

@@ -11,7 +11,7 @@ from typing import Any
 
 from contextstore.core.contexts import WindowRead
 from contextstore.core.endings import Ending
-from contextstore.core.errors import Stopped, ToolError
+from contextstore.core.errors import Stopped, ToolError, TurnTaken
 from contextstore.core.exchange import Steps, logger
 from contextstore.core.messages import JsonObject, json_value
 from contextstore.core.outputs import Output
@@ -76,6 +76,9 @@ class Job:
         turn = self.turn
         if turn.is_handed_over:  # The worker that finishes it has the new answer.
             return Answer(turn.text, "abandoned", False)
+        if isinstance(error, TurnTaken):  # The same, after this worker was frozen or partitioned.
+            logger.warning("An answer was given up. %s", error.message)
+            return Answer(turn.text, "abandoned", False, error)
         if isinstance(error, Stopped) or not isinstance(error, Exception):
             return Answer(turn.answer or turn.text, turn.ending, is_new, None, turn.undecided)
         logger.error("An answer has failed.", exc_info=error)
