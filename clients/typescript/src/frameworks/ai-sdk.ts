@@ -353,14 +353,15 @@ async function begunAt(
   const answer = without(draft, ...OF_NODE);
   const window = await windowOf(turn, step);
   // The window shows denied calls as finished. Undo that, because the browser is only told if the
-  // SDK finishes them itself.
+  // SDK finishes them itself. The window also renames a call that has an earlier one's id, but the
+  // call has to run under the id that the node and the page know.
   const decided = answer.parts
     .filter(isToolUIPart)
     .filter(({ state }) => state === "approval-responded");
-  for (const part of window.messages.at(-1)?.parts ?? []) {
-    if (decided.some(({ toolCallId }) => toolCallId === part.toolCallId)) {
-      part.state = "approval-responded";
-    }
+  const inWindow: any[] = window.messages.at(-1)?.parts ?? [];
+  for (const { approval, state, toolCallId } of decided) {
+    const part = inWindow.findLast((each) => each.approval && each.approval.id === approval?.id);
+    if (part) Object.assign(part, { state, toolCallId });
   }
   const earlier = step.chunks as UIMessageChunk[] | undefined;
   // Without a page this is a takeover, whose draft keeps the id that another worker gave it.

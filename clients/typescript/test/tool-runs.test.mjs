@@ -1,0 +1,47 @@
+// @ts-nocheck
+// Which calls `respond` runs, and what it stores of them.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { isStepCount, jsonSchema, streamText } from "ai";
+import { load, respond } from "contextstore-client/ai-sdk";
+
+import { mockModel } from "./models.mjs";
+import { newChat } from "./support.mjs";
+
+const inputSchema = jsonSchema({ type: "object" });
+const question = { id: "q", role: "user", parts: [{ type: "text", text: "Pay." }] };
+
+/** Post a message, and return the response that its page gets. */
+async function post(chat, message, model, options) {
+  const ask = (window) => streamText({ model, stopWhen: isStepCount(9), onError() {}, ...window });
+  return (await respond(chat, { message }, ask, options)).text();
+}
+
+test("each approved call has its result, although the provider repeats their id", async () => {
+  const chat = newChat();
+  const pay = (eur) => ({ toolName: "pay", toolCallId: "call_0", input: JSON.stringify({ eur }) });
+  const model = mockModel([pay(5), pay(9), "Done.", pay(7), "Done."]);
+  const paid = [];
+  const execute = async ({ eur }) => paid.push(eur) && `Paid ${eur}.`;
+  const options = { tools: { pay: { inputSchema, execute, needsApproval: true } } };
+  const approve = async () => {
+    const answer = (await load(chat)).at(-1);
+    const part = answer.parts.find(({ state }) => state === "approval-requested");
+    part.state = "approval-responded";
+    part.approval.approved = true;
+    assert.doesNotMatch(await post(chat, answer, model, options), /error/);
+  };
+
+  await post(chat, question, model, options);
+  await approve();
+  await approve();
+  await post(chat, { ...question, id: "q2" }, model, options);
+  await approve();
+
+  const outputs = (await load(chat)).flatMap(({ parts }) => parts.flatMap((at) => at.output ?? []));
+  assert.deepEqual(paid, [5, 9, 7]);
+  assert.deepEqual(outputs, ["Paid 5.", "Paid 9.", "Paid 7."]);
+  assert.equal((await chat.info()).turn.state, "completed");
+});
