@@ -45,3 +45,23 @@ test("each approved call has its result, although the provider repeats their id"
   assert.deepEqual(outputs, ["Paid 5.", "Paid 9.", "Paid 7."]);
   assert.equal((await chat.info()).turn.state, "completed");
 });
+
+for (const allowed of [{}, { redactToolErrors: false }]) {
+  const isShown = "redactToolErrors" in allowed;
+  test(`the text of a tool's exception is ${isShown ? "shown" : "only logged"}`, async (context) => {
+    const logged = context.mock.method(console, "error", () => {});
+    const chat = newChat();
+    const model = mockModel([{ toolName: "pay" }, "It has failed."]);
+    const execute = () => Promise.reject(new Error("password=secret"));
+
+    const page = await post(chat, question, model, {
+      tools: { pay: { inputSchema, execute } },
+      ...allowed,
+    });
+
+    const readers = [page, await load(chat), model.doStreamCalls[1].prompt];
+    for (const each of readers) assert.equal(/secret/.test(JSON.stringify(each)), isShown);
+    assert.equal(logged.mock.callCount(), isShown ? 0 : 1);
+    assert.equal((await chat.info()).turn.state, "completed");
+  });
+}

@@ -254,11 +254,12 @@ async function callModel<TOOLS extends ToolSet>(
   const writer = new AnswerWriter(turn, begun, tools, runs);
   writer.hasPage = hasPage;
   const hooks = { start: (id: string) => writer.startCall(id), write: parts.write };
+  const masksErrors = options.redactToolErrors ?? !options.onError;
   try {
     const messages = withoutUsedApprovals(window.messages);
     const input: ModelInput<TOOLS> = {
       messages: await toModelMessages(turn.context, window, tools, messages),
-      ...(tools && { tools: runs.guarded(tools, hooks) }),
+      ...(tools && { tools: runs.guarded(tools, hooks, masksErrors) }),
       allowSystemInMessages: true,
       abortSignal: writer.signal,
       prepareStep: (step) => writer.stepInput(step),

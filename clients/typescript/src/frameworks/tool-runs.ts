@@ -8,6 +8,9 @@
 import { getToolName, isToolUIPart, type ToolSet, type UIMessage, type UIMessageChunk } from "ai";
 import { isWaiting } from "./forms.js";
 
+/** What the model and the page read if a tool throws. An exception's own text may have secrets. */
+const TOOL_FAILED = "The call has failed with an error.";
+
 /** The part of a tool message, in the store's own format. */
 export interface ToolResult {
   type: "tool_result";
@@ -33,15 +36,23 @@ export class ToolRuns {
   private readonly renamed = new WeakMap<object, string>();
   private tools: ToolSet = {};
 
-  /** Return the same tools, each of which asks the node before it runs. */
-  guarded<TOOLS extends ToolSet>(tools: TOOLS, hooks: RunHooks): TOOLS {
+  /**
+   * Return the same tools, each of which asks the node before it runs.
+   *
+   * @param masksErrors - Whether a tool's exception is only logged, and `TOOL_FAILED` replaces it.
+   */
+  guarded<TOOLS extends ToolSet>(tools: TOOLS, hooks: RunHooks, masksErrors: boolean): TOOLS {
     this.tools = tools;
     const guard = (tool: any) => async (input: any, options: any) => {
       const id = await this.idOf(input, options.toolCallId);
       await hooks.start(id);
       const running = outputOf(id, () => tool.execute(input, options), hooks);
       this.results.set(id, resultOf(id, running, options.abortSignal));
-      return running;
+      return running.catch((error) => {
+        if (!masksErrors || options.abortSignal?.aborted) throw error;
+        console.error("contextstore: a tool has thrown an error.", error);
+        throw new Error(TOOL_FAILED);
+      });
     };
     const entries = Object.entries(tools).map(([name, tool]) => [
       name,
@@ -135,6 +146,6 @@ async function resultOf(
   } catch {
     // A tool that was aborted halfway may or may not have had its effect.
     if (signal?.aborted) return undefined;
-    return { ...call, output: "The call has failed with an error.", is_error: true };
+    return { ...call, output: TOOL_FAILED, is_error: true };
   }
 }
