@@ -65,3 +65,18 @@ for (const allowed of [{}, { redactToolErrors: false }]) {
     assert.equal((await chat.info()).turn.state, "completed");
   });
 }
+
+test("arguments that are no object do not reach a tool that takes an object", async () => {
+  const chat = newChat();
+  const calls = ["[1]", "null", '"x"'].map((input) => ({ toolName: "pay", input }));
+  const model = mockModel([...calls, { toolName: "say", input: '"Hi"' }, "Done."]);
+  const inputs = [];
+  const execute = async (input) => inputs.push(input);
+  const say = { inputSchema: jsonSchema({ type: "string" }), execute };
+
+  await post(chat, question, model, { tools: { pay: { inputSchema, execute }, say } });
+
+  assert.deepEqual(inputs, ["Hi"]);
+  assert.match(JSON.stringify(model.doStreamCalls[1].prompt), /no JSON object/);
+  assert.equal((await chat.info()).turn.state, "completed");
+});

@@ -5,7 +5,14 @@
  * it again. A result that comes after the answer has ended is still stored.
  */
 
-import { getToolName, isToolUIPart, type ToolSet, type UIMessage, type UIMessageChunk } from "ai";
+import {
+  asSchema,
+  getToolName,
+  isToolUIPart,
+  type ToolSet,
+  type UIMessage,
+  type UIMessageChunk,
+} from "ai";
 import { isWaiting } from "./forms.js";
 
 /** What the model and the page read if a tool throws. An exception's own text may have secrets. */
@@ -44,6 +51,7 @@ export class ToolRuns {
   guarded<TOOLS extends ToolSet>(tools: TOOLS, hooks: RunHooks, masksErrors: boolean): TOOLS {
     this.tools = tools;
     const guard = (tool: any) => async (input: any, options: any) => {
+      await checkArguments(tool, input);
       const id = await this.idOf(input, options.toolCallId);
       await hooks.start(id);
       const running = outputOf(id, () => tool.execute(input, options), hooks);
@@ -118,6 +126,16 @@ export class ToolRuns {
     // The SDK runs a tool while the parts of its step are still on their way to `withOwnId`.
     await new Promise((resolve) => setTimeout(resolve));
     return this.renamed.get(input) ?? id;
+  }
+}
+
+/** Throw if a tool takes an object and has got none. The SDK checks no plain `jsonSchema`. */
+async function checkArguments(tool: ToolSet[string], input: unknown): Promise<void> {
+  if (typeof input === "object" && input !== null && !Array.isArray(input)) return;
+  const schema = asSchema(tool.inputSchema);
+  // A schema that validates may have turned the object into something else.
+  if (!schema.validate && (await schema.jsonSchema).type === "object") {
+    throw new Error("This call was not run, because its arguments are no JSON object.");
   }
 }
 
