@@ -178,3 +178,27 @@ test("a result is stored although it comes just after its worker has lost the tu
   await stored;
   assert.deepEqual(outline((await load(chat))[1]), ["Paid."]);
 });
+
+test("a worker that wakes up after a takeover shows its page no error", async (context) => {
+  let turnUrl;
+  const deaf = (url, init) => {
+    if (url.includes("/turns/")) turnUrl = url;
+    return url.endsWith("/v1/live") ? Promise.reject(new Error("Frozen.")) : fetch(url, init);
+  };
+  const { next, chat } = await site(context, { fetch: deaf });
+  const execute = async () => {
+    // The node offers the turn in the same way after twelve seconds of silence.
+    const headers = { "Content-Type": "application/json" };
+    await fetch(turnUrl, { method: "POST", headers, body: '{"hand_over": true}' });
+    const ask = askWith(mockModel(["Found."]));
+    await until(() => next.takeOver((each) => respond(each.chat, each, ask, options)));
+    return "Too late.";
+  };
+  const options = { tools: { search: { inputSchema, execute } }, safeTools: ["search"] };
+
+  const ask = askWith(mockModel([{ toolName: "search" }, "Again."]));
+  const response = await respond(chat, { message }, ask, options);
+
+  assert.match(await response.text(), /^(?!.*"error").*unfinished.*interrupted/s);
+  assert.equal((await chat.info()).turn.state, "completed");
+});

@@ -172,7 +172,9 @@ export class AnswerWriter {
       console.error("contextstore: an answer was not stored.", failure);
       [ending, error] = ["failed", { type: "error", errorText: "The answer was not stored." }];
     }
-    if (ending === "abandoned" && this.handsOver) return HANDED_OVER.forEach((each) => show(each));
+    // Another worker of the app goes on, also if this one was frozen and has lost the turn.
+    const { app } = this.turn.context.shared.worker;
+    if (ending === "abandoned" && app) return HANDED_OVER.forEach((each) => show(each));
     // Send the ending first, because `useChat` reads nothing after an error.
     if (ending !== "completed" || this.begun.hadEnding) {
       show({ type: "message-metadata", messageMetadata: { [ENDING]: ending } });
