@@ -193,6 +193,12 @@ class Origin:
     is_late: bool
     """Whether it was made after its writer's fence."""
 
+    @property
+    def causes(self) -> set[str]:
+        """The words that must precede it in every window: its question, and the steps that its
+        model had read. A question that arrived later may follow the draft that it went into."""
+        return {self.writer.question, *of_kind(self.read, "acr")}
+
 
 @dataclass
 class Round:
@@ -413,7 +419,7 @@ class Reference:
                 require(not final, "ENDING", f"{question} is answered again after {final}")
 
     def _check_window(self, old: Snapshot, writer: Writer, seq: int, words: list[str]) -> None:
-        """A model reads its own branch, ending in a question or a tool step."""
+        """A model reads its own branch in order, ending in a question or a tool step."""
         new, about = self.now, f"the window {words} of {writer.token}"
         hidden = {word for each in old.messages if each.is_hidden for word in each.words}
         gone = (self._erased | hidden).intersection(of_kind(words, "qar"))
@@ -430,6 +436,9 @@ class Reference:
             writer.question in words or writer.is_withdrawn, "WINDOW", f"{about} has no question"
         )
         for position, word in enumerate(words):
+            if word[1] != "q":
+                early = self.origins[word].causes.intersection(words[position:])
+                require(not early, "WINDOW", f"{about} has {word} before {sorted(early)}")
             if word[1] == "q":
                 is_own = any(new.messages[seq - 1] in new.path(at) for at in new.seqs_of(word))
                 require(is_own or word in stored, "WINDOW", f"{about} has {word} of another branch")
