@@ -33,6 +33,8 @@ def open_question(context: Context, message: PreparedMessage) -> int:
     meta, turn = context.meta, context.meta.turn
     if turn is None or message.role in ("user", "tool", *SYSTEM_ROLES):
         return 0
+    if message.window_version is not None:  # Its model has read the question.
+        return 0
     if any(part.kind in (CALL, RESULT, CALL_AND_RESULT) for part in message.parts):
         return 0
     # An app may give a paused call its result without the turn, and then go on by itself.

@@ -1,0 +1,32 @@
+"""An aside, such as a reminder, stands before the open question. An answer never does (W7)."""
+
+from typing import Any
+
+from support.turns.outputs import WHOLE, Json, ModelCall
+from support.turns.stories import MODEL, Chat, in_virtual_time
+
+READ = {"window": {"format": "openai"}}
+CALL = MODEL.tool_step("", [ModelCall("c1", "pay", WHOLE, False)])
+RESULT = MODEL.results({"c1": "Paid"})
+
+
+def texts(window: Json) -> list[str]:
+    return [each.get("content") or "call" for each in window["messages"]]
+
+
+async def read(chat: Chat) -> Any:
+    return await chat.call("GET", "/context?format=openai")
+
+
+async def say(chat: Chat, text: str, **fields: Any) -> None:
+    """Append a message of the assistant without a turn."""
+    await chat.call("POST", "/messages", messages=MODEL.answer(text), **fields)
+
+
+@in_virtual_time
+async def test_w7_an_answer_to_a_window_follows_the_question_in_it(chat: Chat):
+    await chat.ask("A")
+
+    await say(chat, "Answer", window_version=(await read(chat))["version"])
+
+    assert texts(await read(chat)) == ["A", "Answer"]
