@@ -30,3 +30,13 @@ async def test_w7_an_answer_to_a_window_follows_the_question_in_it(chat: Chat):
     await say(chat, "Answer", window_version=(await read(chat))["version"])
 
     assert texts(await read(chat)) == ["A", "Answer"]
+
+
+@in_virtual_time
+async def test_w7_an_answer_follows_the_steps_that_were_appended_without_a_turn(chat: Chat):
+    await chat.ask("A")
+    await chat.call("POST", "/messages", messages=[*CALL, *RESULT])
+
+    await say(chat, "Answer")
+
+    assert texts(await read(chat)) == ["A", "call", "Paid", "Answer"]

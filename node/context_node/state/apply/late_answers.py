@@ -45,6 +45,9 @@ def open_question(context: Context, message: PreparedMessage) -> int:
     # After a question that was appended without a turn, the message may be the answer to that.
     later = [seq for seq, _ in meta.history.questions if seq > asked[-1].seq]
     has_gone_on = any(seq in meta.branch for seq in later)
+    # After a call that was appended without a turn, it is the end of the app's own answer.
+    newer = [item for item in context.window.items if item.seq > turn.tip_seq]
+    has_gone_on |= any(item.call_ids() for item in newer)
     return 0 if has_gone_on or turn.tip_seq not in meta.branch else asked[0].seq
 
 
