@@ -40,3 +40,32 @@ async def test_w7_an_answer_follows_the_steps_that_were_appended_without_a_turn(
     await say(chat, "Answer")
 
     assert texts(await read(chat)) == ["A", "call", "Paid", "Answer"]
+
+
+@in_virtual_time
+async def test_h10_a_regeneration_keeps_a_question_that_waits_before_a_reminder(chat: Chat):
+    await chat.ask("A")
+    await chat.ask("B")
+    await say(chat, "Reminder")
+    await chat.write("A", MODEL.answer("First"))
+
+    told = await chat.call("POST", "/turns", question="A", regenerate="again", token="t", **READ)
+    await chat.write("t", MODEL.answer("Second"))
+
+    assert texts(told["window"]) == ["A"]
+    assert await chat.page() == ["A", "Second", "Reminder", "B"]
+    told = await chat.ask("B", **READ)
+    assert texts(told["window"]) == ["A", "Second", "Reminder", "B"]
+
+
+@in_virtual_time
+async def test_w7_a_regeneration_keeps_a_reminder_before_its_question(chat: Chat):
+    await chat.ask("A")
+    await say(chat, "Reminder")
+    await chat.write("A", MODEL.answer("First"))
+
+    await chat.call("POST", "/turns", question="A", regenerate="again", token="again")
+    await chat.write("again", CALL)
+    told = await chat.write("again", RESULT, **READ)
+
+    assert texts(told["window"]) == ["Reminder", "A", "call", "Paid"]

@@ -248,6 +248,7 @@ class Questions:
             raise Stale("The stop may have brought an earlier answer back.")
         version = ref.meta.version
         added = await history.added_behind(answer)
+        asides, added = await history.in_window_order(added, answer.last.seq)
         _check_unchanged(ref, version)
         waiting_seqs = {each.seq for each in ref.turn.waiting} if ref.newest else set()
         next_caller = ref.turn.next_caller if ref.newest else None
@@ -258,6 +259,8 @@ class Questions:
         kept = answer.before(answer.start_seq)
         turn = self._new_turn(ref, answer.first, answer.last, request)
         await self.log.restart(ref, turn, answer.start_seq, answer=request.answer)
+        if asides:
+            await self.log.add_asides(ref, Append(_copies(ref, asides)))
         if added:
             copies = _copies(ref, added)
             seqs = range(ref.meta.last_seq + 1, ref.meta.last_seq + 1 + len(added))

@@ -5,7 +5,7 @@ say, so this also works for imported chats.
 """
 
 from collections import deque
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from typing import Any, get_args
@@ -266,7 +266,8 @@ class StoredAnswers:
                 if _turn_of(message) == name or message.get("erased"):
                     continue
                 follows_question = any(map(_is_question, added))
-                is_answer = message["role"] == "assistant" and follows_question
+                is_aside = bool(await self._aside_question(message))
+                is_answer = message["role"] == "assistant" and follows_question and not is_aside
                 # A question that was stopped before its first word must not hide one that waits.
                 is_passed = has_waiting and _is_bare_stop(message)
                 if not is_passed and (is_answer or _turn_of(message) is not None):
@@ -279,6 +280,17 @@ class StoredAnswers:
                         " would leave the page. Ask the question again, with a new id.",
                     )
         return added
+
+    async def in_window_order(
+        self, added: Sequence[Stored], question_seq: int
+    ) -> tuple[list[Stored], list[Stored]]:
+        """Split messages that were added after a question into those that the window shows before
+        it, and the others. Both lists have the window's order."""
+        places = {each["seq"]: await self._aside_question(each) or each["seq"] for each in added}
+        # An aside has the place of its question, and comes first.
+        ordered = sorted(added, key=lambda each: (places[each["seq"]], _is_question(each)))
+        before = [each for each in ordered if places[each["seq"]] <= question_seq]
+        return before, ordered[len(before) :]
 
     async def is_inside_earlier_answer(self, answer: Answer) -> bool:
         """Whether `answer` only says that its question was stopped while it waited, and the turn
@@ -388,21 +400,22 @@ class StoredAnswers:
         search = _Search(Answer(asked, asked), {asked.id: asked})
         async with aclosing(self._after(branch, asked.seq)) as messages:
             async for body, message in messages:
-                if not search.answer.messages and await self._stands_before(message, asked.seq):
+                is_first = not search.answer.messages
+                if is_first and 0 < await self._aside_question(message) <= asked.seq:
                     continue
                 search.note(body, message)
                 if search.answer.ending:
                     break
         return search.answer
 
-    async def _stands_before(self, message: Stored, question_seq: int) -> bool:
-        """Whether a message without a turn stands before this question in the window, as a reminder
-        does that was appended while the question waited. It is then not its answer."""
+    async def _aside_question(self, message: Stored) -> int:
+        """Return the question before which the window shows a message without a turn, or 0. Such a
+        message, like a reminder that was appended while the question waited, is not its answer."""
         if message["role"] != "assistant" or _turn_of(message) is not None:
-            return False
+            return 0
         ranges = [(message["seq"], message["seq"])]
         rows = await self.histories.stored_messages(self.ref.replica, self.ref.context, ranges)
-        return any(0 < recent_info(row.info).precedes <= question_seq for row in rows)
+        return max([recent_info(row.info).precedes for row in rows], default=0)
 
     async def regenerated(self, answer: Answer, name: str) -> int:
         """Return the newest variant of an answer that was regenerated under this name, or 0."""

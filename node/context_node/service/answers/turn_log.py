@@ -122,6 +122,10 @@ class TurnLog:
         turn = replace(ref.turn, waiting=tuple(waiting), next_caller=caller)
         await self._propose(ref, turn, append)
 
+    async def add_asides(self, ref: ContextRef, append: Append) -> None:
+        """Store messages that the window shows before the running turn's question."""
+        await self._propose(ref, ref.turn, append, before_seq=ref.turn.last.seq)
+
     async def join_waiting(self, ref: ContextRef) -> None:
         """Let the running turn answer the questions that wait before its empty draft, because its
         model is about to read them."""
