@@ -69,3 +69,18 @@ async def test_w7_a_regeneration_keeps_a_reminder_before_its_question(chat: Chat
     told = await chat.write("again", RESULT, **READ)
 
     assert texts(told["window"]) == ["Reminder", "A", "call", "Paid"]
+
+
+@in_virtual_time
+async def test_w16_a_note_pairs_no_question_with_a_reminder_that_came_after_it(chat: Chat):
+    await chat.call("PUT", "", token_budget=1_500)
+    for day in range(8):
+        await chat.ask(f"Day{day}")
+        await say(chat, "Shall I cancel your order?")
+        await chat.write(f"Day{day}", MODEL.answer("lorem ipsum " * 120 + "Which day is next?"))
+
+    window = "\n".join(texts(await read(chat)))
+
+    assert 'Which day is next?"): Day' in window
+    assert 'cancel your order?"' not in window
+    assert '"]\nShall I cancel' not in window  # It would follow "[The next message replies to".

@@ -221,7 +221,7 @@ class LeftOut:
         gaps = sorted([*gaps, *[item.seq for item in self._before if type(item) is SummaryItem]])
         asked = previous = None
         speaker: str | None = None  # the name of the user who spoke last, if a user did
-        for item in self._messages:
+        for item in self._in_order(self._messages):
             has_text = excerpts.last_text(item) is not None
             if item.role == "assistant" and any(info.kind != OTHER for info in item.parts):
                 previous, speaker = previous if speaker is None else None, None
@@ -238,11 +238,16 @@ class LeftOut:
             elif item.is_question() and item.is_plain and previous and speaker is None:
                 self.entries.append(ListEntry(item.seq, OUTPUT, "", 0, 0, 0, False, is_note=True))
 
+    def _in_order(self, messages: Sequence[MessageItem]) -> Sequence[MessageItem]:
+        """Leave out the messages that stand before a question which is older, as a reminder may.
+        The question does not reply to them, and they do not answer it."""
+        return [item for item in messages if not item.precedes]
+
     def _lead_into_answers(self) -> None:
         """Say what each answer replies to whose request has left. It could otherwise pass for the
         answer to the last quote."""
         gone = sorted(self.present_turns - self._present - {0})
-        for item in message_items(self.after) if gone else ():
+        for item in self._in_order(message_items(self.after)) if gone else ():
             if gone and item.seq > gone[0]:
                 seq = gone.pop(0)
                 quote = [entry for entry in with_key(self.entries, *QUOTED) if entry.seq == seq]
@@ -265,7 +270,8 @@ class LeftOut:
     def _read_steps(self, before: Sequence[Item]) -> None:
         """Add a marker for each evicted message, and a line for each call that has left."""
         requests = sorted({0, *self.requests, *[at.seq for at in with_key(self.entries, GAP)]})
-        self.present_turns = {requests[bisect(requests, seq) - 1] for seq in self._present}
+        present = self._in_order(message_items(self.after))
+        self.present_turns = {requests[bisect(requests, item.seq) - 1] for item in present}
         shown = {(item.seq, at) for item in self.after for at, _ in item.active_parts()}
         unread = NEW_CALLS_MAX
         for unit in reversed(link(before).units):

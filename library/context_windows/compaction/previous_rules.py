@@ -4,11 +4,14 @@ A cluster follows these rules until its upgrade is finalized. They must never ch
 fix a bug. The next release deletes them, and each branch that uses them.
 """
 
+from collections.abc import Sequence
+
 from context_windows.compaction.gap_notes import LEAD_IN_TOKENS_MAX, LeftOut
 from context_windows.compaction.note_layout import Group
 from context_windows.compaction.quotes import Quotes
 from context_windows.compaction.revisions import OLDEST_REVISION
 from context_windows.window import sentences
+from context_windows.window.items import MessageItem
 from context_windows.window.list_entries import ListEntry
 
 FACT_MIN = sentences.WORD_WEIGHT // 16
@@ -59,11 +62,15 @@ class PreviousQuotes(Quotes):
 
 
 class PreviousLeftOut(LeftOut):
-    """A lead-in repeats only the last sentence of a request."""
+    """A lead-in repeats only the last sentence of a request. A question may be paired with a
+    message that came after it."""
 
     _quotes_type = PreviousQuotes
     _asks = staticmethod(asks)
     _is_reply = staticmethod(is_reply)
+
+    def _in_order(self, messages: Sequence[MessageItem]) -> Sequence[MessageItem]:
+        return messages
 
     def _reminder(self, sentences: Group) -> Group:
         ends = [last for last in sentences[-1:] if not last.weight]
