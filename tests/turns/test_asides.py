@@ -5,7 +5,7 @@ from typing import Any
 from support.turns.outputs import WHOLE, Json, ModelCall
 from support.turns.stories import MODEL, Chat, in_virtual_time
 
-READ = {"window": {"format": "openai"}}
+READ: Json = {"window": {"format": "openai"}}
 CALL = MODEL.tool_step("", [ModelCall("c1", "pay", WHOLE, False)])
 RESULT = MODEL.results({"c1": "Paid"})
 
@@ -24,7 +24,7 @@ async def say(chat: Chat, text: str, **fields: Any) -> None:
 
 
 @in_virtual_time
-async def test_w7_an_answer_to_a_window_follows_the_question_in_it(chat: Chat):
+async def test_w7_an_answer_to_a_window_follows_the_question_in_it(chat: Chat) -> None:
     await chat.ask("A")
 
     await say(chat, "Answer", window_version=(await read(chat))["version"])
@@ -33,7 +33,7 @@ async def test_w7_an_answer_to_a_window_follows_the_question_in_it(chat: Chat):
 
 
 @in_virtual_time
-async def test_w7_an_answer_follows_the_steps_that_were_appended_without_a_turn(chat: Chat):
+async def test_w7_an_answer_follows_the_steps_that_were_appended_without_a_turn(chat: Chat) -> None:
     await chat.ask("A")
     await chat.call("POST", "/messages", messages=[*CALL, *RESULT])
 
@@ -43,7 +43,7 @@ async def test_w7_an_answer_follows_the_steps_that_were_appended_without_a_turn(
 
 
 @in_virtual_time
-async def test_h10_a_regeneration_keeps_a_question_that_waits_before_a_reminder(chat: Chat):
+async def test_h10_a_regeneration_keeps_a_question_that_waits_before_a_reminder(chat: Chat) -> None:
     await chat.ask("A")
     await chat.ask("B")
     await say(chat, "Reminder")
@@ -59,7 +59,7 @@ async def test_h10_a_regeneration_keeps_a_question_that_waits_before_a_reminder(
 
 
 @in_virtual_time
-async def test_w7_a_regeneration_keeps_a_reminder_before_its_question(chat: Chat):
+async def test_w7_a_regeneration_keeps_a_reminder_before_its_question(chat: Chat) -> None:
     await chat.ask("A")
     await say(chat, "Reminder")
     await chat.write("A", MODEL.answer("First"))
@@ -72,7 +72,7 @@ async def test_w7_a_regeneration_keeps_a_reminder_before_its_question(chat: Chat
 
 
 @in_virtual_time
-async def test_w16_a_note_pairs_no_question_with_a_reminder_that_came_after_it(chat: Chat):
+async def test_w16_a_note_pairs_no_question_with_a_reminder_that_came_after_it(chat: Chat) -> None:
     await chat.call("PUT", "", token_budget=1_500)
     for day in range(8):
         await chat.ask(f"Day{day}")
