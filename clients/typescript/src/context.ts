@@ -706,21 +706,28 @@ export class Context {
    * message of this context has the file.
    *
    * @param reference - Its SHA-256 in hex, or the path in a page with `media: "reference"`.
-   * @param options - `range` is a `Range` header, such as `bytes=0-1023`.
+   * @param options - `range` is a `Range` header, such as `bytes=0-1023`. `ifNoneMatch` is a
+   *   browser's `If-None-Match` header. If that names this file, the response is 304 and has no body.
    */
-  async file(reference: string, options: { range?: string | null } = {}): Promise<Response> {
-    checkOptions(options, ["range"]);
-    const { range } = options;
+  async file(
+    reference: string,
+    options: { range?: string | null; ifNoneMatch?: string | null } = {},
+  ): Promise<Response> {
+    checkOptions(options, ["range", "ifNoneMatch"]);
+    const { range, ifNoneMatch } = options;
     const sha256 = encodeURIComponent(reference.split("/").pop()!);
-    const { bytes, headers } = await this.shared.exchange.send({
+    const { bytes, headers, response } = await this.shared.exchange.send({
       ...this.request("GET", `/files/${sha256}`, {}),
-      headers: range ? { Range: range } : {},
+      headers: {
+        ...(range && { Range: range }),
+        ...(ifNoneMatch && { "If-None-Match": ifNoneMatch }),
+      },
       isBinary: true,
     });
     const kept = /^(x-)?content-(?!encoding)|^(etag|cache-control|accept-ranges)$/;
     const safe = new Headers();
     headers.forEach((value, name) => kept.test(name) && safe.set(name, value));
-    return new Response(bytes, { status: safe.has("content-range") ? 206 : 200, headers: safe });
+    return new Response(bytes, { status: response.status, headers: safe });
   }
 
   /** Undo `pin` for the message `seq`. */

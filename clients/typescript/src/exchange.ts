@@ -143,7 +143,8 @@ export class Exchange {
       try {
         const init = { method, headers, body, signal };
         received = await this.fetch(url + path, init, timeoutMs, isBinary);
-        if (!received.response.ok) error = responseError(received.response, received.text);
+        const { response, text } = received;
+        if (!response.ok && response.status !== 304) error = responseError(response, text);
       } catch (reason) {
         signal?.throwIfAborted();
         error = lost(url, reason);

@@ -198,3 +198,23 @@ test("a file comes as a link to the route, which serves it", async (context) => 
   assert.equal((await (await get(link)).text()).length, 100_000);
   assert.equal((await get("/live?file=..")).status, 404);
 });
+
+test("a browser that has a file only revalidates it, until it is erased", async () => {
+  const chat = newChat();
+  const url = `data:image/png;base64,${btoa("a".repeat(100_000))}`;
+  const file = { type: "file", mediaType: "image/png", url };
+  await chat.append({ id: "q", role: "user", parts: [file] });
+  const get = (/** @type {string} */ path, headers = {}) =>
+    follow(chat, new Request(`http://page${path}`, { headers }));
+  const link = (await (await get("/live?before=")).json()).messages[0].parts[0].url;
+  const etag = (await get(link)).headers.get("ETag");
+
+  const again = await get(link, { "If-None-Match": etag });
+
+  assert.equal(again.status, 304);
+  assert.equal(again.headers.get("ETag"), etag);
+  assert.equal(again.headers.get("Cache-Control"), "private, no-cache");
+  assert.equal((await get(link, { "If-None-Match": '"other"' })).status, 200);
+  await chat.eraseMessage(1);
+  assert.equal((await get(link, { "If-None-Match": etag })).status, 404);
+});

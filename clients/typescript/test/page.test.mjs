@@ -181,7 +181,11 @@ test("the chat with useChat, and the recipes for moving an app", async () => {
   assert.deepEqual([metadata.title, metadata.suggested_title], ["Mine", "An order"]);
   assert.equal(await app.questionsSince("mia", new Date(0)), 1);
   const [question] = (await chat.page({ format: "ai-sdk", media: "reference" })).messages;
-  assert.equal((await (await app.download(chat, question.parts[1].url)).text()).length, 100_000);
+  const download = (headers = {}) =>
+    app.download(chat, question.parts[1].url, new Request("http://page", { headers }));
+  const file = await download();
+  assert.equal((await file.text()).length, 100_000);
+  assert.equal((await download({ "If-None-Match": file.headers.get("ETag") })).status, 304);
 
   const copy = await app.shareCopy(chat);
   app.session.user = "eve";

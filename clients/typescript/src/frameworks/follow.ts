@@ -76,7 +76,8 @@ async function file(chat: Context, sha256: string, { headers }: Request): Promis
     throw new NotFound("There is no such file.", "file_not_found", 404);
   }
   try {
-    return await chat.file(sha256, { range: headers.get("Range") });
+    const conditions = { range: headers.get("Range"), ifNoneMatch: headers.get("If-None-Match") };
+    return await chat.file(sha256, conditions);
   } catch (error) {
     if (!(error instanceof ContextStoreError && error.status === 416)) throw error;
     return new Response(null, { status: 416 });
