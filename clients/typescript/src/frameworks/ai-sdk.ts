@@ -53,6 +53,12 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   "originalMessages"
 > & {
   /**
+   * The user who asks. It does what `openChat` does with `create`, in the same request as the
+   * question. The response is 404 if the chat is deleted or somebody else's, or if you give
+   * undefined for a visitor who is not signed in.
+   */
+  owner?: string | null | undefined;
+  /**
    * The model's tools. They count against the budget, and their `toModelOutput` also applies to the
    * results of earlier turns. Each asks the node before it runs, so that no call starts twice. For
    * tools that write data parts, give a function of the writer.
@@ -90,6 +96,7 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
 export type Writer = UIMessageStreamWriter<any>;
 
 const OWN_OPTIONS = [
+  "owner",
   "tools",
   "branches",
   "ifBusy",
@@ -138,7 +145,7 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
  * question that is hidden or whose id has other words already, 413 for one that is too large, and
  * 503 after `Store.close`.
  *
- * @param chat - The context of the chat. Check yourself who may use it.
+ * @param chat - The context of the chat. Check yourself who may use it, or give the option `owner`.
  * @param request - The JSON body that `useChat` has sent, or a `Takeover`.
  * @param ask - Calls the model: `(window) => streamText({ model, ...window })`. Its second
  *   argument writes data parts. It may also return the result of `createUIMessageStream`, or merge
@@ -155,6 +162,7 @@ export async function respond<TOOLS extends ToolSet = {}>(
   checkOptions(options, [...OWN_OPTIONS, ...STREAM_OPTIONS]);
   const { worker } = chat.shared;
   if (worker.isClosed) return new Response("The server is shutting down.", { status: 503 });
+  if ("owner" in options && !options.owner) return noSuchChat();
   // No browser can send an object that the client itself has made.
   const isTakeover = worker.takeovers.has(request);
   const starting = start(chat, request, isTakeover, ask, options);
@@ -194,15 +202,19 @@ async function start<TOOLS extends ToolSet>(
     answer: storable({ id, role: "assistant", parts: [] }),
     follow: true,
     hold_calls: true,
+    owner: options.owner,
     recovery: recoveryOf(context, takeover, options),
   };
   const named = takeover
     ? { question: takeover.questionSeq, takeover: true }
     : { request: pageRequest(posted, tools, options.branches), if_busy: options.ifBusy };
   const first = await turn.begin({ ...named, ...body }, { create: true, ...WINDOW }, WINDOW);
+  // After a purge, another user may take the id. The page must not get that user's answer.
+  context.incarnation = first.incarnation ?? context.incarnation;
 
   const answer = async (step: TurnStep): Promise<Answering> => {
-    if (!step.token) return { stream: await followed(chat, takeover ? undefined : first.position) };
+    const position = takeover ? undefined : first.position;
+    if (!step.token) return { stream: await followed(context, position) };
     const begun = await begunAt(turn, step, id, posted.message ?? posted.messages?.at(-1));
     return callModel(turn, begun, ask, own, { ...options, tools }, !takeover);
   };
@@ -395,6 +407,7 @@ function streamOf(chunks: UIMessageChunk[]): Chunks {
 function refusalOf(error: unknown): Response | undefined {
   if (!(error instanceof ContextStoreError)) return undefined;
   const { message, details, status } = error;
+  if (error.code === "context_not_found") return noSuchChat();
   if (error instanceof Conflict) return new Response(message, { status: 409 });
   if (details.field === "recovery") return undefined; // The app has given too much `data`.
   if (error instanceof TooLarge) return new Response(message, { status: 413 });
@@ -402,6 +415,10 @@ function refusalOf(error: unknown): Response | undefined {
   if (isAboutMessage) return new Response(message, { status: 400 });
   // The message has the tenant's usage, which is not for its users.
   return status === 429 ? new Response("A limit of the app is reached.", { status }) : undefined;
+}
+
+function noSuchChat(): Response {
+  return new Response("There is no such chat.", { status: 404 });
 }
 
 /**

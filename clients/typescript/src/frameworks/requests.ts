@@ -36,8 +36,9 @@ export function pageRequest(posted: ChatRequest, tools: ToolSet = {}, branches =
 export function recoveryOf(
   chat: Context,
   takeover: Takeover | undefined,
-  { data, safeTools }: { data?: unknown; safeTools?: readonly string[] },
+  options: { owner?: string | null | undefined; data?: unknown; safeTools?: readonly string[] },
 ): object | undefined {
+  const { owner, data, safeTools } = options;
   const { app } = chat.shared.worker;
   if (!app && (data !== undefined || safeTools)) throw new TypeError(NO_APP);
   if (!app) return undefined;
@@ -46,7 +47,7 @@ export function recoveryOf(
     value === null || !["instructions", "tools", "metadata"].includes(name);
   return {
     app,
-    user: takeover ? takeover.user : chat.fields.metadata?.user,
+    user: takeover ? takeover.user : (owner ?? chat.fields.metadata?.user),
     data: data ?? takeover?.data,
     settings: Object.fromEntries(Object.entries(chat.fields).filter(isNeeded)),
     safe_tools: safeTools,
