@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 from urllib.parse import urlsplit
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -108,6 +109,21 @@ def test_a_restore_continues_after_kills_of_the_command_a_node_and_the_s3_server
         for shard in range(4):
             compared = call(f"{nodes[0].url}/v1/cluster/shards/{shard}/compare", "POST")[1]
             assert compared["is_equal"], compared
+
+
+def test_a_stream_that_waits_for_its_chat_gets_it_from_a_restore(
+    old: RunningNode, tmp_path: Path
+) -> None:
+    folder = str(tmp_path / "backups")
+    say(old, "chat", "Hello")
+    assert run_command("backup", "create", folder, "--url", old.url).returncode == 0
+    silent = "--constant=limits.heartbeat_s=600"  # A heartbeat would renew the read's deadline.
+    with running_node(tmp_path / "new", "--shards", "3", silent) as new:
+        url = f"{new.url}/v1/contexts/chat/stream"
+        with urlopen(Request(url, headers={"Accept": "text/event-stream"}), timeout=20) as stream:
+            assert run_command("backup", "restore", folder, "--url", new.url).returncode == 0
+
+            assert any(b"Hello" in line for line in stream)
 
 
 def test_a_damaged_backup_and_a_cluster_with_contexts_are_refused(

@@ -45,8 +45,7 @@ closed after this many seconds without a poll, since its node is probably gone."
 
 MISSING_POLL_S = 1.0
 MISSING_WAIT_S = 60.0
-"""A node that has the shard also looks again after this time, since a restore creates contexts
-without an event for each."""
+"""A node that has the shard is told of a new context. It also looks again after this time."""
 
 ASK_S = 20.0
 """When another node long-polls this one for a chat's events, the poll returns after at most this

@@ -18,6 +18,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from itertools import chain
 from typing import Any, NamedTuple
 
 import msgspec
@@ -473,7 +474,8 @@ class _Arrival:
 
 
 async def wait_for_first_event(replica: Replica, context_id: str, timeout_s: float) -> None:
-    """Return at the first event of a context that does not exist yet, or after `timeout_s`."""
+    """Return at the first event of a context that does not exist yet, at the end of a restore, or
+    after `timeout_s`."""
     followers = replica.followed.setdefault(context_id, [])
     followers.append(arrival := _Arrival())
     try:
@@ -488,6 +490,10 @@ async def wait_for_first_event(replica: Replica, context_id: str, timeout_s: flo
 
 def notify_subscriptions(replica: Replica, event: Event) -> None:
     """Report a change in a context (`event`) to all subscribers of that context on this replica."""
+    if event.kind == "restored":  # A restore creates contexts without an event for each.
+        for follower in chain.from_iterable(replica.followed.values()):
+            if isinstance(follower, _Arrival):
+                follower.notify()
     subscriptions = replica.followed.get(event.context_id)
     if not subscriptions:
         return
