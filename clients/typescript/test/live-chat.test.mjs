@@ -6,7 +6,7 @@ import { test } from "node:test";
 
 import { useChat } from "@ai-sdk/react";
 import { DefaultChatTransport, streamText } from "ai";
-import { follow, openChat, respond, stop } from "contextstore-client/ai-sdk";
+import { follow, openChat, respond, resume, stop } from "contextstore-client/ai-sdk";
 import { useLiveChat } from "contextstore-client/react";
 
 import { mockModel } from "./models.mjs";
@@ -18,11 +18,12 @@ import { ANSWER, newChat, QUESTION, store } from "./support.mjs";
  * @param {any} [model]
  */
 async function openTab(context, chat, model, status = 200) {
-  /** `cut` breaks the response to the newest question off. */
-  const network = { isDown: false, cut: () => {} };
+  /** `cut` breaks the response to the newest question off. Requests wait for `delay`. */
+  const network = { isDown: false, cut: () => {}, delay: Promise.resolve() };
   /** @type {typeof globalThis.fetch} */
   const fetch = async (url, init) => {
     const request = new Request(`http://page${url}`, init);
+    await network.delay;
     if (network.isDown) throw new TypeError("Failed to fetch");
     if (request.method === "GET" && status !== 200) return new Response(null, { status });
     if (request.method === "GET") return follow(chat, request, { limit: 4 });
@@ -155,6 +156,26 @@ test("after a cut stream the answer goes on, and no error shows", async (context
   tab.network.cut();
   await sent;
   goOn();
+
+  await tab.shows(["Count.", "1 2 3 4 5"]);
+  assert.deepEqual([tab.current.error, tab.statuses.has("error")], [undefined, false]);
+});
+
+test("no error shows if a cut answer ends before the page has connected again", async (context) => {
+  let goOn = () => {};
+  let reconnect = () => {};
+  const chat = newChat();
+  const model = mockModel(["1 2 3 4 5"], new Promise((done) => (goOn = done)));
+  const tab = await openTab(context, chat, model);
+  const sent = tab.current.sendMessage({ text: "Count." });
+  await tab.shows(["Count.", "1 2"], "streaming");
+
+  tab.network.delay = new Promise((done) => (reconnect = () => done(undefined)));
+  tab.network.cut();
+  await sent;
+  goOn();
+  await (await resume(chat)).text();
+  reconnect();
 
   await tab.shows(["Count.", "1 2 3 4 5"]);
   assert.deepEqual([tab.current.error, tab.statuses.has("error")], [undefined, false]);

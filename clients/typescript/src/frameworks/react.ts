@@ -84,7 +84,9 @@ export function useLiveChat<Chat extends ChatHelpers>(
   const last = chat.messages.at(-1);
   const isCut = hasFailed && chat.error instanceof TypeError && last?.role === "assistant";
   const mayGoOn = (isCut || (last && markOf(last, UNFINISHED))) && !live.isOffline;
-  const isWritten = isCurrent ? isRunning(live) : mayGoOn && !isAsking;
+  // The answer has ended well, but the effect above clears the error only after this render.
+  const isAboutToClear = isCut && isCurrent && hasRecovered(live, failed, questions.messages);
+  const isWritten = isCurrent ? isRunning(live) || isAboutToClear : mayGoOn && !isAsking;
   const status: ChatStatus = isWritten ? "streaming" : chat.status;
   const error = isWritten && isCut ? undefined : chat.error;
   const latest = useRef({ status, options, wantsStop: false });
