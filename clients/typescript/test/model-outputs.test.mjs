@@ -36,6 +36,7 @@ function toolsWith(toModelOutput) {
  */
 async function ask(chat, tools, ...answers) {
   const model = mockModel(answers);
+  /** @type {import("ai").UIMessage} */
   const message = { id: generateId(), role: "user", parts: [{ type: "text", text: "And now?" }] };
   const stopWhen = isStepCount(3);
   const answer = (/** @type {any} */ window) => streamText({ model, stopWhen, ...window });
