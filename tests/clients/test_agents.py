@@ -2,7 +2,10 @@
 
 import asyncio
 import json
+import re
+import secrets
 import threading
+import urllib.request
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 
@@ -354,3 +357,51 @@ def test_run_tool_is_refused_once_ask_has_run_a_tool_itself(chat: Context) -> No
 
     assert answer.ending == "failed" and "leave `run_tool` out" in str(answer.error)
     assert sent(chat)[1:] == ["CALL", "Oslo"]
+
+
+def long_run(kind: str, calls_in_step: int) -> Iterator[Any]:
+    """Yield an answer with 30 results of 12 kB. Random text does not shrink."""
+    for first in range(0, 30, calls_in_step):
+        ids = [f"c{number}" for number in range(first, first + calls_in_step)]
+        if kind == "messages":
+            yield from ["One moment.", calling(*ids)]
+            yield from [result(id, secrets.token_urlsafe(9_000)) for id in ids]
+            continue
+        yield from [STEP] if kind == "chunks" else []
+        yield from [] if kind == "only calls" else ui_text("One moment.")
+        yield from map(ui_call, ids)
+        yield from [ui_result(id, secrets.token_urlsafe(9_000)) for id in ids]
+    yield from ["Done."] if kind == "messages" else ui_text("Done.")
+
+
+def log_bytes(node: RunningNode) -> float:
+    with urllib.request.urlopen(f"{node.url}/metrics") as response:
+        metrics = response.read().decode()
+    return float(re.findall(r"^contextstore_log_bytes_total (\S+)", metrics, re.MULTILINE)[0])
+
+
+@pytest.mark.parametrize("calls_in_step", [1, 3, 30])
+@pytest.mark.parametrize("kind", ["messages", "chunks", "no steps", "only calls"])
+def test_an_answer_writes_at_most_three_times_its_size_to_the_log(
+    node: RunningNode, chat: Context, kind: str, calls_in_step: int
+) -> None:
+    before = log_bytes(node)
+    answer = chat.respond(QUESTION, yielding(*long_run(kind, calls_in_step))).result()
+    written_bytes = log_bytes(node) - before
+
+    answer_bytes = len(json.dumps(answer_of(chat)))
+    print(f"{written_bytes:,.0f} bytes in the log, for an answer of {answer_bytes:,}")
+    assert answer.text == "Done."
+    assert 30 * 12_000 < answer_bytes < written_bytes <= 3 * answer_bytes
+
+
+@pytest.mark.parametrize(("start", "call_counts"), [([START], [1, 1]), ([START, STEP], [2])])
+def test_a_call_after_a_result_begins_a_step_unless_the_stream_marks_its_steps(
+    chat: Context, start: list[Json], call_counts: list[int]
+) -> None:
+    calls = ui_call("a"), ui_result("a"), ui_call("b"), ui_result("b")
+    chat.respond(QUESTION, yielding(*start, *calls, *ui_text("Done."))).result()
+
+    messages = chat.window("openai").messages
+    assert [len(each["tool_calls"]) for each in messages if "tool_calls" in each] == call_counts
+    assert messages[-1]["content"] == "Done."

@@ -41,6 +41,8 @@ class Output:
         """The model's response so far, since the last whole message."""
         self._has_sdk_chunks = False
         self._ui: UiParts | None = None
+        self._marks_steps = False
+        """Whether the UI chunks have had a `start-step`."""
         self._reasons: list[str] = []
         """The finish reasons of the newest message."""
         self._has_stored = False
@@ -166,6 +168,8 @@ class Output:
 
     def _add_ui_chunk(self, chunk: JsonObject) -> Steps[None]:
         ui, draft, kind = self._ui or self._begin_ui(), self._turn.draft, chunk["type"]
+        if self._begins_unmarked_step(chunk):
+            self._begin_step(ui)
         if kind.startswith(("text-", "reasoning-")) and kind != "reasoning-file":
             yield from self._add_text(ui.text_part(chunk), chunk.get("delta", ""))
         elif kind.startswith("tool-"):
@@ -174,6 +178,7 @@ class Output:
             # Its tool may run now. A retry must know of that, even if this worker dies.
             yield from self._save(is_urgent=kind == "tool-input-available")
         elif kind == "start-step":
+            self._marks_steps = True
             self._begin_step(ui)
         elif kind == "finish-step":
             ui.end_texts()
@@ -208,6 +213,21 @@ class Output:
                 part["state"] = "output-denied"
         self._ui = UiParts(draft.parts)
         return self._ui
+
+    def _begins_unmarked_step(self, chunk: JsonObject) -> bool:
+        """Whether the model responds to its results, although no `start-step` has said so.
+
+        Each save has the whole step, so a run that stayed one step would cost its size squared.
+        """
+        speaks = chunk["type"] in ("text-start", "reasoning-start")
+        # A framework that marks its steps may finish a call before the response has its next one.
+        calls = chunk["type"] in ("tool-input-start", "tool-input-available")
+        if not (speaks or (calls and not self._marks_steps)):
+            return False
+        tools = [part for part in self._turn.draft.parts if "toolCallId" in part]
+        # A provider runs its own tools in the middle of one response.
+        has_own_tool = any(not part.get("providerExecuted") for part in tools)
+        return has_own_tool and not any(map(is_waiting, tools))
 
     def _begin_step(self, ui: UiParts) -> None:
         """Finish the draft, unless one of its calls still waits for a result."""
