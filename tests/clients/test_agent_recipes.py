@@ -277,3 +277,17 @@ def test_a_graph_asks_its_user_and_goes_on_with_the_reply(app: App, chat: Contex
     again = ["data-progress", "I have read 6.", "Which order?"]
     page = [outline(message) for message in read_page(chat)["messages"]]
     assert page == [["Where?"], first, ["A-17"], ["A-17 is in Oslo."], ["Another?"], again]
+
+
+@pytest.mark.slow
+@pytest.mark.full
+@pytest.mark.parametrize("started", [RECIPES["google_adk-gemini"]], ids=["adk"], indirect=True)
+def test_a_workflow_of_agents_answers_and_is_retried(app: App, chat: Context) -> None:
+    job = {"question": asking("Where?"), "code": app.recipe.code + "agent = workflow()"}
+
+    assert app.respond(chat, 0, calling("A"), DONE, OUTAGE, **job)["ending"] == "failed"
+    retried = app.respond(chat, 1, Answer(text="Still."), Answer(text="Checked."), **job)
+
+    assert (retried["ending"], retried["error"]) == ("completed", None)
+    assert (app.tool_runs(), app.times_sent("Where?")) == (["track A"], 1)
+    assert shown(chat)[-3:] == ["In Oslo.", "Still.", "Checked."]

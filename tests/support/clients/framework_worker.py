@@ -151,7 +151,7 @@ def openai_agents(model: str, fits: bool) -> App:
 
 
 def google_adk(model: str, fits: bool) -> App:
-    from google.adk.agents import LlmAgent
+    from google.adk.agents import LlmAgent, SequentialAgent
     from google.adk.agents.run_config import RunConfig, StreamingMode
     from google.adk.runners import InMemoryRunner
     from google.adk.tools import LongRunningFunctionTool
@@ -178,7 +178,11 @@ def google_adk(model: str, fits: bool) -> App:
         service = ContextStoreSessionService(store)
         await service.create_session(app_name="app", user_id="u", session_id=chat_id)
 
-    return App({"agent": agent}, ask_alone, run_with_adapter)
+    def workflow() -> Any:
+        checker = LlmAgent(name="checker", model=model)
+        return SequentialAgent(name="workflow", sub_agents=[agent, checker])
+
+    return App({"agent": agent, "workflow": workflow}, ask_alone, run_with_adapter)
 
 
 APPS = {each.__name__: each for each in (pydantic_ai, langgraph, openai_agents, google_adk)}
