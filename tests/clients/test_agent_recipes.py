@@ -291,3 +291,17 @@ def test_a_workflow_of_agents_answers_and_is_retried(app: App, chat: Context) ->
     assert (retried["ending"], retried["error"]) == ("completed", None)
     assert (app.tool_runs(), app.times_sent("Where?")) == (["track A"], 1)
     assert shown(chat)[-3:] == ["In Oslo.", "Still.", "Checked."]
+
+
+@pytest.mark.slow
+@pytest.mark.full
+@pytest.mark.parametrize("started", [RECIPES["langgraph-gpt"]], ids=["langgraph"], indirect=True)
+def test_a_summary_of_the_graph_is_not_stored_as_a_question(app: App, chat: Context) -> None:
+    code = app.recipe.code + "agent = summarizing()"
+
+    app.respond(chat, 0, DONE, question=asking("Where?"), code=code)
+    app.respond(chat, 0, Answer(text="A summary."), DONE, question=asking("Sure?"), code=code)
+
+    assert app.times_sent("A summary.") == 1
+    page = [outline(message)[-1] for message in read_page(chat)["messages"]]
+    assert page == ["Where?", "In Oslo.", "Sure?", "In Oslo."]

@@ -78,7 +78,7 @@ def pydantic_ai(model: str, fits: bool) -> App:
 
 def langgraph(model: str, fits: bool) -> App:
     from langchain.agents import create_agent
-    from langchain.agents.middleware import HumanInTheLoopMiddleware
+    from langchain.agents.middleware import HumanInTheLoopMiddleware, SummarizationMiddleware
     from langchain.chat_models import init_chat_model
 
     from context_windows.frameworks.langchain import WindowMiddleware
@@ -104,7 +104,14 @@ def langgraph(model: str, fits: bool) -> App:
             stored = create_agent(chat_model, middleware=[ContextStoreWindow(store)])
             await stored.ainvoke({"messages": ["Where?"]}, {"configurable": {"thread_id": chat_id}})
 
-    return App({"agent": agent, "asking": asking_graph()}, ask_alone, run_with_adapter)
+    def summarizing() -> Any:
+        summaries = SummarizationMiddleware(
+            chat_model, trigger=("messages", 3), keep=("messages", 1)
+        )
+        return create_agent(chat_model, middleware=[summaries])
+
+    names = {"agent": agent, "asking": asking_graph(), "summarizing": summarizing}
+    return App(names, ask_alone, run_with_adapter)
 
 
 @cache  # Its checkpointer has to outlast a job.
