@@ -467,3 +467,20 @@ test("a page can add to an answer only what it waits for", async () => {
   assert.match(await (await post(chat, model, approved)).text(), /Paid\..*Done\./s);
   assert.doesNotMatch(JSON.stringify([await chat.page(), model.doStreamCalls]), /Forged/);
 });
+
+test("a call after a result begins a step, unless the stream marks its steps", async () => {
+  const run = (toolCallId) => [
+    { type: "tool-input-available", toolCallId, toolName: "weather", input: {} },
+    { type: "tool-output-available", toolCallId, output: "Sunny." },
+  ];
+  const rolesAfter = async (...start) => {
+    const chat = newChat();
+    const message = { id: "q", role: "user", parts: [{ type: "text", text: "Weather?" }] };
+    const chunks = [{ type: "start" }, ...start, ...run("a"), ...run("b"), { type: "finish" }];
+    await (await respond(chat, { message }, () => ReadableStream.from(chunks))).text();
+    return (await chat.window("openai")).messages.map(({ role }) => role).join(" ");
+  };
+
+  assert.equal(await rolesAfter(), "user assistant tool assistant tool");
+  assert.equal(await rolesAfter({ type: "start-step" }), "user assistant tool tool");
+});

@@ -8,21 +8,26 @@ const DENIED = "Tool call execution denied.";
 /**
  * Begin a new step where a model speaks after it has got all its tools' results. A bridge that marks
  * none there, such as that of OpenAI's Agents SDK, would put the answer before those results.
+ *
+ * In a stream without any step, a call there begins one too, because each save has the whole step.
+ * A framework that marks its steps may finish a call before the response has its next one.
  */
 export function withStepStarts(chunks: ReadableStream<UIMessageChunk>): typeof chunks {
   const waiting = new Set<string>();
   let hasResults = false;
+  let marksSteps = false;
   const transform = (chunk: any, stream: TransformStreamDefaultController<UIMessageChunk>) => {
     const speaks = chunk.type === "text-start" || chunk.type === "reasoning-start";
-    if (speaks && hasResults && !waiting.size) {
+    const calls = /^tool-input-(start|available)$/.test(chunk.type);
+    if ((speaks || (calls && !marksSteps)) && hasResults && !waiting.size) {
       stream.enqueue({ type: "finish-step" });
       stream.enqueue({ type: "start-step" });
       hasResults = false;
     }
     if (chunk.type === "start-step") hasResults = false;
+    marksSteps ||= chunk.type === "start-step";
     // A provider runs its own tools in the middle of one response.
-    if (/^tool-input-(start|available)$/.test(chunk.type) && !chunk.providerExecuted)
-      waiting.add(chunk.toolCallId);
+    if (calls && !chunk.providerExecuted) waiting.add(chunk.toolCallId);
     if (/^tool-(output-|input-error)/.test(chunk.type) && !chunk.preliminary)
       hasResults = waiting.delete(chunk.toolCallId) || hasResults;
     stream.enqueue(chunk);
