@@ -4,7 +4,6 @@ A call runs only if the response has ended well and the call's arguments are who
 provider's finish reasons on unread, so this is the only place that knows them. This module is pure.
 """
 
-import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from itertools import count
@@ -205,7 +204,8 @@ class _Repair:
 
     def _for_open_call(self, result: Part, id: str) -> Part:
         """A framework that runs its own tools does not know that a call has got another id."""
-        renamed = [each for each in self.open_ids if re.fullmatch(re.escape(id) + r"-\d+", each)]
+        parted = [(each, *each.rpartition("-")) for each in self.open_ids]
+        renamed = [each for each, first, _, number in parted if first == id and number.isdecimal()]
         own = id if id in self.open_ids else min(renamed, key=lambda at: (len(at), at), default=id)
         self.open_ids.discard(own)
         return result if own == id else kinds.with_call_id(result, own)
