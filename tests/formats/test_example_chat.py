@@ -4,6 +4,7 @@ import signal
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from threading import Event
 
 import pytest
 
@@ -65,14 +66,18 @@ def test_a_repeated_question_is_answered_once(chat: Chat) -> None:
 
 def test_an_answer_survives_the_death_of_the_store(chat: Chat) -> None:
     """The node dies while the model speaks."""
+    has_restarted = Event()
 
     def answer(request: Request) -> Answer:
         chat.store.stop(signal.SIGKILL)
         chat.store = chat.start_store()
+        has_restarted.set()
         return Answer(text="It arrives tomorrow.")
 
     chat.provider.answer = answer
     chat.ask("m-1")
+    # An earlier tab's stream would end with the node, and a browser would open this one.
+    assert has_restarted.wait(120)
     with open_tab(chat.http, "/chats/c1/live") as tab:
         assert tab.read_ending(2) == ("It arrives tomorrow.", "completed")
     assert len(chat.provider.answered) == 1
