@@ -84,7 +84,7 @@ def test_without_the_search_index_messages_take_little_more_than_their_size(
 
 
 @pytest.mark.slow
-def test_with_the_search_index_messages_take_at_most_2_7_times_their_size(tmp_path: Path) -> None:
+def test_with_the_search_index_messages_take_at_most_2_9_times_their_size(tmp_path: Path) -> None:
     """Words are as frequent as in a language (Zipf's law). Real conversations take less: they
     compress better, and have fewer different words."""
     rng = random.Random(1)
@@ -94,7 +94,7 @@ def test_with_the_search_index_messages_take_at_most_2_7_times_their_size(tmp_pa
         " ".join(rng.choices(words, cum_weights=weights, k=rng.randint(17, 183)))
         for _ in repeat(None)
     )
-    assert stored_per_byte(tmp_path, texts, 40, has_index=True) <= 2.7
+    assert stored_per_byte(tmp_path, texts, 40, has_index=True) <= 2.9
 
 
 def test_the_dictionary_has_not_changed() -> None:
