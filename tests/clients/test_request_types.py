@@ -45,7 +45,8 @@ def test_a_request_has_the_keys_of_its_type(store: Store, format: str) -> None:
     bare = store.context(format).step(format, question).request
     full = store.context(format, instructions="Be brief.", tools=tools).window(format).request
     assert bare.keys() >= TYPES[format].__required_keys__
-    assert full.keys() == TYPES[format].__annotations__.keys()
+    # Only a request during one of Claude's own programs has a container.
+    assert full.keys() == TYPES[format].__annotations__.keys() - {"container"}
 
 
 @pytest.mark.parametrize(

@@ -469,15 +469,17 @@ test("a page can add to an answer only what it waits for", async () => {
 });
 
 test("a call after a result begins a step, unless the stream marks its steps", async () => {
-  const run = (toolCallId) => [
+  const run = (/** @type {string} */ toolCallId) => [
     { type: "tool-input-available", toolCallId, toolName: "weather", input: {} },
     { type: "tool-output-available", toolCallId, output: "Sunny." },
   ];
-  const rolesAfter = async (...start) => {
+  const rolesAfter = async (/** @type {object[]} */ ...start) => {
     const chat = newChat();
+    /** @type {any} */
     const message = { id: "q", role: "user", parts: [{ type: "text", text: "Weather?" }] };
     const chunks = [{ type: "start" }, ...start, ...run("a"), ...run("b"), { type: "finish" }];
-    await (await respond(chat, { message }, () => ReadableStream.from(chunks))).text();
+    const ask = () => /** @type {any} */ (ReadableStream).from(chunks);
+    await (await respond(chat, { message }, ask)).text();
     return (await chat.window("openai")).messages.map(({ role }) => role).join(" ");
   };
 

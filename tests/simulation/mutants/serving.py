@@ -200,8 +200,8 @@ MUTANTS = (
         (
             (
                 CONTEXT_CACHE,
-                "elif context_id not in dirty and context_id not in replica.followed:",
-                "elif context_id not in replica.followed:",
+                "elif context_id not in dirty:",
+                "elif True:",
             ),
         ),
     ),
