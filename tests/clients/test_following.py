@@ -39,6 +39,19 @@ def test_events_may_be_cut_anywhere() -> None:
         assert seqs(following, data[:cut]) + seqs(following, data[cut:]) == [1, 2]
 
 
+def test_a_stream_goes_on_with_a_node_that_does_not_know_incarnations() -> None:
+    following = follower()
+    state = event("context", incarnation="3")
+    error = {"error": "invalid_request", "message": "No.", "details": {"field": "incarnation"}}
+    seqs(following, state)
+    assert "incarnation=3" in following.request().url
+
+    assert following.pause_s(Response(400, {}, json.dumps(error).encode())) == 0
+    assert "incarnation" not in following.request().url
+    seqs(following, state)
+    assert "incarnation=3" in following.request().url
+
+
 def test_a_new_connection_goes_on_after_the_last_message() -> None:
     following = follower()
     assert seqs(following, event("message", seq=7) + b"event: message\ndata: {") == [7]
