@@ -94,7 +94,9 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
     try {
       return await this.post("/turns", request, window);
     } catch (error: any) {
-      if (error.code !== "route_not_found" && !/unknown field/.test(error.message)) throw error;
+      // The client chooses the fields at the top of the body. The app's own have a path.
+      const isUnknown = /^\w+ is not a field/.test(error.message);
+      if (error.code !== "route_not_found" && !isUnknown) throw error;
       throw new InvalidRequest(OLD_NODE, error.code, error.status, {}, error.requestId);
     }
   }

@@ -135,7 +135,10 @@ class TurnCalls:
         try:
             yield from self._begin(body, read, query)
         except InvalidRequest as error:
-            is_old_node = "unknown field" in error.message or error.code == "route_not_found"
+            # The client chooses the fields at the top of the body. The app's own have a path.
+            field = str(error.details.get("field"))
+            is_unknown = "." not in field and error.message.startswith(f"{field} is not a field")
+            is_old_node = is_unknown or error.code == "route_not_found"
             raise InvalidRequest(OLD_NODE) if is_old_node else error from None
         if "takeover" in body and self._role == "waiting":  # Another worker was faster.
             self._role = "left"
