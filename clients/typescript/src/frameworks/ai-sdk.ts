@@ -59,6 +59,11 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
    */
   owner?: string | null | undefined;
   /**
+   * Whether a tool's exception is only logged, and kept from the page and the model. By default it
+   * is, unless you give `onError`.
+   */
+  redactToolErrors?: boolean | undefined;
+  /**
    * The model's tools. They count against the budget, and their `toModelOutput` also applies to the
    * results of earlier turns. Each asks the node before it runs, so that no call starts twice. For
    * tools that write data parts, give a function of the writer.
