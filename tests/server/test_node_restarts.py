@@ -112,9 +112,11 @@ def test_w5_all_reads_are_the_same_after_an_eviction_from_memory(tmp_path: Path)
     memory."""
 
     async def check() -> None:
-        node = await life(tmp_path / "a", maintenance=BY_HAND).start()
-        twin = await life(tmp_path / "b", maintenance=BY_HAND).start()
+        node, twin = (life(tmp_path / name, maintenance=BY_HAND) for name in "ab")
         for one in (node, twin):
+            # The usual clock advances at each read, so one more read would shift a node's times.
+            one.clock = lambda: 1_700_000_000_000
+            await one.start()
             await write_all_kinds(one.service)
         before = await everything(node.service)
         await node.flush_all()
