@@ -118,6 +118,7 @@ def compare_nodes(
             path, _ = asyncio.run(loads.window_of_4000_tokens(server.url))
         makers: dict[str, Callable[[str], loads.Load]] = {
             "appends, 32 connections": lambda url: loads.appends(url, 32),
+            "appends to one busy context": lambda url: loads.appends(url, 32, contexts=1),
             "messages in batches of 10": lambda url: loads.appends(url, 32, batch=10),
             "windows of 4,000 tokens": lambda url: loads.reads(url, path, 32),
             "an append and its window in turn": lambda url: loads.window_after_append(

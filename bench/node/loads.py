@@ -85,9 +85,9 @@ def request_body(batch: int | None = None) -> str:
     return f'{{"messages":[{",".join([MESSAGE] * batch)}]}}'
 
 
-def appends(url: str, connections: int, batch: int | None = None) -> Load:
+def appends(url: str, connections: int, batch: int | None = None, contexts: int = CONTEXTS) -> Load:
     """Durable appends, spread over contexts."""
-    script = _POST.format(body=request_body(batch)) + _SPREAD.format(contexts=CONTEXTS)
+    script = _POST.format(body=request_body(batch)) + _SPREAD.format(contexts=contexts)
     return Load(url, script, connections, batch or 1)
 
 
