@@ -14,6 +14,7 @@ import pytest
 from contextstore import (
     AnswerError,
     AsyncStore,
+    ChatRequest,
     Context,
     Data,
     Decision,
@@ -257,6 +258,33 @@ def test_ui_chunks_pause_for_approvals_and_go_on_in_the_same_step(chat: Context)
     states = ["tool-track output-available", "tool-track output-denied"]
     assert outline(answer_of(chat)) == [*states, "Done."]
     assert not chat.respond(Decision("a", True), yielding(OSError())).result().is_new
+
+
+@pytest.mark.parametrize("clicks_on_page", [False, True])
+def test_h11_a_second_click_does_not_approve_a_later_tool_part_with_that_id(
+    chat: Context, clicks_on_page: bool
+) -> None:
+    # Pydantic AI names an approval after its call, and some providers name every call `call_0`.
+    request = {"type": "tool-approval-request", "toolCallId": "call_0", "approvalId": "call_0"}
+    asking = STEP, ui_call("call_0"), request
+    runs: list[Window[Any]] = []
+    ask = yielding(runs.append, START, ui_result("call_0"), *asking)
+    paused = chat.respond(QUESTION, yielding(START, *asking), format="ai-sdk").result()
+
+    for number in range(1, 4):
+        (call,) = paused.undecided
+        click: Any = Decision(call.id, True)
+        if clicks_on_page:
+            answer = answer_of(chat)
+            approval = {**answer["parts"][-1]["approval"], "approved": True}
+            answer["parts"][-1] |= {"state": "approval-responded", "approval": approval}
+            click = ChatRequest({"message": answer})
+        paused = chat.respond(click, ask, format="ai-sdk").result()
+        again = chat.respond(click, ask, format="ai-sdk").result()
+
+        assert (len(runs), again.is_new) == (number, False)
+        turn = chat.info().turn
+        assert turn is not None and turn.undecided == [each.id for each in paused.undecided]
 
 
 @pytest.mark.parametrize("is_ui", [False, True])

@@ -568,7 +568,7 @@ export interface components {
              * @default 0
              */
             waiting: number;
-            /** @description While it is paused: the ids of the tool calls that wait for a decision. */
+            /** @description While it is paused: the ids of the tool calls that wait for a decision. For a tool part of a UI message, that is the id of its approval. */
             undecided?: string[];
         };
         /**

@@ -257,8 +257,7 @@ class Output:
         if not any(map(is_waiting, draft.parts)):
             yield from turn.end(messages, self._reasons, "completed")
             return
-        asking = [part for part in draft.parts if part.get("state") == "approval-requested"]
-        yield from turn.pause_at(messages, self._reasons, asking)
+        yield from turn.pause_at(messages, self._reasons)
 
     def _check_keep_alive(self, item: Any) -> None:
         if not (isinstance(item, str | bytes) and item[:1] in (":", b":")):

@@ -34,6 +34,7 @@ from contextstore.core.messages import JsonObject, encode, extract_messages
 from contextstore.core.pages import ChatRequest
 from contextstore.core.responses import Decision, ToolCall, Window, parse_response
 from contextstore.core.takeovers import Takeover
+from contextstore.core.ui_parts import awaits_approval
 
 IfBusy = Literal["wait", "stop"]
 
@@ -242,17 +243,17 @@ class TurnCalls:
         body = {"messages": messages or None, "finish_reason": reasons or None, "ending": ending}
         yield from self._write(body, None)
 
-    def pause_at(
-        self, messages: list[JsonObject], reasons: list[str], asking: list[JsonObject]
-    ) -> Steps[None]:
-        """Store a UI message whose calls lack results, and leave the turn. `asking` are those of
-        its parts that need an approval."""
+    def pause_at(self, messages: list[JsonObject], reasons: list[str]) -> Steps[None]:
+        """Store a UI message whose calls lack results, and leave the turn."""
+        asking = filter(awaits_approval, messages[-1]["parts"])
         pause = [part["toolCallId"] for part in asking] or True
         body = {"messages": messages, "finish_reason": reasons or None, "pause": pause}
         yield from self._write({**body, "open": True}, None)
         self._role = "left"
         if self.state == "paused":
-            self.undecided = tuple(map(_call_of, asking))
+            # The node renames an approval whose id an earlier one had.
+            stored = self.messages[-1]["parts"]
+            self.undecided = tuple(_call_of(part) for part in stored if awaits_approval(part))
 
     def _check_not_ended(self) -> None:
         if self.ending:  # The response was cut or has failed, so its calls must not run.
@@ -505,8 +506,9 @@ def _to_send_again(stored: JsonObject) -> JsonObject:
 
 
 def _call_of(part: JsonObject) -> ToolCall:
+    """Return a tool part that waits for an approval, with the id that a `Decision` has to name."""
     name = part.get("toolName") or part["type"].removeprefix("tool-")
-    return ToolCall(part["toolCallId"], name, part.get("input"))
+    return ToolCall(part["approval"]["id"], name, part.get("input"))
 
 
 def _reason_for_user(error: object) -> str | None:

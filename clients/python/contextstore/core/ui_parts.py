@@ -95,6 +95,10 @@ def is_waiting(part: JsonObject) -> bool:
     return "toolCallId" in part and not has_result
 
 
+def awaits_approval(part: JsonObject) -> bool:
+    return part.get("state") == "approval-requested"
+
+
 def _is_about(chunk: JsonObject, part: JsonObject) -> bool:
     if "toolCallId" not in chunk:
         return bool(part.get("approval", {}).get("id") == chunk.get("approvalId", ""))

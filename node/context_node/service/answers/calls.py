@@ -54,6 +54,11 @@ def awaits_approval(part: Part) -> bool:
     return is_waiting_tool_part(part) and part.get("state") == "approval-requested"
 
 
+def approval_id(part: Part) -> str:
+    """Return the id by which a decision names a tool part. It may differ from that of the call."""
+    return str(object_or_empty(part.get("approval")).get("id") or call_id(part))
+
+
 def is_approved(part: Part) -> bool:
     """Whether a part is a tool part that a person has approved, and that has no result yet."""
     return part.get("state") == "approval-responded" and not kinds.is_refused(part)

@@ -127,7 +127,7 @@ class Questions:
             case "wait":
                 return await self._wait(ref, request, question)
             case "lift":
-                await self._resume(ref, request, ref.turn, [])
+                await self._resume(ref, request, ref.turn)
                 return _started(ref, seq, answer.steps)
             case "begin":
                 return await self._go_on(history, request, question, answer, cut_seq=0)
@@ -139,11 +139,11 @@ class Questions:
     ) -> None:
         """Store the next form of an open UI message, and hand the turn over unless one of its named
         calls is still undecided."""
-        asking = {calls.call_id(part) for part in form.parts if calls.awaits_approval(part)}
         named = ref.turn.undecided if ref.state == "paused" else ()
-        if undecided := tuple(id for id in named if id in asking):
-            paused = replace(ref.turn, undecided=undecided)
-            await self._resume(ref, request, paused, [replace(form, open=True)])
+        asking = filter(calls.awaits_approval, form.parts)
+        undecided = [calls.call_id(part) for part in asking if calls.approval_id(part) in named]
+        if undecided:
+            await self._resume(ref, request, ref.turn, [replace(form, open=True)], undecided)
             return
         await self.log.reopen(ref, self._next_turn(ref, answer, request), seq, form)
 
@@ -304,24 +304,30 @@ class Questions:
         approved = [each.call_id for each in new if each.approved]
         turn = replace(
             turn,
-            undecided=tuple(id for id in awaited if id not in decided),
             approved=(*turn.approved, *approved),
             asked=(*turn.asked, *awaited),  # The pause may have named no call.
         )
-        await self._resume(ref, request, turn, [_denial(each) for each in new if not each.approved])
+        denials = [_denial(each) for each in new if not each.approved]
+        undecided = [id for id in awaited if id not in decided]
+        await self._resume(ref, request, turn, denials, undecided)
         return _started(ref, question["seq"], answer.steps)
 
     async def _resume(
-        self, ref: ContextRef, request: Begin, paused: Turn, results: Sequence[NewMessage]
+        self,
+        ref: ContextRef,
+        request: Begin,
+        paused: Turn,
+        results: Sequence[NewMessage] = (),
+        undecided: Sequence[str] = (),
     ) -> None:
-        """Store results for a paused turn, and hand it over unless it has undecided calls."""
+        """Store results for a paused turn, and hand it over unless it has `undecided` calls."""
         turn = replace(
             paused.after("resume"),
             token=request.token,
             started=_none_started(request),
             caller=self._caller(ref, request),
         )
-        change = Change(pause=paused.undecided or None)
+        change = Change(pause=undecided or None)
         async with self.log.on_branch_of(ref, turn.tip_seq):
             await self.log.write(ref, replace(NO_MESSAGES, messages=results), change, turn)
 
@@ -416,7 +422,7 @@ def _with_decisions(stored: Stored, decisions: Sequence[Decision]) -> NewMessage
     by_id = {each.call_id: each for each in decisions}
     parts = []
     for part in stored["parts"]:
-        decision = by_id.get(part.get("toolCallId"))
+        decision = by_id.get(calls.approval_id(part)) if calls.awaits_approval(part) else None
         parts.append(part if decision is None else calls.with_decision(part, decision))
     return replace(marks.as_new(stored), parts=parts)
 

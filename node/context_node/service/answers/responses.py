@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from context_node.service.answers import calls, marks
 from context_node.state.api.answers import Ending
 from context_windows.messages import parts as kinds
+from context_windows.messages.shapes import object_or_empty
 from context_windows.preparation.new_messages import NewMessage, Part
 
 Meaning = Literal["failed", "length", "more", "done", "calls"]
@@ -196,6 +197,8 @@ class _Repair:
             if calls.is_call(part):
                 part = self._with_own_id(part)
                 part = self._with_object(part, broken)
+            if calls.awaits_approval(part):
+                part = self._with_own_approval(part)
             parts.append(part)
         if parts == list(message.parts):
             return message
@@ -214,10 +217,17 @@ class _Repair:
         id = calls.call_id(part)
         taken = {*self.open_ids, *self.asked_ids}
         if id in taken:
-            free = (f"{id}-{number}" for number in count(2))
-            part = kinds.with_call_id(part, next(at for at in free if at not in taken))
+            part = kinds.with_call_id(part, _numbered(id, taken))
         self.open_ids.add(calls.call_id(part))
         return part
+
+    def _with_own_approval(self, part: Part) -> Part:
+        """A tool part keeps its call's id, under which its writer and its pages know it already."""
+        id = calls.approval_id(part)
+        if id not in self.asked_ids:
+            return part
+        approval = {**object_or_empty(part.get("approval")), "id": _numbered(id, self.asked_ids)}
+        return {**part, "approval": approval}
 
     def _with_object(self, part: Part, broken: dict[str, str]) -> Part:
         """Return a call with an object as its arguments. Any other text is noted in `broken`."""
@@ -234,6 +244,12 @@ class _Repair:
             self.is_cut |= _is_cut(text)
             self.results.append(calls.result_for(calls.call_id(part), "rejected", _NO_JSON))
         return {**part, "input": arguments or {}}
+
+
+def _numbered(id: str, taken: Collection[str]) -> str:
+    """Return the first of `ID-2`, `ID-3` and so on that is not taken."""
+    candidates = (f"{id}-{number}" for number in count(2))
+    return next(each for each in candidates if each not in taken)
 
 
 def _has_cut_tool_part(message: NewMessage) -> bool:

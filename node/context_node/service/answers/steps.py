@@ -134,7 +134,8 @@ def _with_calls(turn: Turn, output: Sequence[NewMessage], change: Change) -> Tur
         started=turn.started and tuple(id for id in turn.started if id not in answered),
         approved=tuple(id for id in turn.approved if id not in answered),
     )
-    tool_parts = calls.waiting_tool_parts(output[-1].parts) if output else []
+    last_parts = output[-1].parts if output else []
+    tool_parts = calls.waiting_tool_parts(last_parts)
     turn = with_started(turn, () if change.is_rejected else change.start, tool_parts)
     if _action(change) == "pause":
         _check_none_running(turn)
@@ -142,7 +143,10 @@ def _with_calls(turn: Turn, output: Sequence[NewMessage], change: Change) -> Tur
         _check_open(change.pause, [*turn.calls, *tool_parts], "pause")
         # A writer that names its calls says that it has not run them. A page may run the others.
         in_page = [id for id in tool_parts if turn.may_have_started(id) and id not in change.pause]
-        return replace(turn, undecided=tuple(change.pause), started=tuple(in_page))
+        asking = filter(calls.awaits_approval, last_parts)
+        approval_ids = {calls.call_id(part): calls.approval_id(part) for part in asking}
+        undecided = tuple(approval_ids.get(id, id) for id in change.pause)
+        return replace(turn, undecided=undecided, started=tuple(in_page))
     return turn if change.pause is not None else replace(turn, undecided=())
 
 

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from context_node.service.answers.calls import (
     Outcome,
+    approval_id,
     open_calls,
     outcomes_in,
     result_ids,
@@ -156,7 +157,7 @@ class Answer:
             return decision.approved
         for _, message in reversed(self.messages):
             for part in message["parts"]:
-                if part.get("toolCallId") == decision.call_id and "approval" in part:
+                if "approval" in part and approval_id(part) == decision.call_id:
                     return object_or_empty(part["approval"]).get("approved") is decision.approved
             if decision.call_id in result_ids(message["parts"]):
                 outcome = outcomes_in(message["metadata"]).get(decision.call_id)

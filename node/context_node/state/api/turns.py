@@ -27,6 +27,7 @@ class Decision(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A person's decision about a tool call at which a turn is paused."""
 
     call_id: str
+    """One of the turn's `undecided` ids."""
     approved: bool
     reason: Annotated[str, msgspec.Meta(max_length=2_000)] | None = None
     """Why the call is denied. The model reads it."""

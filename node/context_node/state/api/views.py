@@ -46,7 +46,8 @@ class TurnView(msgspec.Struct, frozen=True):
     waiting: Count = 0
     """How many questions no turn has begun to answer yet."""
     undecided: tuple[str, ...] | UnsetType = UNSET
-    """While it is paused: the ids of the tool calls that wait for a decision."""
+    """While it is paused: the ids of the tool calls that wait for a decision. For a tool part of
+    a UI message, that is the id of its approval."""
 
 
 def shown_setting(json: bytes) -> Any:

@@ -92,7 +92,7 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     stored, so that all of them count. This and the next fields are set from feature level 5 on."""
     undecided: tuple[str, ...] = ()
     """While the turn is paused: the calls that need a person's decision, if its writer has named
-    them."""
+    them. A tool part is listed by the id of its approval."""
     approved: tuple[str, ...] = ()
     """The open calls that a person has approved."""
     caller: Caller | None = None
