@@ -138,23 +138,15 @@ class Turns(Operations):
             if (turn := context.meta.turn) is None:
                 return 0
             ref = ContextRef(replica, context_id)
-            is_meant, has_waiting = True, bool(turn.waiting)
-            if name is not None:
-                try:
-                    seq = find_seq(replica, context, name)
-                except MessageNotFound:
-                    return 0
-                seqs = find_copies(replica, context, name) if isinstance(name, str) else [seq]
-                has_waiting = any(each.seq in seqs for each in turn.waiting)
-                branch = context.meta.tree.branch(turn.last_seq)
-                is_meant = any(turn.first.seq <= each and each in branch for each in seqs)
-                # The model reads a question that came during a tool at its next step.
-                is_meant |= has_waiting and turn.state == "running" and not turn.draft_seq
-            is_running = is_meant and turn.state in ("running", "paused")
-            if is_meant and turn.state == "abandoned" and (turn.token or turn.caller):
+            names_newest, names_waiting = _named_turns(ref, name)
+            could_go_on = turn.state == "abandoned" and (turn.token or turn.caller)
+            if names_newest and could_go_on:
                 await self.write_locks.repeat(ref.id, partial(self.log.forget_writer, ref))
-            await self.end(ref, "stopped", running=is_running, waiting=has_waiting)
-            return [is_running, has_waiting].count(True)
+            stops_running = names_newest and turn.state in ("running", "paused")
+            await self.end(ref, "stopped", running=stops_running, waiting=names_waiting)
+            if stops_running and names_waiting:
+                return 2
+            return 1 if stops_running or names_waiting else 0
 
     @read(On.SHARD_LEADER)
     async def wait_for_turn(self, context_id: str, known: TurnView | None, wait_s: float) -> None:
@@ -428,6 +420,25 @@ class Turns(Operations):
                 return TurnStep(result, view, window)
         async with self.log.on_branch_of(ref, ref.turn.tip_seq):
             return TurnStep(result, view, await read_window(read, timeout_s))
+
+
+def _named_turns(ref: ContextRef, name: MessageName | None) -> tuple[bool, bool]:
+    """Return whether a stop of the message `name` means the newest turn, and whether it means the
+    waiting one. A stop without a name means both."""
+    turn = ref.turn
+    if name is None:
+        return True, bool(turn.waiting)
+    try:
+        seq = find_seq(ref.replica, ref.context, name)
+    except MessageNotFound:
+        return False, False
+    seqs = find_copies(ref.replica, ref.context, name) if isinstance(name, str) else [seq]
+    branch = ref.meta.tree.branch(turn.last_seq)
+    is_in_newest = any(turn.first.seq <= each and each in branch for each in seqs)
+    is_waiting = any(each.seq in seqs for each in turn.waiting)
+    # The model reads a question that came during a tool at its next step.
+    joins_newest = is_waiting and turn.state == "running" and not turn.draft_seq
+    return is_in_newest or joins_newest, is_waiting
 
 
 def _verdict(request: Write, open_calls: Sequence[str], asked: Sequence[str]) -> Verdict:
