@@ -29,6 +29,8 @@ export class Chunks {
   private readonly items: JsonObject[] = [];
   /** The items that this API has announced. */
   private readonly begun: JsonObject[] = [];
+  /** The reasoning in its deltas. */
+  private reasoning = "";
   private whole: JsonObject | undefined;
 
   /** Take a chunk, and return the text that it adds for the user. */
@@ -85,6 +87,10 @@ export class Chunks {
       case "response.output_text.delta":
       case "response.refusal.delta":
         return event.delta;
+      case "response.reasoning_text.delta":
+      case "response.reasoning_summary_text.delta":
+        this.reasoning += event.delta;
+        break;
       case "response.output_item.added":
         this.begun.push(event.item);
         break;
@@ -108,7 +114,7 @@ export class Chunks {
     if (lacking && response.status === "completed") {
       throw new BrokenStream(`The whole response lacks a ${lacking} that was streamed.`);
     }
-    return { ...response, object: "response", output };
+    return { ...response, object: "response", output: withReasoning(output, this.reasoning) };
   }
 
   private wholeCompletion(): JsonObject | undefined {
@@ -142,6 +148,15 @@ function lackingType(output: JsonObject[], streamed: JsonObject[]): string | und
   const types = new Set<string>(streamed.map((item) => item?.type));
   types.delete("message"); // A server may join messages, so only their text is checked.
   return [...types].find((type) => count(output, type) < count(streamed, type));
+}
+
+/** Return the items of the Responses API with the reasoning that only their deltas have had. */
+function withReasoning(items: JsonObject[], text: string): JsonObject[] {
+  const thoughts = items.filter((item) => item?.type === "reasoning");
+  if (!text.trim() || textIn(thoughts)) return items;
+  const summary = [{ type: "summary_text", text }];
+  if (!thoughts.length) return [{ type: "reasoning", summary }, ...items];
+  return items.map((item) => (item === thoughts[0] ? { ...item, summary } : item));
 }
 
 function kindOf(value: unknown): string {

@@ -176,6 +176,22 @@ test("the items of Responses count if its last event does not repeat them", asyn
   await assert.rejects(read("responses", events.toSpliced(1, 1)), /lacks text/);
 });
 
+test("reasoning that only deltas have is stored", async () => {
+  const content = [{ type: "output_text", text: "Noon." }];
+  const message = { type: "message", role: "assistant", content };
+  for (const items of [[], [{ type: "reasoning", id: "rs_1", summary: [] }]]) {
+    const response = { status: "completed", output: [...items, message] };
+
+    const { turn } = await read("responses", [
+      { type: "response.reasoning_text.delta", delta: "The moon is full." },
+      { type: "response.completed", response },
+    ]);
+
+    assert.equal(turn.answer, "Noon.");
+    assert.match(JSON.stringify(turn.messages[0]), /The moon is full/);
+  }
+});
+
 test("a stream that would lose something says why", async () => {
   const failed = { type: "response.failed", response: { error: { message: "Out of tea." } } };
   const changed = [{ reasoning: "Hm" }, { reasoning: ["Hm"] }];

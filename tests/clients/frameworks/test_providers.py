@@ -242,6 +242,16 @@ def test_an_empty_last_event_takes_the_items_before_it(model: Model) -> None:
     assert (answer.text, answer.ending, model.ran) == ("Noon.", "completed", [("tide", {})])
 
 
+@pytest.mark.parametrize("items", [[], [{"type": "reasoning", "id": "rs_1", "summary": []}]])
+def test_reasoning_that_only_deltas_have_is_stored(model: Model, items: list[Json]) -> None:
+    thinking = {"type": "response.reasoning_text.delta", "delta": "The moon is full."}
+    last = {"type": "response.completed", "response": response(*items, ITEM)}
+
+    assert model.answer("openai-responses", [thinking, last]).text == "Noon."
+
+    assert str(model.chat.message(2).parts).count("The moon is full.") == 1
+
+
 @pytest.mark.parametrize("is_streamed", [False, True])
 def test_a_failed_response_reports_the_providers_reason(model: Model, is_streamed: bool) -> None:
     """ai: openai-error.1.chunks.txt."""

@@ -188,6 +188,7 @@ class Chunks:
         del lacking["message"]  # A server may join messages, so only their text is checked.
         if lacking and response["status"] == "completed":
             raise BrokenStream(f"The whole response lacks a {min(lacking)} that was streamed.")
+        output = _with_reasoning(output, self.reasoning)
         return {**response, "object": "response", "output": output}
 
     def _add_event(self, event: JsonObject) -> str:
@@ -251,6 +252,17 @@ def _has_any(chunk: Any, names: Iterable[str]) -> bool:
 
 def _types(items: list[JsonObject]) -> Counter[str]:
     return Counter(_field(item, "type") for item in items)
+
+
+def _with_reasoning(items: list[JsonObject], streamed: str) -> list[JsonObject]:
+    """Return the items of the Responses API with the reasoning that only their deltas have had."""
+    thoughts = [item for item in items if _field(item, "type") == "reasoning"]
+    if not streamed.strip() or any(_texts_in(thoughts, "text")):
+        return items
+    summary = [{"type": "summary_text", "text": streamed}]
+    if not thoughts:
+        return [{"type": "reasoning", "summary": summary}, *items]
+    return [{**item, "summary": summary} if item is thoughts[0] else item for item in items]
 
 
 def _texts_in(value: Any, *names: str) -> Iterator[str]:
