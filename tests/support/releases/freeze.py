@@ -111,6 +111,7 @@ def converse(url: str, secret: tuple[str, str]) -> dict[str, Any]:
     append(ask, "stopped", said("user", "Tell a story.", inserted_at="2026-01-01T00:00:00Z"))
     append(ask, "stopped", said("assistant", "Once", metadata={"ending": "stopped"}))
     take_turns(ask)
+    run_tools(ask)
 
     with running_model() as model, running_gateway(url, model.url, *secret) as gateway:
         first = gateway.post("My name is Ana.", user="ana").json()["id"]
@@ -125,11 +126,7 @@ def converse(url: str, secret: tuple[str, str]) -> dict[str, Any]:
 
 def take_turns(ask: Ask) -> None:
     """Leave turns that are completed, cut, failed and stopped, and one paused at a tool call."""
-
-    def begin(context_id: str, token: str, **more: Any) -> str:
-        ask("POST", f"/contexts/{context_id}/turns?create=true", {"token": token, **more})
-        return f"/contexts/{context_id}/turns/{token}/messages"
-
+    begin = partial(begin_turn, ask)
     question, call, result, answer = tool_turn(1)
     first = begin("turns", "first-turn", message={**question, "id": "q1"})
     for message in call, result, answer:
@@ -148,6 +145,29 @@ def take_turns(ask: Ask) -> None:
 
     paused = begin("paused", "paused-turn", message={**question, "id": "q1"})
     ask("POST", paused, {"messages": [call], "pause": True})
+
+
+def run_tools(ask: Ask) -> None:
+    """Leave a call whose outcome is unknown, and a turn of an app that is half approved."""
+    recovery = {"app": "shop", "user": "ana", "data": {"cart": 7}, "safe_tools": ["track"]}
+    begin = partial(begin_turn, ask, hold_calls=True, recovery=recovery)
+    question, call, _, _ = tool_turn(1)
+    question["id"] = "q1"
+
+    dying = begin("unknown", "dying-turn", message=question)
+    ask("POST", dying, {"messages": [call], "start": ["call_1"]})
+    ask("POST", dying, {"ending": "failed", "error": "The worker has died."})
+
+    call["tool_calls"] += tool_turn(2)[1]["tool_calls"]
+    asking = begin("undecided", "asking-turn", message=question)
+    ask("POST", asking, {"messages": [call], "pause": ["call_1", "call_2"]})
+    begin("undecided", "first-click", decisions=[{"call_id": "call_1", "approved": True}])
+
+
+def begin_turn(ask: Ask, context_id: str, token: str, **more: Any) -> str:
+    """Returns the path for the turn's writes."""
+    ask("POST", f"/contexts/{context_id}/turns?create=true", {"token": token, **more})
+    return f"/contexts/{context_id}/turns/{token}/messages"
 
 
 def revise(url: str) -> None:
