@@ -12,9 +12,10 @@ from msgspec.structs import replace
 from context_node.service.preparation import MessagePreparer
 from context_node.service.service import Service
 from context_node.service.windows.loader import WindowLoader
+from context_node.service.windows.window_reads import WindowReads
 from context_node.service.write_locks import FREE_ATTEMPTS, RETRIES_MAX, WriteLocks
 from context_node.state.api.errors import Stale, Unavailable
-from context_node.state.api.requests import Append, Compact, PutContext, ReadWindow
+from context_node.state.api.requests import Append, CallSettings, Compact, PutContext, ReadWindow
 from context_node.state.api.turns import Begin
 from context_windows.tokens import count_parts
 from support.api.service_calls import append, message
@@ -92,7 +93,14 @@ def test_w1_an_erasure_returns_no_message_with_old_counts_if_the_budget_grows_me
     run(check())
 
 
-def test_a_stop_does_not_wait_for_a_refill(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("owner", "slow_step"),
+    [(WindowLoader, "window_at"), (WindowReads, "read_on")],
+    ids=["refill", "read"],
+)
+def test_a_stop_does_not_wait_for_a_large_window(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, owner: type, slow_step: str
+) -> None:
     async def check() -> None:
         node = await life(tmp_path).start()
         service = node.service
@@ -100,16 +108,17 @@ def test_a_stop_does_not_wait_for_a_refill(tmp_path: Path, monkeypatch: pytest.M
         await append(service, "c", *[HINDI] * 60)
         question = Append([replace(message("And now?"), id="q")])
         await service.turns.begin_turn("c", Begin("token", question), None, 10)
-        window_at, has_begun, may_end = WindowLoader.window_at, asyncio.Event(), asyncio.Event()
+        step, has_begun, may_end = getattr(owner, slow_step), asyncio.Event(), asyncio.Event()
 
         async def slow(*arguments: Any) -> Any:
             has_begun.set()
             await may_end.wait()
-            return await window_at(*arguments)
+            return await step(*arguments)
 
-        monkeypatch.setattr(WindowLoader, "window_at", slow)
+        monkeypatch.setattr(owner, slow_step, slow)
+        larger = CallSettings(PutContext(token_budget=40_000))
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(service.writes.put_context("c", PutContext(token_budget=40_000)))
+            tasks.create_task(service.appends.window_for("c", larger, ReadWindow(), True))
             await has_begun.wait()
             assert await service.turns.stop_turns("c", None) == 1
             may_end.set()
@@ -130,7 +139,7 @@ def test_a_write_that_is_cancelled_while_it_has_lent_its_lock_leaves_it_to_the_b
 
         lender = asyncio.create_task(lend())
         await is_lent.wait()
-        async with write_locks.hold("c"):
+        async with write_locks.borrow("c"):
             for _ in range(2):  # The first may end the block, and the second its wait for the lock.
                 lender.cancel()
                 await asyncio.sleep(0)
@@ -140,6 +149,25 @@ def test_a_write_that_is_cancelled_while_it_has_lent_its_lock_leaves_it_to_the_b
                 await asyncio.sleep(0)
             assert not other.done()
         await other
+
+    run(check())
+
+
+def test_a_lent_lock_still_keeps_out_a_request_with_other_settings() -> None:
+    async def check() -> None:
+        write_locks, order = WriteLocks(), []
+
+        async def write(take: Any, name: str) -> None:
+            async with take("c"):
+                order.append(name)
+
+        async with asyncio.TaskGroup() as tasks, write_locks.hold("c"):
+            tasks.create_task(write(write_locks.hold, "other settings"))
+            stop = tasks.create_task(write(write_locks.borrow, "stop"))
+            async with write_locks.lent("c"):
+                await stop
+            order.append("holder")
+        assert order == ["stop", "holder", "other settings"]
 
     run(check())
 

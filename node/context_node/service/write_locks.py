@@ -11,11 +11,15 @@ takes it once it has been refused twice, and a request takes it at once if it ha
 
     async with write_locks.hold(context_id):
         ...
+
+While such a request only reads, it lends the lock (`lent`) to the short writes that change no
+settings (`borrow`), so that a stop never waits for a large window.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
@@ -32,19 +36,29 @@ RETRIES_MAX = 8
 Result = TypeVar("Result")
 
 
-class _Lock(asyncio.Lock):
+class _Mutex(asyncio.Lock):
+    """A lock that its holder may take again."""
+
     holder: asyncio.Task[Any] | None = None
-    may_lend: bool = True
-    """False once its holder has been refused too often to let others go first again."""
 
     @property
     def is_own(self) -> bool:
         return self.holder is asyncio.current_task()
 
+    @asynccontextmanager
+    async def held(self) -> AsyncIterator[None]:
+        if self.is_own:
+            yield
+            return
+        await self.take()
+        try:
+            yield
+        finally:
+            self.give_up()
+
     async def take(self) -> None:
         await self.acquire()
         self.holder = asyncio.current_task()
-        self.may_lend = True
 
     def give_up(self) -> None:
         if self.is_own:  # A task that was cancelled during `lent` no longer has it.
@@ -52,11 +66,21 @@ class _Lock(asyncio.Lock):
             self.release()
 
 
+@dataclass(eq=False)
+class _ContextLock:
+    owning: _Mutex = field(default_factory=_Mutex)
+    """Held for the whole of `hold`, so that no other request replaces the owner's settings."""
+    writing: _Mutex = field(default_factory=_Mutex)
+    """Held by the owner, or by a borrower."""
+    may_lend: bool = True
+    """False while the writer has been refused too often to let others go first again."""
+
+
 class WriteLocks:
     """The locks of a node's contexts. A task that holds one may call any method again."""
 
     def __init__(self) -> None:
-        self._locks = WeakValueDictionary[str, _Lock]()
+        self._locks = WeakValueDictionary[str, _ContextLock]()
 
     async def repeat(
         self, context_id: str, attempt: Callable[[], Awaitable[Result]], *, is_urgent: bool = False
@@ -69,40 +93,48 @@ class WriteLocks:
         """
         for _ in range(FREE_ATTEMPTS):
             if context_id in self._locks and not is_urgent:
-                async with self.hold(context_id):
+                async with self.borrow(context_id):
                     pass  # The writes that have waited go on together, and share an fsync.
             with suppress(Stale):  # A stale command has changed nothing.
                 return await attempt()
-        async with self.hold(context_id):
-            self._locks[context_id].may_lend = False
-            for _ in range(RETRIES_MAX):
-                with suppress(Stale):
-                    return await attempt()
+        async with self.borrow(context_id):
+            lock = self._locks[context_id]
+            lock.may_lend = False
+            try:
+                for _ in range(RETRIES_MAX):
+                    with suppress(Stale):
+                        return await attempt()
+            finally:
+                lock.may_lend = True
         raise Unavailable("Other writes keep changing the context; retry.", retry_after_s=1)
 
     @asynccontextmanager
     async def hold(self, context_id: str) -> AsyncIterator[None]:
         """Make new writes to a context wait until the block ends."""
-        lock = self._locks.setdefault(context_id, _Lock())
-        if lock.is_own:
+        lock = self._locks.setdefault(context_id, _ContextLock())
+        if lock.writing.is_own:  # A borrower would wait for the owner, who waits for the borrower.
             yield
             return
-        await lock.take()
-        try:
+        async with lock.owning.held(), lock.writing.held():
             yield
-        finally:
-            lock.give_up()
+
+    @asynccontextmanager
+    async def borrow(self, context_id: str) -> AsyncIterator[None]:
+        """As `hold`, for a write that may come between the steps of another request."""
+        lock = self._locks.setdefault(context_id, _ContextLock())
+        async with lock.writing.held():
+            yield
 
     @asynccontextmanager
     async def lent(self, context_id: str) -> AsyncIterator[None]:
-        """Let other writes go on during the slow preparation of a command, so that a stop does not
-        wait for it. Whatever the holder has read before may be outdated afterwards."""
+        """Let borrowers write during a slow read, such as that of a window. Whatever the holder has
+        read before may be outdated afterwards."""
         lock = self._locks.get(context_id)
-        if lock is None or not (lock.is_own and lock.may_lend):
+        if lock is None or not (lock.writing.is_own and lock.may_lend):
             yield
             return
-        lock.give_up()
+        lock.writing.give_up()
         try:
             yield
         finally:
-            await lock.take()
+            await lock.writing.take()

@@ -88,7 +88,7 @@ class Drafts(Operations):
         if progress.text:
             self.answers.note_output(live, token)
         # While a stop is being stored, followers must not see text that its entry lacks.
-        async with self.write_locks.hold(context_id) if progress.text else nullcontext():
+        async with self.write_locks.borrow(context_id) if progress.text else nullcontext():
             if not (status := live.status(token)).seq:
                 return status
             saved_bytes = live.saved_bytes
@@ -98,7 +98,7 @@ class Drafts(Operations):
     @write(On.SHARD_LEADER)
     async def stop_answers(self, context_id: str, seq: int | None) -> int:
         """Stop the drafts that belong to no turn, or only the draft `seq`. Returns their number."""
-        async with self.write_locks.hold(context_id):
+        async with self.write_locks.borrow(context_id):
             replica, context = await find_context(self.shards, context_id)
             self.answers.discover(replica, context)
             live = self.answers.of(replica, context_id)

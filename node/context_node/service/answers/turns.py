@@ -132,7 +132,7 @@ class Turns(Operations):
     async def stop_turns(self, context_id: str, name: MessageName | None) -> int:
         """Stop the running turn and the waiting one, or only the one that has the message `name`.
         Returns how many were stopped."""
-        async with self.write_locks.hold(context_id):
+        async with self.write_locks.borrow(context_id):
             replica, context = await find_context(self.shards, context_id)
             check_active(context)
             if (turn := context.meta.turn) is None:

@@ -187,14 +187,14 @@ class Appends(Operations):
                 )
                 read = replace(read, if_version=if_version)
             elif settings.given == NO_CHANGE:  # It asks for nothing, and cannot change anything.
-                return await self.windows.read_on(replica, context_id, read)
+                return await self._window(replica, context_id, None, read)
             elif not self.settings.are_in_force(replica, context_id, settings):
                 if settings.given is None:
                     raise settings_needed()
                 check_active(context)
                 return None
             else:
-                return await self.windows.read_on(replica, context_id, read)
+                return await self._window(replica, context_id, None, read)
             return await self._window(replica, context_id, settings, read)
 
     async def with_settings(
@@ -264,7 +264,8 @@ class Appends(Operations):
         `Unavailable` if the context no longer has these settings.
         """
         # No read barrier is needed: the replica has applied that write and all earlier ones (H5).
-        window = await self.windows.read_on(replica, context_id, read)
+        async with self.write_locks.lent(context_id):
+            window = await self.windows.read_on(replica, context_id, read)
         if settings is not None and not self.settings.are_in_force(
             replica, context_id, settings, read
         ):

@@ -248,7 +248,8 @@ class ContextSettings:
         context = require_context(replica, context.id)
         if state.has_new_default(context):
             _check_room_for_default(config, state.preamble(config, own))
-        return await self._with_window(replica, context, command, config, own, request.recount)
+        async with self.write_locks.lent(context.id):  # It may count a whole window again.
+            return await self._with_window(replica, context, command, config, own, request.recount)
 
     async def _with_window(
         self,
@@ -294,8 +295,7 @@ class ContextSettings:
         if needs_refill:
             # If the old messages are in the archive and it is down, go on without the rebuild.
             with suppress(ArchiveUnavailable):
-                async with self.write_locks.lent(context.id):
-                    head = await self.loader.window_at(replica, context, meta, meta.head_seq, own)
+                head = await self.loader.window_at(replica, context, meta, meta.head_seq, own)
                 return replace(command, head=head, recounts=() if is_recounted else None)
         if not is_recounted:
             return unchanged
