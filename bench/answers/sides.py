@@ -84,7 +84,7 @@ def _cold_nodes(command: Path, nodes: int, workload: Workload) -> Iterator[Serve
     ports = [free_port() for _ in range(2 * nodes)]
     with tempfile.TemporaryDirectory() as folder:
         with _nodes(command, Path(folder), ports) as servers:
-            _fill_nodes(servers.urls, workload)
+            _fill_nodes(servers.urls, workload, opens_chats=not _checks_owner(command))
         with _nodes(command, Path(folder), ports) as servers:
             yield servers
 
@@ -103,10 +103,21 @@ def _nodes(command: Path, folder: Path, ports: list[int]) -> Iterator[Servers]:
         yield Servers(urls, [each.pid for each in processes], partial(_read_nodes, urls))
 
 
-def _fill_nodes(urls: list[str], workload: Workload) -> None:
+def _checks_owner(command: Path) -> bool:
+    """Whether the client of a build passes the owner to `respond`, as from 0.5 on."""
+    code = "import contextstore; exit(hasattr(contextstore.Context, 'sse'))"
+    return subprocess.run([command.with_name("python"), "-c", code], check=False).returncode == 0
+
+
+def _fill_nodes(urls: list[str], workload: Workload, opens_chats: bool) -> None:
+    """Leave each chat with the settings that the side's recipe sends, as its earlier turns would.
+    Otherwise each measured turn would change them, which costs a request and a log entry."""
+
     def fill(turn: Turn) -> None:
         chat = store.open_chat(turn.chat_id, turn.user, "create", **recipe.SETTINGS)
         chat.append(workload.histories[turn.chat_id])
+        if not opens_chats:
+            store.context(turn.chat_id, **recipe.SETTINGS).window("openai")
 
     with Store(urls) as store, ThreadPoolExecutor(CLIENT_THREADS) as threads:
         list(threads.map(fill, workload.turns))
