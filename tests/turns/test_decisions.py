@@ -34,6 +34,10 @@ def call(arguments: Any, **more: Any) -> dict[str, Any]:
         (Standing("running", is_busy=True), "report", "report", "report"),
         (Standing("stopped"), "report", "report", "report"),
         (Standing("length"), "report", "report", "report"),
+        (Standing("completed", lacks_variant=True), "regenerate", "regenerate", "regenerate"),
+        (Standing("failed", is_own=True), "repeat", "repeat", "repeat"),
+        (Standing("paused", has_next_form=True, has_old_form=True), "reopen", "reopen", "reopen"),
+        (Standing("failed", has_old_form=True), "report", "report", "report"),
     ],
 )
 def test_h11_what_a_request_for_a_stored_question_gets(

@@ -431,7 +431,8 @@ export class Context {
 
   /**
    * Stop the running turn and the questions that wait, as for a stop button (`POST
-   * /contexts/{id}/stop`). The text so far is kept with the ending `stopped`.
+   * /contexts/{id}/stop`). The text so far is kept with the ending `stopped`. Its writer may then
+   * store only the text that its user has seen, and the results of tools that were running.
    *
    * @param options - `turn` is the id of a question, to stop only the turn that answers it.
    * @returns The number of turns that were stopped.

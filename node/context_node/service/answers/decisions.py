@@ -9,8 +9,11 @@ from typing import Literal
 
 from context_node.state.api.views import TurnState
 
-Action = Literal["report", "begin", "retry", "lift", "wait"]
+Action = Literal["report", "repeat", "regenerate", "reopen", "begin", "retry", "lift", "wait"]
 """- `report`: return the answer as it is, and change nothing.
+- `repeat`: return it to its own writer, whose first response was lost.
+- `regenerate`: start another answer on a new branch.
+- `reopen`: store the request's form of an open UI message, and go on from there.
 - `begin`: start a turn after all that is stored of the answer.
 - `retry`: start a turn that replaces the broken end of the answer.
 - `lift`: let the paused turn go on.
@@ -34,10 +37,32 @@ class Standing:
     """Whether a turn of the context is running."""
     needs_decision: bool = False
     """Whether it is paused, and only a decision about a named call may lift that."""
+    lacks_variant: bool = False
+    """Whether the request asks for another answer, under a name that none has yet."""
+    is_own: bool = False
+    """Whether its turn is the newest, and was begun with the request's token."""
+    has_next_form: bool = False
+    """Whether the request brings the next form of its open UI message."""
+    has_old_form: bool = False
+    """Whether the request brings a message that the answer has already."""
+
+    @property
+    def reported_state(self) -> TurnState:
+        """The state that a caller hears, also if the answer was appended without a turn."""
+        return self.state or ("paused" if self.has_old_form else "stopped")
 
 
 def decide(standing: Standing, retry: bool | None) -> Action:
     """Return what to do for a request. `retry` is as in `Begin`."""
+    if standing.lacks_variant:
+        return "regenerate"
+    if standing.is_own:
+        return "repeat"
+    if standing.has_next_form:
+        return "reopen"
+    if standing.has_old_form:
+        return "report"
+
     only_waits = retry is False
     match standing.state:
         case "failed" | "abandoned" if standing.ends_chat and not only_waits:

@@ -107,23 +107,24 @@ class Questions:
         answer = await history.answer(question, _named_seq(ref, request, seq))
         if answer.first.seq > seq and ref.is_hidden(seq):  # The later turn has not read it.
             return TurnResult("stopped", seq, answer="")
+        variant_seq = None
         if request.regenerate is not None and answer.messages:
-            variant = await history.regenerated(answer, request.regenerate)
-            if not variant:
-                return await self._regenerate(history, request, question, answer)
-            answer = await history.answer(question, variant)
-        if _is_newest(ref, answer) and ref.turn.token == request.token:  # The same request.
-            return _result(answer, seq, ref.turn.state, is_own=ref.state == "running")
-        if request.answer is not None and _continues(ref, answer, request.answer):
-            await self._reopen(ref, request, answer, _open_seq(ref, answer), request.answer)
-            return _started(ref, seq)
+            variant_seq = await history.regenerated(answer, request.regenerate)
+        if variant_seq:
+            answer = await history.answer(question, variant_seq)
 
-        standing = self._standing(ref, request, seq, answer)
-        if request.answer is not None and answer.has_id(request.answer.id):
-            return _result(answer, seq, standing.state or "paused")
+        standing = self._standing(ref, request, seq, answer, lacks_variant=variant_seq == 0)
         match decide(standing, request.retry):
             case "report":
-                return _result(answer, seq, standing.state or "stopped")
+                return _result(answer, seq, standing.reported_state)
+            case "repeat":
+                return _result(answer, seq, ref.turn.state, is_own=ref.state == "running")
+            case "regenerate":
+                return await self._regenerate(history, request, question, answer)
+            case "reopen":
+                assert request.answer is not None
+                await self._reopen(ref, request, answer, _open_seq(ref, answer), request.answer)
+                return _started(ref, seq)
             case "wait":
                 return await self._wait(ref, request, question)
             case "lift":
@@ -147,8 +148,10 @@ class Questions:
             return
         await self.log.reopen(ref, self._next_turn(ref, answer, request), seq, form)
 
-    def _standing(self, ref: ContextRef, request: Begin, seq: int, answer: Answer) -> Standing:
-        state = self._state(ref, answer)
+    def _standing(
+        self, ref: ContextRef, request: Begin, seq: int, answer: Answer, lacks_variant: bool
+    ) -> Standing:
+        state, form = self._state(ref, answer), request.answer
         is_paused = state == "paused"
         return Standing(
             state,
@@ -158,6 +161,10 @@ class Questions:
             is_busy=ref.state == "running",
             # A paused tool part gets its decision in the next form of its message.
             needs_decision=is_paused and bool(ref.turn.undecided or not ref.turn.calls),
+            lacks_variant=lacks_variant,
+            is_own=_is_newest(ref, answer) and ref.turn.token == request.token,
+            has_next_form=form is not None and _continues(ref, answer, form),
+            has_old_form=form is not None and answer.has_id(form.id),
         )
 
     def _state(self, ref: ContextRef, answer: Answer) -> TurnState | None:

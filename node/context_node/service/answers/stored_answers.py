@@ -287,10 +287,10 @@ class StoredAnswers:
     ) -> tuple[list[Stored], list[Stored]]:
         """Split messages that were added after a question into those that the window shows before
         it, and the others. Both lists have the window's order."""
-        places = {each["seq"]: await self._aside_question(each) or each["seq"] for each in added}
-        # An aside has the place of its question, and comes first.
-        ordered = sorted(added, key=lambda each: (places[each["seq"]], _is_question(each)))
-        before = [each for each in ordered if places[each["seq"]] <= question_seq]
+        # An aside has the position of its question, and comes first.
+        positions = {each["seq"]: await self._aside_question(each) or each["seq"] for each in added}
+        ordered = sorted(added, key=lambda each: (positions[each["seq"]], _is_question(each)))
+        before = [each for each in ordered if positions[each["seq"]] <= question_seq]
         return before, ordered[len(before) :]
 
     async def is_inside_earlier_answer(self, answer: Answer) -> bool:
