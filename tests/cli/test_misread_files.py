@@ -2,6 +2,7 @@
 
 import io
 import json
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -10,7 +11,7 @@ from context_node.cli.conversations.alignment import align
 from context_windows.errors import InvalidFileError
 from context_windows.formats import write_window
 from context_windows.readers.files import Conversation, ConversationFile, parse_record
-from context_windows.readers.rows import stored_form
+from context_windows.readers.rows import GOES_BACKWARDS, InvalidRecord, stored_form
 from support.formats.program_outputs import OUTPUTS
 from support.formats.said_texts import check_nothing_is_lost
 
@@ -33,6 +34,32 @@ def active(messages: list[dict[str, Any]], head_seq: int | None = None) -> list[
 def row(text: str, parent: str | None = None, **more: Any) -> dict[str, Any]:
     role = "user" if text[0] == "q" else "assistant"
     return {"chat_id": "c", "id": text, "role": role, "content": text, "parent_id": parent, **more}
+
+
+def dated(listed: str, minutes: str) -> dict[str, str]:
+    pairs = zip(listed.split(), minutes, strict=True)
+    return {text: f"2024-10-17T03:2{minute}:55Z" for text, minute in pairs}
+
+
+def of_claude(times: dict[str, str]) -> Conversation:
+    senders = {"q": "human", "a": "assistant"}
+    messages = [
+        {"uuid": text, "text": text, "sender": senders[text[0]], "created_at": time}
+        for text, time in times.items()
+    ]
+    return parse_record({"uuid": "c", "chat_messages": messages})
+
+
+def of_librechat(times: dict[str, str]) -> Conversation:
+    messages = [
+        {"messageId": text, "text": text, "isCreatedByUser": text[0] == "q", "createdAt": time}
+        for text, time in times.items()
+    ]
+    return parse_record({"conversationId": "c", "messages": messages})
+
+
+def of_table(times: dict[str, str]) -> Conversation:
+    return table(*[row(text, created_at=time) for text, time in times.items()])
 
 
 def test_an_export_without_parents_is_read_in_the_order_of_time() -> None:
@@ -64,22 +91,28 @@ def test_an_export_without_parents_is_read_in_the_order_of_time() -> None:
 
 @pytest.mark.parametrize(
     ("listed", "minutes"),
-    [("q1 a1 a2 q2", "1122"), ("a1 q1 a2 q2", "1122"), ("q1 a1 q2 a2", "1111")],
+    [
+        ("q1 a1 a2 q2", "1122"),
+        ("a1 q1 a2 q2", "1122"),
+        ("q1 a1 q2 a2", "1111"),
+        ("q1 a1 q2 a2", "1223"),
+    ],
 )
-def test_an_answer_follows_the_question_whose_time_it_has(listed: str, minutes: str) -> None:
-    messages = [
-        {
-            "uuid": text,
-            "text": text,
-            "sender": "human" if text[0] == "q" else "assistant",
-            "created_at": f"2024-10-17T03:2{minute}:55Z",
-        }
-        for text, minute in zip(listed.split(), minutes, strict=True)
-    ]
-
-    chat = parse_record({"uuid": "c", "chat_messages": messages})
+@pytest.mark.parametrize("read", [of_claude, of_librechat, of_table])
+def test_an_answer_follows_the_question_whose_time_it_has(
+    listed: str, minutes: str, read: Callable[[dict[str, str]], Conversation]
+) -> None:
+    chat = read(dated(listed, minutes))
 
     assert active(chat.messages, chat.head_seq) == ["q1", "a1", "q2", "a2"]
+
+
+def test_a_greeting_that_is_stored_with_the_first_question_stays_before_it() -> None:
+    assert active(of_table(dated("a0 q1 a1", "112")).messages) == ["a0", "q1", "a1"]
+
+
+def test_rows_of_one_time_whose_order_nothing_tells_count_as_shuffled() -> None:
+    assert of_table(dated("a2 q1 a1", "111")).notes[GOES_BACKWARDS]
 
 
 @pytest.mark.parametrize("topics", [("t1", "t2"), (None, "t2"), ("t1", None)])
@@ -93,6 +126,13 @@ def test_an_import_asks_if_another_column_divides_a_chat(topics: tuple[str | Non
     with pytest.raises(InvalidFileError, match="names the chat: `session_id` or `topic_id`"):
         table(*rows)
     assert len(table(rows[0], rows[0]).messages) == 2
+
+    of_default_assistant = [{**each, "session_id": None} for each in rows]
+    for record in of_default_assistant, {"id": "s", "messages": rows}:
+        with pytest.raises(InvalidRecord, match="differ in their `topic_id`"):
+            parse_record(record)
+    with pytest.raises(InvalidFileError, match="names no chat"):
+        table(*of_default_assistant)
 
 
 @pytest.mark.parametrize("encode", [json.dumps, dict])

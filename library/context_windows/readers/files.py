@@ -242,8 +242,14 @@ class ConversationFile:
                 )
             chat_id = str(row[id_name])
             first = first_rows.setdefault(chat_id, row)
-            if question := ambiguous_columns(row) or dividing_column(row, first, id_name):
+            if question := ambiguous_columns(row):
                 raise InvalidFileError(f"The table was not read. {question}")
+            if name := dividing_column(row, first):
+                raise InvalidFileError(
+                    f"The table was not read. Which column names the chat: `{id_name}` or `{name}`?"
+                    f" Rows with one `{id_name}` differ in their `{name}`. Select the right one AS"
+                    " chat_id, and leave out both of them."
+                )
             del row[id_name]
             rows = chats.setdefault(chat_id, [])
             rows.append(msgspec.json.encode(row))
@@ -590,6 +596,10 @@ def _message_list_name(record: dict[str, Any]) -> str:
     for name in _MESSAGE_LISTS:
         if name in record:
             return name
+    if column(record, SPEAKERS) and not column(record, CHAT_IDS):
+        raise InvalidRecord(
+            "It is one message, and names no chat. Select the column that does AS chat_id."
+        )
     raise InvalidRecord(f"It has no `messages`, but {', '.join(list(record)[:8]) or 'nothing'}.")
 
 
@@ -606,6 +616,13 @@ def _read_rows(
 ) -> list[dict[str, Any]]:
     """Convert the rows to messages. A system prompt among the conversation's `fields` is removed
     from them and becomes the first message."""
+    for row in rows[1:]:
+        if name := dividing_column(row, rows[0]):
+            raise InvalidRecord(
+                f"Its messages differ in their `{name}`, so they may be several chats. If they are,"
+                " write one message on each line, with that column AS chat_id. If not, leave the"
+                " column out."
+            )
     if rows and _is_sharegpt(rows[0]):
         rows = reader.from_sharegpt(rows)
     if isinstance(fields.get("system"), (str, list)) and (system := fields.pop("system")):

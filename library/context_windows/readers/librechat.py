@@ -58,7 +58,8 @@ def read(record: dict[str, Any]) -> Transcript:
     messages = {message.message_id: message for message in found}
     parents = {key: message.parent_message_id for key, message in messages.items()}
     times = {key: timestamp(message.created_at) for key, message in messages.items()}
-    for key in walk(transcript, parents, times, newest_leaf(parents, times)):
+    answers = {key for key, message in messages.items() if not message.is_created_by_user}
+    for key in walk(transcript, parents, times, newest_leaf(parents, times), answers):
         transcript.begin(times[key], model=messages[key].model)
         _add_message(transcript, messages[key])
     return transcript

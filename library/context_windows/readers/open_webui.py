@@ -72,9 +72,10 @@ def read(record: dict[str, Any]) -> Transcript:
     listed = {child: key for key, each in messages.items() for child in each.children_ids or ()}
     parents = {key: message.parent_id or listed.get(key) for key, message in messages.items()}
     times = {key: timestamp(message.timestamp) for key, message in messages.items()}
-    for key in walk(
-        transcript, parents, times, leaf if leaf in messages else newest_leaf(parents, times)
-    ):
+    if leaf not in messages:
+        leaf = newest_leaf(parents, times)
+    answers = {key for key, message in messages.items() if message.role == "assistant"}
+    for key in walk(transcript, parents, times, leaf, answers):
         if messages[key].role:
             transcript.begin(times[key], model=messages[key].model)
             _add_message(transcript, messages[key])

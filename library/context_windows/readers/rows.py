@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import lru_cache
+from itertools import groupby
 from typing import Any
 
 import msgspec
@@ -53,6 +54,12 @@ ROLES = {
 
 GOES_BACKWARDS = "Conversations whose times go backwards, kept in the file's order"
 """The note for rows that are probably shuffled, as they are when a table is ordered by a UUID."""
+
+_NEW_BRANCH = "Messages that begin a branch, by their parent id"
+_NEW_ROOT = (
+    "Later questions without a parent, read as edits of the first, so that the model does not get"
+    " the messages before them (to keep those, leave out the parent's column)"
+)
 
 _STORE_FIELDS = frozenset(MessageBody.__struct_fields__)
 _COMMON_FIELDS = frozenset({"id", "role", "metadata", "usage", "pinned", "hidden", "open"})
@@ -102,6 +109,10 @@ class RowReader:
             except (InvalidRecord, FormatError) as error:
                 raise InvalidRecord(f"Message {number}: {error}") from None
             times += filter(None, [messages[-1].get("inserted_at")])
+        if len(times) == len(rows):
+            order = self._order_of_ties(messages)
+            rows = [rows[at] for at in order]
+            messages = [messages[at] for at in order]
         last = column_time(chat.get(column(chat, TIMES))) or next(iter(times), None)
         for number, message in enumerate(messages):
             if "inserted_at" in message:
@@ -140,6 +151,33 @@ class RowReader:
                 self.notes["Unknown speakers, read as the user (see --role)"] += 1
         return messages
 
+    def _order_of_ties(self, messages: list[dict[str, Any]]) -> list[int]:
+        """Return the messages' positions, with each question before the answer that has its time.
+
+        Rows of one transaction share their time, so `ORDER BY created_at, id` shuffles them if the
+        ids are random.
+        """
+        order = list(range(len(messages)))
+        said = [at for at in order if messages[at].get("role") not in ("system", "developer")]
+        ties = [list(each) for _, each in groupby(said, lambda at: messages[at]["inserted_at"])]
+        for before, tie, after in zip([[], *ties], ties, [*ties[1:], []], strict=False):
+            if len(tie) == 1:
+                continue
+            questions = [at for at in tie if _is_question(messages[at])]
+            if len(questions) != 1 or questions[0] == tie[0]:
+                continue
+            # The order is right if the rows answer the question before, or the next row answers.
+            follows_question = bool(before) and _is_question(messages[order[before[-1]]])
+            is_answered = bool(after) and not any(_is_question(messages[at]) for at in after)
+            if follows_question or is_answered:
+                continue
+            if len(tie) == 2:
+                order[tie[0]], order[tie[1]] = tie[1], tie[0]
+                self.notes["Answers with their question's time, put after it"] += 1
+            else:  # Nothing tells the order of the answer's own rows.
+                self.notes[GOES_BACKWARDS] += 1
+        return order
+
     def _with_branches(
         self, rows: list[dict[str, Any]], messages: list[dict[str, Any]]
     ) -> list[dict[str, Any]]:
@@ -176,7 +214,7 @@ class RowReader:
                     self.notes["Questions with an earlier parent, read as the next message"] += 1
             else:
                 messages[before] = {**read[before], "parent": parent}
-                self.notes["Messages that begin a branch, by their parent id"] += 1
+                self.notes[_NEW_ROOT if is_root else _NEW_BRANCH] += 1
         return messages
 
     def _message(self, given: dict[str, Any]) -> dict[str, Any]:
@@ -360,19 +398,16 @@ def ambiguous_columns(row: Mapping[str, Any]) -> str:
     return ""
 
 
-def dividing_column(row: Mapping[str, Any], first: Mapping[str, Any], id_name: str) -> str:
-    """Return a question if a row and the `first` row of its chat may belong to two chats.
+def dividing_column(row: Mapping[str, Any], first: Mapping[str, Any]) -> str:
+    """Return the column by which a row and the `first` row of its chat may belong to two chats, or
+    an empty string.
 
     In LobeChat's table, for example, `session_id` names the assistant and `topic_id` the chat.
     """
     for known in SUBCHAT_IDS:
         name = column(row, [known]) or column(first, [known])
         if name and row.get(name) != first.get(name):
-            return (
-                f"Which column names the chat: `{id_name}` or `{name}`? Rows with one `{id_name}`"
-                f" differ in their `{name}`. Select the right one AS chat_id, and leave out both"
-                " of them."
-            )
+            return name
     return ""
 
 
@@ -437,6 +472,12 @@ def _format(message: dict[str, Any]) -> str:
         return recognise(message)
     except FormatError:
         return ""
+
+
+def _is_question(message: dict[str, Any]) -> bool:
+    """Whether a person has written a message. Some formats give tool results the user's role."""
+    stored = stored_form(message)
+    return stored["role"] == "user" and all(part_kind(part) != RESULT for part in stored["parts"])
 
 
 def _is_unknown_speaker(row: dict[str, Any]) -> bool:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from heapq import heapify, heappop, heappush
+from itertools import groupby, zip_longest
 from typing import Any, NamedTuple
 
 import msgspec
@@ -260,13 +261,15 @@ def _by_time(
 ) -> list[str]:
     if not all(times.get(key) for key in keys):
         return keys
-    seen: Counter[tuple[str | None, bool]] = Counter()
-    ranks = {}
-    for key in keys:
-        time, is_answer = times[key], key in answers
-        seen[time, is_answer] += 1
-        ranks[key] = time, seen[time, is_answer], is_answer
-    ordered = sorted(keys, key=lambda key: ranks[key])
+    ordered: list[str] = []
+    for _, group in groupby(sorted(keys, key=lambda key: times[key] or ""), times.get):
+        tied = list(group)
+        first = [key for key in tied if key not in answers]
+        second = [key for key in tied if key in answers]
+        awaits_answer = bool(ordered) and ordered[-1] not in answers
+        if awaits_answer and tied[0] in answers:  # It belongs to the question before.
+            first, second = second, first
+        ordered += [key for pair in zip_longest(first, second) for key in pair if key is not None]
     if ordered != keys:
         transcript.notes["Conversations whose messages were put into the order of their times"] += 1
     return ordered

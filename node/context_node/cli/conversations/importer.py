@@ -283,9 +283,10 @@ async def _entries(file: ConversationFile, keeps_order: bool) -> AsyncIterator[E
     while (entry := await asyncio.to_thread(file.next)) is not None:
         if entry.conversation and entry.conversation.notes[GOES_BACKWARDS] and not keeps_order:
             problem = (
-                f"The times of {entry.conversation.id} go backwards, so its messages are probably"
-                " shuffled. Write them in order of time, as with ORDER BY created_at. If the file's"
-                " order is right, add --keep-order."
+                f"The times of {entry.conversation.id} go backwards, or an answer comes before a"
+                " question of the same time, so its messages are probably shuffled. Write them in"
+                " order of time, as with ORDER BY created_at. If the file's order is right, add"
+                " --keep-order."
             )
             entry = replace(entry, conversation=None, problem=problem)
         yield entry
