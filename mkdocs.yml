@@ -40,6 +40,7 @@ nav:
       - A chat in Python: clients/python.md
       - A chat in TypeScript: clients/typescript.md
       - Take your chat to production: using/production.md
+      - Answers that outlive a deploy: using/deploys.md
   - Run a cluster:
       - Install on Kubernetes: operating/install.md
       - Choose the sizes: operating/sizing.md
@@ -51,7 +52,6 @@ nav:
           - Agent frameworks in Python: clients/python-agents.md
           - Agent frameworks in TypeScript: clients/typescript-agents.md
           - A React page on Python: clients/python-react.md
-          - Deploys and crashes: using/deploys.md
           - Python client: reference/python.md
           - TypeScript client: reference/typescript.md
           - From Postgres and Redis: using/moving.md
