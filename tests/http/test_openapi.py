@@ -20,6 +20,7 @@ DOCUMENT: dict[str, Any] = msgspec.json.decode(
     openapi.document(ROUTES, "0.0.0").replace(b'"x-anyOf"', b'"anyOf"')
 )
 """With the unions that are hidden from client generators, so that they are checked too."""
+PAGE_STREAMS = "/v1/contexts/{id}/ui/events", "/v1/contexts/{id}/ui/chunks"
 EXAMPLES = int(os.environ.get("CONTEXTSTORE_TEST_FUZZ_EXAMPLES", "10"))
 
 
@@ -91,7 +92,7 @@ def packed(_context: Any, value: Any) -> bytes:
 
 @pytest.fixture
 def schema(request: pytest.FixtureRequest) -> Any:
-    """Every route but streams, because they do not end. test_streams covers their errors."""
+    """Every route but `streamContext`, which does not end. test_streams covers its errors."""
     # Schemathesis 4.32 expects an attribute that pytest 9.2 does not have any more.
     vars(request.node).setdefault("_nodeid", request.node.nodeid)
     return schemathesis.openapi.from_dict(DOCUMENT).exclude(operation_id="streamContext")
@@ -120,5 +121,13 @@ def test_s1_no_request_causes_a_5xx_or_an_undocumented_response(
     (case.query or {}).pop("min_version", None)
     if str((case.query or {}).get("wait_s")).isdigit():
         case.query["wait_s"] = 0  # Nothing would come.
+    if isinstance(case.body, dict) and type(case.body.get("wait_s")) in (int, float):
+        case.body["wait_s"] = 0
     assert len(CHECKED) == 7
-    case.call_and_validate(base_url=node_url, checks=CHECKED, timeout=20)
+    checks = CHECKED
+    if case.operation.path in PAGE_STREAMS:
+        # Their schema is that of the whole body, but Schemathesis checks each event against it.
+        checks = [each for each in CHECKED if each.__name__ != "response_schema_conformance"]
+    if case.operation.path.endswith("/ui/events"):
+        case.query = {**(case.query or {}), "duration_s": 1}
+    case.call_and_validate(base_url=node_url, checks=checks, timeout=20)

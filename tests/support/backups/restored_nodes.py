@@ -83,7 +83,7 @@ async def random_step(service: Service, seed: int) -> Any:
 
 def comparable(value: Any) -> Any:
     """A result without what belongs to one cluster: incarnation and archive position."""
-    if hasattr(value, "incarnation"):
+    if hasattr(value, "archived_seq"):
         return replace(value, incarnation="", archived_seq=0)
     if hasattr(value, "is_created"):
         return value.is_created, comparable(value.view)
