@@ -142,6 +142,23 @@ def test_w7_an_item_of_openai_loses_its_id_with_its_reasoning(window: Window, fo
     assert all(f"rs_{at}" in sent for at in range(6) if f"msg_{at}" in sent)
 
 
+def test_w7_reasoning_of_openai_stays_where_a_framework_keeps_the_ids(window: Window):
+    """Pydantic AI's UI messages have them in a field of their own."""
+    of_openai = {"provider_name": "openai"}
+    history: list[Json] = []
+    for at in range(6):
+        thought = {"pydantic_ai": {"id": f"rs_{at}", "signature": "c2VjcmV0", **of_openai}}
+        said = {"pydantic_ai": {"id": f"msg_{at}", **of_openai}}
+        parts = [
+            {"type": "reasoning", "text": prose("A", 900), "providerMetadata": thought},
+            {"type": "text", "text": f"It is {at}.", "providerMetadata": said},
+        ]
+        history += [user(f"What is number {at}?"), {"role": "assistant", "parts": parts}]
+    sent = json.dumps(window([*history, user("And now?")], format="ai-sdk", model="gpt-5"))
+    assert "rs_0" not in sent and "msg_5" in sent
+    assert all(f"rs_{at}" in sent for at in range(6) if f"msg_{at}" in sent)
+
+
 @pytest.mark.slow
 def test_w16_an_agreement_keeps_its_proposal(window: Window):
     first = [user(prose("Free some space", 100)), assistant("Shall I delete the backups?")]

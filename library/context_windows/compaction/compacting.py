@@ -154,11 +154,14 @@ def _compact_reasoning_first(window: Window, plan: Plan, reason: str) -> Outcome
 
 def _needs_its_reasoning(item: Item) -> bool:
     """Whether an SDK would send parts of this message by their ids, which OpenAI refuses without
-    their reasoning. The writer removes such ids, except from LangChain's messages and from the
-    calls that OpenAI ran."""
+    their reasoning. The writer finds such ids only in OpenAI's own items and in the AI SDK's parts,
+    and it leaves those of the calls that OpenAI ran. Frameworks have fields of their own."""
     body = item.body
-    keeps_ids = b'"format":"langchain"' in body or b'"providerExecuted":true' in body
-    return keeps_ids and b'"rs_' in body
+    if b'"rs_' not in body:
+        return False
+    is_item = b'"format":"openai-responses"' in body
+    is_of_ai_sdk = b'"itemId":"rs_' in body and b'"providerExecuted":true' not in body
+    return not (is_item or is_of_ai_sdk)
 
 
 def _compact_around_notes(window: Window, plan: Plan, reason: str) -> Outcome:

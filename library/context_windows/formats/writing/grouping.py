@@ -75,6 +75,9 @@ from context_windows.messages.shapes import (
 
 _SPEAKERS = {"system": SYSTEM, "developer": SYSTEM, "assistant": ASSISTANT, "model": ASSISTANT}
 
+_ITEM_ID_FIELDS = {"openai": "itemId", "azure": "itemId", "pydantic_ai": "id"}
+"""Where a UI message's part has the id of OpenAI's item, by the key in its provider metadata."""
+
 
 def group_turns(
     messages: Sequence[Message], target: Target, boundary: Boundary, omitted: Omissions
@@ -219,7 +222,8 @@ def _without_orphaned_ids(message: Message, target: Target, omitted: Omissions) 
         return message
     if not is_overtaken(target.rewrites, message["seq"], None):
         return message
-    if any(part_kind(part) == REASONING for part in message["parts"]):
+    thoughts = [part for part in message["parts"] if part_kind(part) == REASONING]
+    if any(_without_item_id(part) != part for part in thoughts):  # A shortened one has lost its id.
         return message
     parts = [*map(_without_item_id, message["parts"])]
     if parts == message["parts"]:
@@ -231,10 +235,10 @@ def _without_orphaned_ids(message: Message, target: Target, omitted: Omissions) 
 def _without_item_id(part: Part) -> Part:
     changed = dict(part)
     for field in OPTIONS:
-        for provider in "openai", "azure":
+        for provider, id_name in _ITEM_ID_FIELDS.items():
             given = object_or_empty(object_or_empty(part.get(field)).get(provider))
-            if "itemId" in given and part.get("providerExecuted") is not True:
-                rest = {name: value for name, value in given.items() if name != "itemId"}
+            if id_name in given and part.get("providerExecuted") is not True:
+                rest = {name: value for name, value in given.items() if name != id_name}
                 changed[field] = {**changed[field], provider: rest}
     return changed
 
