@@ -265,8 +265,10 @@ class _Run(AbstractCapability[Any]):
             for part, key in zip(originals, keys, strict=False):
                 if key in kept or key not in self._known:
                     # The policy may have cleared a file, or the result of a call.
+                    stored = kept.get(key, part)
                     is_changed = hasattr(part, "tool_call_id") or _has_note(kept.get(key))
-                    parts.append(kept.get(key, part) if is_changed else part)
+                    has_lost_id = part.part_kind == "text" and stored.id is None
+                    parts.append(stored if is_changed or has_lost_id else part)
                     fitted += summaries.pop(key, ())
             if parts:
                 fitted.append(replace(message, parts=parts))
@@ -621,7 +623,16 @@ def _restored(message: JsonObject) -> JsonObject:
     for part in own if message.get("shortened") else ():
         if part["part_kind"] in ("text", "thinking") and _is_shortened(part["content"]):
             part.update(id=None, signature=None, provider_details=None)  # they are for the whole
+    if _has_reasoning_of_openai(outline["parts"]) and not _has_reasoning_of_openai(own):
+        for part in own:  # A policy has removed it, and OpenAI refuses these ids without it.
+            if part["part_kind"] in ("text", "tool-call"):
+                part["id"] = None
     return {**outline, "parts": own}
+
+
+def _has_reasoning_of_openai(parts: list[JsonObject]) -> bool:
+    thoughts = [part for part in parts if part.get("part_kind") == "thinking"]
+    return any(str(part.get("id")).startswith("rs_") for part in thoughts)
 
 
 def _part_content(part: JsonObject, hole: JsonObject) -> Any:
