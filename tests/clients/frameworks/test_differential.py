@@ -338,6 +338,9 @@ async def test_the_model_gets_what_it_gets_from_the_frameworks_own_store(
         first, second = ([*facts(each)] for each in theirs[-2:])
         start = first.index(("user", f"Question {number}."))
         assert [*facts(ours[-2])] == expected + first[start:], changes[: number + 1]
+        if result == HUGE and framework != "openai_agents_gemini":  # Its signatures cost nothing.
+            # A full window first loses the reasoning of finished turns.
+            expected[:] = [fact for fact in expected if fact[0] != "reasoning"]
         expected += [
             (kind, "shortened" if text == "huge" else text) for kind, text in second[start:]
         ]
