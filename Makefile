@@ -240,14 +240,15 @@ wheel: $(VENV)/.python
 	PYTHONWARNINGS=ignore $(WITH) rust $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir build/wheel . ./library ./clients/python
 
 # The node's port follows the chat's, so that two chats can run side by side. Its own lines would
-# hide the chat's address. It has a process group of its own, so that Ctrl-C ends it only after the
-# app has handed over its answers.
+# hide the chat's address. Ctrl-C does not reach it, so that the app can still hand its answers over.
+# The trap ends it afterwards.
 PORT ?= 3000
 NODE_PORT = $(shell echo $$(( $(PORT) + 1000 )))
+WITHOUT_SIGINT = $(BIN)/python -c 'import os, signal, sys; \
+	signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT]); os.execv(sys.argv[1], sys.argv[1:])'
 CHAT_NODE = echo "The chat: http://localhost:$(PORT)"; echo "Its store: http://127.0.0.1:$(NODE_PORT)"; \
 	export CONTEXTSTORE_URL=http://127.0.0.1:$(NODE_PORT); \
-	$(BIN)/python -c 'import os, sys; os.setpgid(0, 0); os.execv(sys.argv[1], sys.argv[1:])' \
-		$(BIN)/contextstore dev --port $(NODE_PORT) --data-dir data$(filter-out -3000,-$(PORT)) --log-level warning $(ARGS) >/dev/null & \
+	$(WITHOUT_SIGINT) $(BIN)/contextstore dev --port $(NODE_PORT) --data-dir data$(filter-out -3000,-$(PORT)) --log-level warning $(ARGS) >/dev/null & \
 	trap "kill $$! 2>/dev/null || true" EXIT; trap exit HUP INT TERM;
 
 chat-nextjs:
