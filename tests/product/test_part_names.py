@@ -1,4 +1,5 @@
-"""Only `messages/`, `formats/`, `readers/` and `frameworks/` know how SDKs name parts."""
+"""Only `messages/`, `formats/`, `readers/` and `frameworks/` know how SDKs name parts, and
+in the node the modules that write parts for a page or for a turn."""
 
 import ast
 import re
@@ -11,7 +12,11 @@ from context_windows.messages import binary, media, parts
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = (ROOT / "node/context_node", ROOT / "library/context_windows")
-OWNERS = ("messages", "state/messages", "formats", "readers", "frameworks")
+OWNERS = (
+    *("messages", "state/messages", "formats", "readers", "frameworks"),
+    *("service/pages", "service/answers/browser.py"),
+    *("service/answers/calls.py", "service/answers/responses.py"),
+)
 WITH_SCHEMAS = ("formats/writing/preamble.py", "formats/rules/repairs.py")
 """These also have the names of JSON Schema."""
 FILES = {str(file.relative_to(top)): file for top in PACKAGES for file in top.rglob("*.py")}

@@ -43,6 +43,7 @@ from context_windows.compaction.shrinking import (
     new_notes_tokens,
     removed_messages,
 )
+from context_windows.messages.parts import REASONING_TYPES, needs_its_reasoning
 from context_windows.window.blocks import (
     has_blocks,
     profile_block,
@@ -74,7 +75,7 @@ The chat is nearly full above `EARLY_TRIGGER` of the size at which compaction no
 question is long above `LONG_QUESTION_SHARE` of the tokens available for messages.
 """
 
-OLD_REASONING = SkipParts(("reasoning", "thinking", "redacted_thinking"), keep_last=0)
+OLD_REASONING = SkipParts(REASONING_TYPES, keep_last=0)
 ENOUGH_WITHOUT_REASONING = 0.85
 """No message is evicted if the window without `OLD_REASONING` has at most this fraction of the size
 at which compaction starts. Above that, the next compaction would follow at once."""
@@ -137,7 +138,7 @@ def _compact_reasoning_first(window: Window, plan: Plan, reason: str) -> Outcome
     before = window.items
     analysis = analyse(before)
     for unit, item in zip(analysis.unit_of, before, strict=True):
-        unit.floor |= _needs_its_reasoning(item)
+        unit.floor |= needs_its_reasoning(item.body)
     items = OLD_REASONING(before, analysis, 0)
     if items is None:
         return _compact_around_notes(window, plan, reason)
@@ -150,18 +151,6 @@ def _compact_reasoning_first(window: Window, plan: Plan, reason: str) -> Outcome
     outcome = _compact_around_notes(window, plan, reason)
     skipped = (*skipped, *outcome.skipped)
     return replace(outcome, changed=True, forced=plan.strategy.manual, skipped=skipped)
-
-
-def _needs_its_reasoning(item: Item) -> bool:
-    """Whether an SDK would send parts of this message by their ids, which OpenAI refuses without
-    their reasoning. The writer finds such ids only in OpenAI's own items and in the AI SDK's parts,
-    and it leaves those of the calls that OpenAI ran. Frameworks have fields of their own."""
-    body = item.body
-    if b'"rs_' not in body:
-        return False
-    is_item = b'"format":"openai-responses"' in body
-    is_of_ai_sdk = b'"itemId":"rs_' in body and b'"providerExecuted":true' not in body
-    return not (is_item or is_of_ai_sdk)
 
 
 def _compact_around_notes(window: Window, plan: Plan, reason: str) -> Outcome:

@@ -46,6 +46,9 @@ the provider's own compaction. `HOSTED` is a call or result of a tool that the p
 provider's format. `UNSEEN` is only displayed to the user; no SDK sends it to a model."""
 
 STEP_START = "step-start"
+REASONING_TYPES = ("reasoning", "thinking", "redacted_thinking")
+WORDLESS_TYPES = (STEP_START, "data-", "source-", "reasoning")
+"""How the types of parts begin that add no word to an answer."""
 APPROVAL_REQUEST, APPROVAL_RESPONSE = "tool-approval-request", "tool-approval-response"
 """The AI SDK's part types for asking a person whether a tool call may run. We treat the request as
 a tool call, and the person's response as its result."""
@@ -625,6 +628,17 @@ def _signature(part: Part) -> Signature | None:
         or part.get("extras")
     )
     return _signature_in(by_provider) if isinstance(by_provider, dict) else None
+
+
+def needs_its_reasoning(body: bytes) -> bool:
+    """Whether an SDK would send parts of a message (as JSON) by ids that OpenAI refuses without
+    their reasoning. The writer finds such ids only in OpenAI's own items and in the AI SDK's parts,
+    and it leaves those of the calls that OpenAI ran. Frameworks have fields of their own."""
+    if b'"rs_' not in body:
+        return False
+    is_item = b'"format":"openai-responses"' in body
+    is_of_ai_sdk = b'"itemId":"rs_' in body and b'"providerExecuted":true' not in body
+    return not (is_item or is_of_ai_sdk)
 
 
 def _signature_in(by_provider: dict[str, Any]) -> Signature | None:

@@ -95,7 +95,7 @@ def is_empty_answer(message: Mapping[str, Any]) -> bool:
     """Whether a stored message is an answer that was interrupted before its first word."""
     if message["metadata"].get(ENDING, "completed") == "completed":
         return False
-    wordless = "step-start", "data-", "source-", "reasoning"
+    wordless = kinds.WORDLESS_TYPES
     return all(
         part["type"].startswith(wordless) or part.get("text") == "" for part in message["parts"]
     )
