@@ -1,7 +1,11 @@
 """Overlaps that the generated test has found, each in its shortest form."""
 
 import asyncio
+from collections.abc import Awaitable
+from typing import Any
+from unittest.mock import patch
 
+from context_node.service.windows.window_reads import WindowReads
 from context_node.state.api.answers import LEASE_S
 from support.turns.outputs import AiSdk, Json, Responses
 from support.turns.stories import MODEL, Chat, in_virtual_time
@@ -15,6 +19,22 @@ def texts(told: Json) -> list[str]:
 
 async def fall_silent() -> None:
     await asyncio.sleep(LEASE_S + 3)
+
+
+async def during_slow_read(reading: Awaitable[Json], other: Awaitable[Json]) -> Json:
+    """Return the response to `reading`, and send `other` while the node reads its window."""
+    read_on, has_begun = WindowReads.read_on, asyncio.Event()
+
+    async def slowly(*arguments: Any) -> Any:
+        has_begun.set()
+        await asyncio.sleep(1)
+        return await read_on(*arguments)
+
+    with patch.object(WindowReads, "read_on", slowly):
+        told = asyncio.ensure_future(reading)
+        await has_begun.wait()
+        await other
+        return await told
 
 
 @in_virtual_time
@@ -49,6 +69,42 @@ async def test_a_repeated_write_gets_the_window_of_its_own_branch(chat: Chat):
     told = [await chat.write("B", result, key="key", **READ) for _ in range(2)]
 
     assert texts(told[0]) == texts(told[1]) == ["B", "Done"]
+
+
+@in_virtual_time
+async def test_h10_a_switch_during_a_slow_read_gives_a_turn_no_other_window(chat: Chat):
+    await chat.talk("A", "One.")
+
+    asking = chat.ask("B", replaces="A", **READ)
+    told = await during_slow_read(asking, chat.call("PUT", "/branch", through="A"))
+
+    assert texts(told) == ["B"]
+    assert await chat.page() == ["A", "One."]
+
+
+@in_virtual_time
+async def test_an_append_stays_on_the_users_branch_while_a_turn_reads_another(chat: Chat):
+    await chat.talk("A", "One.")
+    await chat.ask("B", replaces="A")
+    await chat.call("PUT", "/branch", through="A")
+
+    appending = chat.call("POST", "/messages", message={"role": "user", "content": "C"})
+    told = await during_slow_read(chat.write("B", **READ), appending)
+
+    assert texts(told) == ["B"]
+    assert await chat.page() == ["A", "One.", "C"]
+
+
+@in_virtual_time
+async def test_a_stop_leaves_the_users_branch_on_display_while_a_turn_reads_another(chat: Chat):
+    await chat.talk("A", "One.")
+    await chat.talk("B", "Two.", replaces="A")
+    await chat.ask("B", regenerate="again", token="again")
+    await chat.call("PUT", "/branch", through="A")
+
+    await during_slow_read(chat.write("again", **READ), chat.call("POST", "/stop"))
+
+    assert await chat.page() == ["A", "One."]
 
 
 @in_virtual_time

@@ -92,6 +92,12 @@ BUGS = {
         "if (meta.version, meta.turn) != (change.version, change.old) or is_closed:",
         "if is_closed:",
     ),
+    "a turn gets a window although another write came into it": Bug(
+        "WINDOW",
+        6,
+        "if stepped.window is not None and stepped.window.version > version:",
+        "if False:",
+    ),
     "a regeneration copies nothing": Bug(
         "PAGE",
         22,

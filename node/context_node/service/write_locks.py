@@ -73,7 +73,7 @@ class _ContextLock:
     writing: _Mutex = field(default_factory=_Mutex)
     """Held by the owner, or by a borrower."""
     may_lend: bool = True
-    """False while the writer has been refused too often to let others go first again."""
+    """False inside `kept`."""
 
 
 class WriteLocks:
@@ -97,15 +97,10 @@ class WriteLocks:
                     pass  # The writes that have waited go on together, and share an fsync.
             with suppress(Stale):  # A stale command has changed nothing.
                 return await attempt()
-        async with self.borrow(context_id):
-            lock = self._locks[context_id]
-            lock.may_lend = False
-            try:
-                for _ in range(RETRIES_MAX):
-                    with suppress(Stale):
-                        return await attempt()
-            finally:
-                lock.may_lend = True
+        async with self.kept(context_id):
+            for _ in range(RETRIES_MAX):
+                with suppress(Stale):
+                    return await attempt()
         raise Unavailable("Other writes keep changing the context; retry.", retry_after_s=1)
 
     @asynccontextmanager
@@ -124,6 +119,18 @@ class WriteLocks:
         lock = self._locks.setdefault(context_id, _ContextLock())
         async with lock.writing.held():
             yield
+
+    @asynccontextmanager
+    async def kept(self, context_id: str) -> AsyncIterator[None]:
+        """As `borrow`, but no other write may come first, not even during a slow read."""
+        async with self.borrow(context_id):
+            lock = self._locks[context_id]
+            could_lend = lock.may_lend
+            lock.may_lend = False
+            try:
+                yield
+            finally:
+                lock.may_lend = could_lend
 
     @asynccontextmanager
     async def lent(self, context_id: str) -> AsyncIterator[None]:

@@ -2,12 +2,14 @@
 
 import asyncio
 from collections import Counter
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 from context_node.service.answers import drafts
+from context_node.service.windows.window_reads import WindowReads
 from context_node.state.api.errors import ApiError
 from context_node.storage.databases.rows import StateDigest
 from support.api.memory_http import MemoryHttp
@@ -66,8 +68,21 @@ def play_on_one_node(
         seen.update(chat.seen + chat.calls.seen)
 
     preload()  # Otherwise a thread loads them, in real time.
-    run_virtually(play())
+    with _slow_reads(Random(seed)):
+        run_virtually(play())
     return seen
+
+
+def _slow_reads(random: Random) -> AbstractContextManager[object]:
+    """Let other requests overtake half of the reads of windows, as they do if a window is large."""
+    read_on = WindowReads.read_on
+
+    async def read(*arguments: Any) -> Any:
+        if random.random() < 0.5:
+            await asyncio.sleep(0.01)
+        return await read_on(*arguments)
+
+    return patch.object(WindowReads, "read_on", read)
 
 
 class ThreeNodes:

@@ -338,13 +338,15 @@ class TurnLog:
             if not has_user_chosen:
                 await self.switch(ref, shown)
 
-        await self.switch(ref, meta.tree.newest_leaf(seq, meta.last_seq))
-        try:
-            if seq not in ref.meta.branch:
-                raise Stale("The user has switched again.")
-            yield
-        finally:
-            await self.write_locks.repeat(ref.id, switch_back)
+        # A write that borrowed the lock now would take this branch for the user's.
+        async with self.write_locks.kept(ref.id):
+            await self.switch(ref, meta.tree.newest_leaf(seq, meta.last_seq))
+            try:
+                if seq not in ref.meta.branch:
+                    raise Stale("The user has switched again.")
+                yield
+            finally:
+                await self.write_locks.repeat(ref.id, switch_back)
 
     async def _propose(
         self,

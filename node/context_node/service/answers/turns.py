@@ -40,6 +40,7 @@ from context_node.state.api.turns import CALLS_LEVEL, Begin, TurnResult, Write
 from context_node.state.api.views import TurnState, TurnView
 from context_node.state.apply.checks import check_active, check_version
 from context_node.state.shard.context import ACTIVE
+from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import turn_ended
 from context_windows.preparation.new_messages import NewMessage
 
@@ -404,22 +405,38 @@ class Turns(Operations):
         if result.is_own and ref.turn.calls:
             calls = await StoredAnswers(self.histories, ref).calls(ref.turn)
             result = replace(result, calls=calls)
-        draft = ref.open_message(result.draft_seq) if result.is_own else None
         if result.question_seq and result.is_own:
             result = replace(result, draft=_draft_with_content(ref))
+        view = None if ref.newest is None else ref.turn.view
         if read is None or not result.is_own:
-            return TurnStep(result, None if ref.newest is None else ref.turn.view)
-        meta, seq, view = ref.meta, ref.turn.draft_seq, ref.turn.view
+            return TurnStep(result, view)
+        incarnation = ref.meta.incarnation
+        attempt = partial(self._window, ref, result.draft_seq, append, read, timeout_s)
+        window = await self.write_locks.repeat(ref.id, attempt)
+        if not ref.exists or ref.meta.incarnation != incarnation:  # It was purged during the read.
+            raise not_found(ref.id)
+        return TurnStep(result, view, window)
+
+    async def _window(
+        self, ref: ContextRef, draft_seq: int, append: Append, read: ReadWindow, timeout_s: float
+    ) -> Stepped:
+        """Read the window of the newest turn. Raises `Stale` if another write has got into it, as a
+        switch to another branch can."""
+        meta, seq, draft = ref.meta, ref.turn.draft_seq, ref.open_message(draft_seq)
         read_window = partial(self.appends.read_window, ref.replica, ref.id, append)
         is_followed = meta.last_seq > seq and seq in meta.branch
         if is_followed and draft is not None and not marks.has_content(draft["parts"]):
             # The model sees exactly what precedes its draft, unless some of that has changed since.
             past = replace(read, at_version=(reserved := ref.reserved_version(seq)), base=None)
             is_current = ref.context.window.rewritten_version <= reserved
-            if is_current and (window := await read_window(past, timeout_s)).error is None:
-                return TurnStep(result, view, window)
+            if is_current and (stepped := await read_window(past, timeout_s)).error is None:
+                return stepped
         async with self.log.on_branch_of(ref, ref.turn.tip_seq):
-            return TurnStep(result, view, await read_window(read, timeout_s))
+            version = ref.meta.version
+            stepped = await read_window(read, timeout_s)
+        if stepped.window is not None and stepped.window.version > version:
+            raise Stale("Another write came while the turn's window was read.")
+        return stepped
 
 
 def _named_turns(ref: ContextRef, name: MessageName | None) -> tuple[bool, bool]:
