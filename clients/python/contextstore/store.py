@@ -971,8 +971,9 @@ class Context:
                 failed, or the text of a `ToolError`. Leave it out if `ask` runs the tools.
             needs_approval: The names of the tools that a person has to approve, or a plain function
                 that says so for a call. The turn pauses there, until you pass a `Decision`.
-            safe_tools: The names of the tools that may run twice, such as a search. Another worker
-                takes the answer over even if such a call has an unknown outcome.
+            safe_tools: The names of the tools that the model may safely call again, such as a
+                search. Another worker takes the answer over even if such a call has an unknown
+                outcome. The call itself is never started again.
             data: A small JSON value for that worker, such as where a bot has to send the answer.
             steps_max: How often the model may be called for one answer.
             answer_s: The answer fails if a tool, or the model's next chunk, takes longer than this.

@@ -79,7 +79,7 @@ class Drafts(Operations):
         live, token = self.answers.contexts.get(context_id), progress.token
         if not (live and live.is_run_by(token) and live.replica.leads):
             try:
-                live = await self._find(context_id, token)
+                live = await self._find_or_resume(context_id, token)
             except ContextNotFound:
                 return TurnStatus("stopped")
         if not live.is_run_by(token):
@@ -134,7 +134,8 @@ class Drafts(Operations):
             self._busy.add(live)
             spawn(self._run_due_work(live, work), "turn")
 
-    async def _find(self, context_id: str, token: str) -> LiveContext:
+    async def _find_or_resume(self, context_id: str, token: str) -> LiveContext:
+        """Look up a context's turn, and give it back to this writer if it was abandoned."""
         async with self.write_locks.hold(context_id):
             replica, _ = await find_context(self.shards, context_id)
             await self.turns.resume_abandoned(ref := ContextRef(replica, context_id), token)

@@ -194,7 +194,11 @@ class Takeovers(Operations):
                 await self.log.change(ref, kept)
 
     async def _obstacle(self, ref: ContextRef, orphan: Orphan, offer: Offer) -> str | None:
-        """Return why no worker may take an orphan over, or None."""
+        """Return why no worker may take an orphan over, or None.
+
+        The reasons are the labels of a metric, so they are few. `too_old` includes a chat that has
+        gone on, and `declined` a request whose instructions or tools are lost.
+        """
         turn, meta, history = ref.turn, ref.meta, StoredAnswers(self.histories, ref)
         if self._is_too_old(offer):
             return "too_old"

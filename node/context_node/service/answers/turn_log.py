@@ -256,6 +256,7 @@ class TurnLog:
         unknown = [id for id in old.calls if old.may_have_started(id)]
         if (draft := self.draft_so_far(ref)) is not None and not old.calls:
             messages = [replace(steps.finished_part_of(draft, old), open=True)]
+        # These tools are safe to repeat, so no place is kept for the old writer's late results.
         messages += [replace(calls.result_for(id, "unknown"), open=False) for id in unknown]
         turn = replace(turn, draft_seq=old.draft_seq)
         if not messages and old.calls:

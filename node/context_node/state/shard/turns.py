@@ -79,8 +79,9 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     last_seq: int = 0
     """The turn's newest message. Its next ones follow it, whichever branch is active."""
     draft_seq: int = 0
-    """The open message that the model's next output replaces, or 0 while tools run. It outlives a
-    stop, until the writer has handed in its text."""
+    """The open message that the model's next output replaces, or 0 while `calls` are open. The tool
+    parts of a UI message run inside the draft instead. It outlives a stop, until the writer has
+    handed in its text."""
     calls: tuple[str, ...] = ()
     """The ids of the tool calls that have no result yet."""
     regenerate: str = ""
