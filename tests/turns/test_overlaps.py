@@ -5,6 +5,8 @@ from collections.abc import Awaitable
 from typing import Any
 from unittest.mock import patch
 
+from context_node.service.contexts.settings import ContextSettings
+from context_node.service.preparation import MessagePreparer
 from context_node.service.windows.window_reads import WindowReads
 from context_node.state.api.answers import LEASE_S
 from support.turns.outputs import AiSdk, Json, Responses
@@ -21,17 +23,23 @@ async def fall_silent() -> None:
     await asyncio.sleep(LEASE_S + 3)
 
 
-async def during_slow_read(reading: Awaitable[Json], other: Awaitable[Json]) -> Json:
-    """Return the response to `reading`, and send `other` while the node reads its window."""
-    read_on, has_begun = WindowReads.read_on, asyncio.Event()
+async def overtaken(
+    slow: Awaitable[Json],
+    other: Awaitable[Json],
+    step: tuple[type, str] = (WindowReads, "read_on"),
+) -> Json:
+    """Return the response to `slow`, and send `other` while the node takes a second for one `step`
+    of it, which is by default the read of its window."""
+    method, has_begun = getattr(*step), asyncio.Event()
 
-    async def slowly(*arguments: Any) -> Any:
-        has_begun.set()
-        await asyncio.sleep(1)
-        return await read_on(*arguments)
+    async def slowly(*arguments: Any, **named: Any) -> Any:
+        if not has_begun.is_set():
+            has_begun.set()
+            await asyncio.sleep(1)
+        return await method(*arguments, **named)
 
-    with patch.object(WindowReads, "read_on", slowly):
-        told = asyncio.ensure_future(reading)
+    with patch.object(*step, slowly):
+        told = asyncio.ensure_future(slow)
         await has_begun.wait()
         await other
         return await told
@@ -76,7 +84,7 @@ async def test_h10_a_switch_during_a_slow_read_gives_a_turn_no_other_window(chat
     await chat.talk("A", "One.")
 
     asking = chat.ask("B", replaces="A", **READ)
-    told = await during_slow_read(asking, chat.call("PUT", "/branch", through="A"))
+    told = await overtaken(asking, chat.call("PUT", "/branch", through="A"))
 
     assert texts(told) == ["B"]
     assert await chat.page() == ["A", "One."]
@@ -89,9 +97,25 @@ async def test_an_append_stays_on_the_users_branch_while_a_turn_reads_another(ch
     await chat.call("PUT", "/branch", through="A")
 
     appending = chat.call("POST", "/messages", message={"role": "user", "content": "C"})
-    told = await during_slow_read(chat.write("B", **READ), appending)
+    told = await overtaken(chat.write("B", **READ), appending)
 
     assert texts(told) == ["B"]
+    assert await chat.page() == ["A", "One.", "C"]
+
+
+@in_virtual_time
+async def test_an_append_that_is_under_way_stays_on_the_users_branch_too(chat: Chat):
+    await chat.talk("A", "One.")
+    await chat.ask("B", replaces="A")
+    await chat.call("PUT", "/branch", through="A")
+
+    async def read_slowly() -> Json:
+        await asyncio.sleep(0.5)
+        return await overtaken(chat.write("B", **READ), asyncio.sleep(0, {}))
+
+    appending = chat.call("POST", "/messages", message={"role": "user", "content": "C"})
+    await overtaken(appending, read_slowly(), (MessagePreparer, "make"))
+
     assert await chat.page() == ["A", "One.", "C"]
 
 
@@ -102,9 +126,19 @@ async def test_a_stop_leaves_the_users_branch_on_display_while_a_turn_reads_anot
     await chat.ask("B", regenerate="again", token="again")
     await chat.call("PUT", "/branch", through="A")
 
-    await during_slow_read(chat.write("again", **READ), chat.call("POST", "/stop"))
+    await overtaken(chat.write("again", **READ), chat.call("POST", "/stop"))
 
     assert await chat.page() == ["A", "One."]
+
+
+@in_virtual_time
+async def test_a_stop_does_not_miss_a_question_whose_window_is_being_refilled(chat: Chat):
+    await chat.talk("A", "One.")
+
+    asking = chat.ask("B", settings={"token_budget": 50_000})
+    await overtaken(asking, chat.call("POST", "/stop", turn="B"), (ContextSettings, "_with_window"))
+
+    assert await chat.page() == ["A", "One.", "B", "[stopped]"]
 
 
 @in_virtual_time

@@ -94,7 +94,7 @@ BUGS = {
     ),
     "a turn gets a window although another write came into it": Bug(
         "WINDOW",
-        6,
+        55,
         "if stepped.window is not None and stepped.window.version > version:",
         "if False:",
     ),

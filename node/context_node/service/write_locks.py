@@ -12,8 +12,8 @@ takes it once it has been refused twice, and a request takes it at once if it ha
     async with write_locks.hold(context_id):
         ...
 
-While such a request only reads, it lends the lock (`lent`) to the short writes that change no
-settings (`borrow`), so that a stop never waits for a large window.
+While such a request only reads, it lends the lock (`lent`) to stops, live text and erasures
+(`borrow`), so that these do not wait for a large window.
 """
 
 import asyncio
@@ -69,7 +69,7 @@ class _Mutex(asyncio.Lock):
 @dataclass(eq=False)
 class _ContextLock:
     owning: _Mutex = field(default_factory=_Mutex)
-    """Held for the whole of `hold`, so that no other request replaces the owner's settings."""
+    """Held for the whole of `hold`, so that only borrowers come between the owner's steps."""
     writing: _Mutex = field(default_factory=_Mutex)
     """Held by the owner, or by a borrower."""
     may_lend: bool = True
@@ -93,11 +93,12 @@ class WriteLocks:
         """
         for _ in range(FREE_ATTEMPTS):
             if context_id in self._locks and not is_urgent:
-                async with self.borrow(context_id):
+                async with self.hold(context_id):
                     pass  # The writes that have waited go on together, and share an fsync.
             with suppress(Stale):  # A stale command has changed nothing.
                 return await attempt()
-        async with self.kept(context_id):
+        take_lock = self.borrow if is_urgent else self.hold
+        async with take_lock(context_id):
             for _ in range(RETRIES_MAX):
                 with suppress(Stale):
                     return await attempt()
@@ -122,7 +123,7 @@ class WriteLocks:
 
     @asynccontextmanager
     async def kept(self, context_id: str) -> AsyncIterator[None]:
-        """As `borrow`, but no other write may come first, not even during a slow read."""
+        """Lend the lock to nobody until the block ends, not even during a slow read."""
         async with self.borrow(context_id):
             lock = self._locks[context_id]
             could_lend = lock.may_lend
@@ -131,6 +132,12 @@ class WriteLocks:
                 yield
             finally:
                 lock.may_lend = could_lend
+
+    def check_not_kept(self, context_id: str) -> None:
+        """Raise `Stale` if another task is inside `kept`, for a write that began before it."""
+        lock = self._locks.get(context_id)
+        if lock is not None and not (lock.may_lend or lock.writing.is_own):
+            raise Stale("Another request has the context to itself.")
 
     @asynccontextmanager
     async def lent(self, context_id: str) -> AsyncIterator[None]:

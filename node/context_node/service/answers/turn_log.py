@@ -339,7 +339,7 @@ class TurnLog:
             if not has_user_chosen:
                 await self.switch(ref, shown)
 
-        # A write that borrowed the lock now would take this branch for the user's.
+        # Any other write would take this branch for the user's.
         async with self.write_locks.kept(ref.id):
             await self.switch(ref, meta.tree.newest_leaf(seq, meta.last_seq))
             try:

@@ -134,20 +134,11 @@ class Turns(Operations):
         """Stop the running turn and the waiting one, or only the one that has the message `name`.
         Returns how many were stopped."""
         async with self.write_locks.borrow(context_id):
-            replica, context = await find_context(self.shards, context_id)
-            check_active(context)
-            if (turn := context.meta.turn) is None:
-                return 0
-            ref = ContextRef(replica, context_id)
-            names_newest, names_waiting = _named_turns(ref, name)
-            could_go_on = turn.state == "abandoned" and (turn.token or turn.caller)
-            if names_newest and could_go_on:
-                await self.write_locks.repeat(ref.id, partial(self.log.forget_writer, ref))
-            stops_running = names_newest and turn.state in ("running", "paused")
-            await self.end(ref, "stopped", running=stops_running, waiting=names_waiting)
-            if stops_running and names_waiting:
-                return 2
-            return 1 if stops_running or names_waiting else 0
+            if stopped := await self._stop(context_id, name):
+                return stopped
+        # The request that has lent the lock may be about to store the question that is meant.
+        async with self.write_locks.hold(context_id):
+            return await self._stop(context_id, name)
 
     @read(On.SHARD_LEADER)
     async def wait_for_turn(self, context_id: str, known: TurnView | None, wait_s: float) -> None:
@@ -180,6 +171,22 @@ class Turns(Operations):
         """Give an abandoned turn back to its writer, who was alive after all, unless the chat has
         gone on. The ending that the node wrote stays on a branch. Hold the context's lock."""
         await self.write_locks.repeat(ref.id, partial(self._resume_abandoned, ref, token))
+
+    async def _stop(self, context_id: str, name: MessageName | None) -> int:
+        replica, context = await find_context(self.shards, context_id)
+        check_active(context)
+        if (turn := context.meta.turn) is None:
+            return 0
+        ref = ContextRef(replica, context_id)
+        names_newest, names_waiting = _named_turns(ref, name)
+        could_go_on = turn.state == "abandoned" and (turn.token or turn.caller)
+        if names_newest and could_go_on:
+            await self.write_locks.repeat(ref.id, partial(self.log.forget_writer, ref))
+        stops_running = names_newest and turn.state in ("running", "paused")
+        await self.end(ref, "stopped", running=stops_running, waiting=names_waiting)
+        if stops_running and names_waiting:
+            return 2
+        return 1 if stops_running or names_waiting else 0
 
     async def _resume_abandoned(self, ref: ContextRef, token: str) -> None:
         turn = ref.newest

@@ -548,6 +548,8 @@ class Appends(Operations):
                 branch = meta.visible(parent.seq, parent.prompt_seq)
             found = await self.loader.calls(replica, context, branch, retry.calls)
             command = replace(command, found=found)
+        # A turn may have made its own branch the active one for a moment.
+        self.write_locks.check_not_kept(command.context_id)
         try:
             return cast(Appended, accepted(await replica.propose(command)))
         except Stale as stale:
