@@ -5,6 +5,7 @@ from collections.abc import Awaitable
 from typing import Any
 from unittest.mock import patch
 
+from context_node.service.answers.questions import Questions
 from context_node.service.contexts.settings import ContextSettings
 from context_node.service.preparation import MessagePreparer
 from context_node.service.windows.window_reads import WindowReads
@@ -139,6 +140,33 @@ async def test_a_stop_does_not_miss_a_question_whose_window_is_being_refilled(ch
     await overtaken(asking, chat.call("POST", "/stop", turn="B"), (ContextSettings, "_with_window"))
 
     assert await chat.page() == ["A", "One.", "B", "[stopped]"]
+
+
+@in_virtual_time
+async def test_a_turn_and_an_append_do_not_both_meet_one_if_version(chat: Chat):
+    await chat.talk("A", "One.")
+    version = (await chat.call("GET", ""))["version"]
+
+    async def ask() -> Json:
+        await asyncio.sleep(0.5)
+        asking = chat.ask("B", if_version=version)
+        told = await overtaken(asking, asyncio.sleep(0, {}), (Questions, "begin"))
+        assert told["error"] == "version_conflict"
+        return told
+
+    message = {"role": "user", "content": "C"}
+    appending = chat.call("POST", "/messages", message=message, if_version=version)
+    await overtaken(appending, ask(), (MessagePreparer, "make"))
+
+    assert await chat.page() == ["A", "One.", "C"]
+
+
+@in_virtual_time
+async def test_a_turns_own_stop_does_not_break_its_if_version(chat: Chat):
+    await chat.ask("A")
+    version = (await chat.call("GET", ""))["version"]
+
+    assert (await chat.ask("B", if_busy="stop", if_version=version))["state"] == "running"
 
 
 @in_virtual_time

@@ -1,5 +1,7 @@
 """Names the context that an operation on a turn is about."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
@@ -8,18 +10,30 @@ import msgspec
 from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import require_context
 from context_node.state.api.errors import Stale
+from context_node.state.apply.checks import check_version
 from context_node.state.shard.context import Context, ContextMeta
 from context_node.state.shard.turns import Turn
 from context_node.state.window.stored_items import info_decoder
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class ContextRef:
     """A reference to a context. The context is looked up at each use, because the replica may
     replace the object during any wait. The properties raise `ContextNotFound`."""
 
     replica: Replica
     id: str
+    if_version: int | None = None
+    """The caller's precondition, until the first write of its request has met it."""
+
+    @contextmanager
+    def next_write(self) -> Iterator[int]:
+        """Yield the version that the write in the block must name. Raises `VersionConflict` if the
+        caller has asked for another."""
+        if self.if_version is not None:
+            check_version(self.context, self.if_version)
+        yield self.meta.version if self.exists else 0
+        self.if_version = None
 
     @property
     def exists(self) -> bool:

@@ -58,7 +58,9 @@ class Questions:
         await ref.replica.read_barrier()
         seq = find_seq(ref.replica, ref.context, name)
         if ref.meta.open_message(seq) is not None:  # A voice note is stored before its transcript.
-            await self.appends.append(ref.id, Append([sent], payer=request.append.payer))
+            transcript = Append([sent], if_version=ref.if_version, payer=request.append.payer)
+            with ref.next_write():
+                await self.appends.append(ref.id, transcript)
         await history.check_repeat(seq, sent)
         return await self._ask_again(history, request, await history.question(seq))
 

@@ -316,11 +316,12 @@ class TurnLog:
         """Make the branch that ends with `head` the active one."""
         if head == ref.meta.head_seq:
             return
-        try:
-            choice = ChooseBranch("exactly", head, if_version=ref.meta.version)
-            await self.writes.switch_branch(ref.id, choice)
-        except VersionConflict:
-            raise Stale("Another write came before the switch.") from None
+        with ref.next_write() as version:
+            choice = ChooseBranch("exactly", head, if_version=version)
+            try:
+                await self.writes.switch_branch(ref.id, choice)
+            except VersionConflict:
+                raise Stale("Another write came before the switch.") from None
 
     @asynccontextmanager
     async def on_branch_of(self, ref: ContextRef, seq: int) -> AsyncIterator[None]:
@@ -358,10 +359,10 @@ class TurnLog:
         before_seq: int = 0,
         draft: NewMessage | None = None,
     ) -> Appended:
-        version = ref.meta.version if ref.exists else 0
         turn = orphans.with_needed_callers(turn).remembering(ref.newest)
-        change = TurnChange(version, ref.newest, turn, replaces_seq, before_seq)
-        return await self.appends.append_to_turn(ref.replica, ref.id, append, change, draft)
+        with ref.next_write() as version:
+            change = TurnChange(version, ref.newest, turn, replaces_seq, before_seq)
+            return await self.appends.append_to_turn(ref.replica, ref.id, append, change, draft)
 
 
 def _replaced_seq(ref: ContextRef) -> int:

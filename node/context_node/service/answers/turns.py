@@ -100,6 +100,8 @@ class Turns(Operations):
                 await self.write_locks.repeat(context_id, renew)
             if append.if_version is not None and not ref.is_run_by(request.token):
                 check_version((await find_context(self.shards, context_id))[1], append.if_version)
+                # An append that is already under way can still come before the first write.
+                ref = ContextRef(ref.replica, context_id, append.if_version)
             incarnation = None
             if owner is not None:
                 owners.require_owner(ref, owner)  # A plain append may have created it first.
