@@ -1,6 +1,7 @@
 """The previous release's chart, operator and nodes are upgraded to this build under load (S4).
 
-It gets a Kubernetes of its own, because it installs the old resource definitions.
+Meanwhile, the previous release's client streams answers, and each must end whole. The test gets a
+Kubernetes of its own, because it installs the old resource definitions.
 """
 
 import os
@@ -16,7 +17,7 @@ from drivers.environments import IMAGE, ROOT, Kind, Localkube, local
 from drivers.images import NEXT_VERSION, next_dockerfile
 from drivers.kubernetes_cli import Unavailable, kubectl, run, until
 from drivers.postgres_pod import PostgresPod
-from drivers.store_cluster import Cluster
+from drivers.store_cluster import ANSWERS, Cluster
 from support.machine.missing import skip_outside_ci
 from support.releases.builds import PREVIOUS, built_release
 from test_archive import acknowledged, archived
@@ -43,7 +44,8 @@ def kubernetes() -> Iterator[Kind | Localkube]:
 
 def test_s4_the_previous_release_rolls_to_this_one(kubernetes: Kind | Localkube) -> None:
     old_source = built_release(PREVIOUS, "wheel")
-    kubernetes.build_release(f"{REPOSITORY}:{OLD_VERSION}", old_source)
+    old_image = f"{REPOSITORY}:{OLD_VERSION}"
+    kubernetes.build_release(old_image, old_source)
     # Between releases, a build still has the version number of the last one, so raise it.
     kubernetes.build(f"{REPOSITORY}:{NEXT_VERSION}", next_dockerfile(IMAGE, levels=0))
     postgres = PostgresPod("default", kubernetes.postgres_image())
@@ -55,6 +57,7 @@ def test_s4_the_previous_release_rolls_to_this_one(kubernetes: Kind | Localkube)
     cluster.apply(version=OLD_VERSION)
     cluster.wait_ready(3)
     cluster.start_app("upgrade")
+    cluster.start_app("old-app", program=old_source / "e2e/drivers/answers.py", image=old_image)
 
     pods = cluster.pods()
     install_chart(ROOT, NEXT_VERSION)
@@ -73,7 +76,10 @@ def test_s4_the_previous_release_rolls_to_this_one(kubernetes: Kind | Localkube)
     cluster.wait_condition("UpgradeFinalized", "True")
 
     assert feature_level(cluster) == REVISION
+    cluster.start_app("new-app", program=ANSWERS)
     cluster.stop_app("upgrade")
+    cluster.stop_answers("old-app")
+    cluster.stop_answers("new-app")
     kubectl("exec", cluster.pod(0), "-c", "node", "--", "contextstore", "cluster", "compare")
     written = acknowledged(cluster, "upgrade").items()
     until("Postgres has every message", lambda: written <= archived(cluster, postgres).items())

@@ -224,10 +224,16 @@ class Cluster:
     # --- an app -------------------------------------------------------------------------------
 
     def start_app(
-        self, run_name: str, machine: str = "", program: Path = LOAD, proxy_url: str = ""
+        self,
+        run_name: str,
+        machine: str = "",
+        program: Path = LOAD,
+        proxy_url: str = "",
+        image: str = "",
     ) -> None:
         """Start an app pod that writes and reads until `stop_app`; by default on any machine. With
-        the program `ANSWERS`, it streams answers until `stop_answers`."""
+        the program `ANSWERS`, it streams answers until `stop_answers`. Another `image` gives it the
+        client of another release."""
         is_tls = self.spec.get("tls", {}).get("mode", "Disabled") != "Disabled"
         ref = self.spec.get("auth", {}).get("apiKeysSecretRef", {}).get("name")
         key = {
@@ -239,7 +245,7 @@ class Cluster:
         admin_key = {"name": f"{self.name}-cluster", "key": "operator-key"}
         container: dict[str, Any] = {
             "name": "app",
-            "image": self.image,
+            "image": image or self.image,
             "command": ["python3", "-c", program.read_text()],
             "env": [
                 {
