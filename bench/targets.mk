@@ -11,7 +11,7 @@ bench-step: setup-optimized ## Compare an agent's step with a table in Postgres 
 bench-answers: setup-optimized ## Compare a chat's turn with Postgres and Redis, on one node and on three (9 min; ARGS=--help for a shorter run), or with another commit (ARGS="--ref COMMIT"), or add answers until a node is full (ARGS=--capacity; 5 min)
 	$(WITH) postgres,redis $(BIN)/python bench/answers/answers.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
-bench-growth: setup-optimized ## Compare a letter of a long answer with one of a short, and a regeneration with a plain turn (8 min; ARGS="--ref COMMIT")
+bench-growth: setup-optimized ## Compare a letter of a long answer with one of a short, and a regeneration with a plain turn; time a stop during a refill (9 min; ARGS="--ref COMMIT")
 	$(BIN)/python bench/answers/growth.py $(ARGS)
 
 bench-tabs: setup-optimized ## Compare what opening a long chat and holding idle tabs cost with 0.4, and kill a node that has 20,000 tabs (8 min; ARGS="open photos" for some parts; ARGS="--ref COMMIT")

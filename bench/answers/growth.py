@@ -7,6 +7,9 @@ Each row is a ratio of one node's CPU times:
   milliseconds are those of 1,000 letters.
 - A regeneration, against a plain turn in the same chat, whose window is full.
 
+The last row is no ratio. It has the longest time that a stop has taken while the chat's window was
+refilled, and how long those refills took.
+
     against another commit:  --ref COMMIT
 """
 
@@ -16,6 +19,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import cycle
 from pathlib import Path
@@ -44,6 +48,8 @@ SHORT, LONG = 20_000, 320_000
 BUDGETS = 32_000, 1_000_000
 LETTERS_PER_S, REPORTS_PER_S = 400, 2
 """A model writes about 100 tokens a second. A client reports twice a second if nobody follows."""
+STOP_DELAYS_S = 0.02, 0.05, 0.1, 0.2, 0.4, 0.8
+"""When a stop is sent, after the request that refills the window."""
 SPEED_UP = 25
 TURNS = 30
 """Of each kind, in a round."""
@@ -73,6 +79,7 @@ def main() -> None:
     }
     for budget in BUDGETS:
         rows[f"a regeneration, at {budget:,} tokens"] = partial(compare_turns, budget=budget)
+    rows[f"a stop during a refill of {BUDGETS[-1]:,} tokens"] = time_stops
     print(machine())
     print(f"| ratio of CPU times | {' | '.join(commands)} |\n|{' --- |' * (len(commands) + 1)}")
     for name, compare in rows.items():
@@ -145,6 +152,42 @@ def compare_turns(command: Path, rounds: int, *, budget: int) -> str:
 
         ask()
         return compare_work(node, regenerate, ask, rounds, TURNS)
+
+
+def time_stops(command: Path, rounds: int) -> str:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        node_server(Path(folder), *QUIET, command=command) as node,
+        Store(node.url) as store,
+    ):
+        fill(store.context("long", budget=BUDGETS[-1]), BUDGETS[-1])
+        times = [time_stop(store, delay_s) for delay_s in STOP_DELAYS_S * rounds]
+    overlapping = [(stop_s, refill_s) for stop_s, refill_s in times if stop_s is not None]
+    stops_s, refills_s = zip(*overlapping, strict=True)
+    refill_s = statistics.median(refills_s)
+    return f"{max(stops_s):.2f} s (the slowest of {len(stops_s)}; a refill takes {refill_s:.2f} s)"
+
+
+def time_stop(store: Store, delay_s: float) -> tuple[float | None, float]:
+    """Return the seconds of a stop and of a refill. The first is None if the refill was over."""
+    small, large = (store.context("long", budget=budget) for budget in BUDGETS)
+    small.window("openai")
+    question = {"id": uuid4().hex, "role": "user", "content": "And now?"}
+    store.request("POST", "/v1/contexts/long/turns", {"token": uuid4().hex, "message": question})
+
+    def refill() -> float:
+        began_at = time.monotonic()
+        assert large.window("openai").used_tokens > BUDGETS[-1] / 2
+        return time.monotonic() - began_at
+
+    with ThreadPoolExecutor(1) as thread:
+        refilling = thread.submit(refill)
+        time.sleep(delay_s)
+        overlaps = not refilling.done()
+        began_at = time.monotonic()
+        assert store.context("long").stop() == 1
+        stop_s = time.monotonic() - began_at
+        return (stop_s if overlaps else None), refilling.result()
 
 
 def fill(chat: Context, budget: int) -> None:
