@@ -73,7 +73,7 @@ def main() -> None:
     parser.add_argument("--only", default="", help="only rows whose name contains this")
     options = parser.parse_args()
     commands = {"this": OUR_COMMAND} | ({options.ref: set_up(options.ref)} if options.ref else {})
-    rows = {
+    rows: dict[str, Callable[[Path, int], str]] = {
         "a letter of a long answer, at full speed": partial(compare_letters, is_paced=False),
         "a letter of a long answer, at a model's pace": partial(compare_letters, is_paced=True),
     }
