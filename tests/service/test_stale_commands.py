@@ -121,6 +121,7 @@ def test_a_stop_does_not_wait_for_a_large_window(
             tasks.create_task(service.appends.window_for("c", larger, ReadWindow(), True))
             await has_begun.wait()
             assert await service.turns.stop_turns("c", None) == 1
+            assert await service.turns.stop_turns("c", None) == 0
             may_end.set()
         assert len(await claimed_and_fresh_counts(service)) == 61
         await node.stop()

@@ -5,8 +5,10 @@ the state machine to refuse an outdated decision. One that only reports or refus
 a barrier, so that it is linearizable too (H5).
 """
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
 from functools import partial
 
 import msgspec
@@ -67,6 +69,8 @@ class Turns(Operations):
     histories: HistoryReader
     answers: LiveAnswers
     feature_level: FeatureLevel
+    _begins: Counter[str] = field(default_factory=Counter)
+    """For each context, how many requests to begin a turn have its lock or wait for it."""
 
     async def check_level(self) -> None:
         """Raise `Unprocessable` unless all nodes know how calls are started and approved."""
@@ -88,7 +92,7 @@ class Turns(Operations):
         ref = ContextRef(self.shards.replica_for(context_id), context_id)
         if request.holds_calls or request.decisions or request.page or request.recovery:
             await self.check_level()
-        async with self.write_locks.hold(context_id):
+        async with self._beginning(context_id), self.write_locks.hold(context_id):
             append, owner = request.append, request.owner
             if owner is not None:
                 append = await owners.checked_for(ref, append, owner)
@@ -136,9 +140,10 @@ class Turns(Operations):
         """Stop the running turn and the waiting one, or only the one that has the message `name`.
         Returns how many were stopped."""
         async with self.write_locks.borrow(context_id):
-            if stopped := await self._stop(context_id, name):
+            stopped = await self._stop(context_id, name)
+            if stopped or context_id not in self._begins:
                 return stopped
-        # The request that has lent the lock may be about to store the question that is meant.
+        # It may have overtaken the question that it means, while the lock was lent.
         async with self.write_locks.hold(context_id):
             return await self._stop(context_id, name)
 
@@ -173,6 +178,16 @@ class Turns(Operations):
         """Give an abandoned turn back to its writer, who was alive after all, unless the chat has
         gone on. The ending that the node wrote stays on a branch. Hold the context's lock."""
         await self.write_locks.repeat(ref.id, partial(self._resume_abandoned, ref, token))
+
+    @asynccontextmanager
+    async def _beginning(self, context_id: str) -> AsyncIterator[None]:
+        self._begins[context_id] += 1
+        try:
+            yield
+        finally:
+            self._begins[context_id] -= 1
+            if not self._begins[context_id]:
+                del self._begins[context_id]
 
     async def _stop(self, context_id: str, name: MessageName | None) -> int:
         replica, context = await find_context(self.shards, context_id)
