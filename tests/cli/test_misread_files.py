@@ -107,12 +107,45 @@ def test_an_answer_follows_the_question_whose_time_it_has(
     assert active(chat.messages, chat.head_seq) == ["q1", "a1", "q2", "a2"]
 
 
+@pytest.mark.parametrize("read", [of_claude, of_librechat])
+def test_a_question_without_an_answer_takes_no_later_one(
+    read: Callable[[dict[str, str]], Conversation],
+) -> None:
+    chat = read(dated("q1 a2 q2 a3 q3", "12233"))
+
+    assert active(chat.messages, chat.head_seq) == ["q1", "q2", "a2", "q3", "a3"]
+
+
+@pytest.mark.parametrize("read", [of_claude, of_librechat, of_table])
+def test_answers_keep_their_place_if_each_has_the_time_of_the_next_question(
+    read: Callable[[dict[str, str]], Conversation],
+) -> None:
+    chat = read(dated("q1 a1 q2 a2 q3 a3", "122334"))
+
+    assert active(chat.messages, chat.head_seq) == ["q1", "a1", "q2", "a2", "q3", "a3"]
+    assert not chat.notes[GOES_BACKWARDS]
+
+
 def test_a_greeting_that_is_stored_with_the_first_question_stays_before_it() -> None:
     assert active(of_table(dated("a0 q1 a1", "112")).messages) == ["a0", "q1", "a1"]
 
 
-def test_rows_of_one_time_whose_order_nothing_tells_count_as_shuffled() -> None:
-    assert of_table(dated("a2 q1 a1", "111")).notes[GOES_BACKWARDS]
+@pytest.mark.parametrize(
+    ("listed", "minutes"),
+    [("a2 q1 a1", "111"), ("q1 a2 q2 a3 q3", "12233"), ("a1 q1 a2 q2", "1111")],
+)
+def test_rows_whose_order_nothing_tells_count_as_shuffled(listed: str, minutes: str) -> None:
+    assert of_table(dated(listed, minutes)).notes[GOES_BACKWARDS]
+
+
+def test_an_import_asks_if_the_messages_of_a_line_name_two_chats() -> None:
+    def line(*threads: str | None) -> dict[str, Any]:
+        messages = [{"role": "user", "content": "Hi", "thread_id": each} for each in threads]
+        return {"id": "s", "messages": messages}
+
+    with pytest.raises(InvalidRecord, match="differ in their `thread_id`"):
+        parse_record(line("t1", "t2"))
+    assert len(parse_record(line("t1", None, "t1")).messages) == 3
 
 
 @pytest.mark.parametrize("topics", [("t1", "t2"), (None, "t2"), ("t1", None)])

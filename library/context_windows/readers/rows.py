@@ -28,7 +28,7 @@ from context_windows.messages.parts import CALL, RESULT, part_kind
 from context_windows.messages.shapes import object_or_empty, string_or_empty
 from context_windows.preparation.new_messages import MessageBody, parse_message
 from context_windows.readers.chat_apps import read_sharegpt
-from context_windows.readers.transcripts import objects, timestamp
+from context_windows.readers.transcripts import objects, spare_answers, timestamp
 
 # Recognized column names, in order of preference. Case and underscores are ignored, so `chatId`
 # matches `chat_id`.
@@ -160,21 +160,24 @@ class RowReader:
         order = list(range(len(messages)))
         said = [at for at in order if messages[at].get("role") not in ("system", "developer")]
         ties = [list(each) for _, each in groupby(said, lambda at: messages[at]["inserted_at"])]
-        for before, tie, after in zip([[], *ties], ties, [*ties[1:], []], strict=False):
-            if len(tie) == 1:
+        if len(ties) == len(said):
+            return order
+        questions = {at for at in said if _is_question(messages[at])}
+        spare = spare_answers([[at not in questions for at in tie] for tie in ties])
+        for before, tie, has_spare_answer in zip([[], *ties], ties, spare, strict=False):
+            question_count = len(questions.intersection(tie))
+            if not question_count or tie[0] in questions:
                 continue
-            questions = [at for at in tie if _is_question(messages[at])]
-            if len(questions) != 1 or questions[0] == tie[0]:
+            follows_question = bool(before) and order[before[-1]] in questions
+            is_pair = len(tie) == 2
+            # Several rows around one question may be the shuffled steps of its answer.
+            may_be_greeting = is_pair or question_count > 1
+            if has_spare_answer and (follows_question or may_be_greeting):
                 continue
-            # The order is right if the rows answer the question before, or the next row answers.
-            follows_question = bool(before) and _is_question(messages[order[before[-1]]])
-            is_answered = bool(after) and not any(_is_question(messages[at]) for at in after)
-            if follows_question or is_answered:
-                continue
-            if len(tie) == 2:
+            if is_pair and not follows_question:
                 order[tie[0]], order[tie[1]] = tie[1], tie[0]
                 self.notes["Answers with their question's time, put after it"] += 1
-            else:  # Nothing tells the order of the answer's own rows.
+            else:  # Nothing tells which question is answered, or the order of the answer's rows.
                 self.notes[GOES_BACKWARDS] += 1
         return order
 
@@ -404,6 +407,10 @@ def dividing_column(row: Mapping[str, Any], first: Mapping[str, Any]) -> str:
 
     In LobeChat's table, for example, `session_id` names the assistant and `topic_id` the chat.
     """
+    for known in CHAT_IDS:  # Here, a missing value divides nothing: only answers may have one.
+        name = column(row, [known])
+        if name and first.get(name) not in (None, row[name]):
+            return name
     for known in SUBCHAT_IDS:
         name = column(row, [known]) or column(first, [known])
         if name and row.get(name) != first.get(name):

@@ -2,7 +2,7 @@
 `walk` traverses a tree of messages."""
 
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -262,17 +262,37 @@ def _by_time(
     if not all(times.get(key) for key in keys):
         return keys
     ordered: list[str] = []
-    for _, group in groupby(sorted(keys, key=lambda key: times[key] or ""), times.get):
-        tied = list(group)
+    by_time = sorted(keys, key=lambda key: times[key] or "")
+    ties = [list(group) for _, group in groupby(by_time, times.get)]
+    spare = spare_answers([[key in answers for key in tied] for tied in ties])
+    for tied, has_spare_answer in zip(ties, spare, strict=True):
         first = [key for key in tied if key not in answers]
         second = [key for key in tied if key in answers]
         awaits_answer = bool(ordered) and ordered[-1] not in answers
-        if awaits_answer and tied[0] in answers:  # It belongs to the question before.
+        if awaits_answer and has_spare_answer:  # It belongs to the question before.
             first, second = second, first
         ordered += [key for pair in zip_longest(first, second) for key in pair if key is not None]
     if ordered != keys:
         transcript.notes["Conversations whose messages were put into the order of their times"] += 1
     return ordered
+
+
+def spare_answers(ties: Sequence[Sequence[bool]]) -> list[bool]:
+    """Return for each group of messages with one time whether it begins with an answer that none of
+    its own questions needs. Each message is given as True if it is an answer.
+
+    In `q1 | a1 q2 | a2`, the answer `a1` is spare, because `q2` gets a later one. In `q1 | a2 q2`,
+    the answer `a2` is not.
+    """
+    spare = []
+    next_has_spare = False
+    for tie in reversed(ties):
+        answer_count, question_count = tie.count(True), tie.count(False)
+        if next_has_spare:
+            answer_count += 1
+        next_has_spare = tie[0] and answer_count > question_count
+        spare.append(next_has_spare)
+    return spare[::-1]
 
 
 def newest_leaf(parents: Mapping[str, str | None], times: Mapping[str, str | None]) -> str | None:
