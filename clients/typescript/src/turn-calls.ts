@@ -32,6 +32,12 @@ const OLD_NODE =
 
 export type TurnState = TurnView["state"];
 
+/**
+ * What this worker does: it waits for the turn, has it and sends heartbeats, has it and waits for the
+ * response to a write, or has given it up.
+ */
+type Role = "waiting" | "streaming" | "writing" | "left";
+
 /** The window that a request asks for. */
 export type WindowRead = WindowOptions & { format: Format };
 
@@ -63,8 +69,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   private readonly token = newKey();
   private shown = { part: 0, text: "" };
   private idleAt = 0;
-  private isOwn = false;
-  private isWriting = false;
+  private role: Role = "waiting";
   /** How many code points the node has of one part of one draft. */
   private sent = { seq: 0, part: 0, length: 0 };
   /** The first words go out at once, and the response tells. */
@@ -123,7 +128,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   /** Store messages or an ending. Throws `Stopped`, `TurnTaken` or `Conflict` after the turn. */
   async write(body: object, format?: Format, window?: WindowRead): Promise<Step> {
     this.keepAlive();
-    this.isWriting = true;
+    if (this.role === "streaming") this.role = "writing";
     try {
       const request = { body, query: { format }, key: newKey() };
       const path = `/turns/${this.token}/messages`;
@@ -132,7 +137,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
       if (error.code === "turn_ended") this.interrupt(error.details.state);
       throw error;
     } finally {
-      this.isWriting = false;
+      if (this.role === "writing") this.role = "streaming";
       this.keepAlive();
     }
   }
@@ -175,7 +180,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
 
   /** Send no more heartbeats. The node abandons the turn if it is still running. */
   leave(): void {
-    this.isOwn = false;
+    this.role = "left";
   }
 
   /** End the model's call because of an error. The caller still has to store the ending. */
@@ -189,13 +194,25 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
     // A stop may be reported before the response to an earlier write arrives.
     if (step.state === "stopped" || this.state === "stopped") this.interrupt("stopped");
     else if (step.state === "abandoned" && path !== "/turns") this.interrupt("abandoned");
-    else [this.state, this.seq, this.isOwn] = [step.state, step.seq ?? 0, Boolean(step.token)];
+    else this.noteStep(step);
     this.keepAlive();
     return step;
   }
 
+  private noteStep({ state, seq, token }: Step): void {
+    this.state = state;
+    this.seq = seq ?? 0;
+    if (token) this.role = "streaming";
+    else if (this.isOwn) this.leave();
+  }
+
+  private get isOwn(): boolean {
+    return this.role === "streaming" || this.role === "writing";
+  }
+
   private interrupt(state: TurnState): void {
-    [this.state, this.isOwn] = [state, false];
+    this.state = state;
+    this.leave();
     this.stopping.abort();
   }
 
@@ -208,10 +225,11 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   /** Return the turn's next report, unless that can wait. */
   progress(isHeartbeat: boolean): Progress | undefined {
     const { seq, shown, sent, token } = this;
-    if (this.isWriting) this.idleAt = performance.now() + this.idleMs; // It waits for the store.
+    const isWriting = this.role === "writing";
+    if (isWriting) this.idleAt = performance.now() + this.idleMs; // It waits for the store.
     if (this.isOwn && performance.now() > this.idleAt) this.giveUp();
     if (!this.isOwn || performance.now() > this.idleAt) return void this.live.remove(this);
-    const isHeld = this.isWriting || this.error || !seq;
+    const isHeld = isWriting || this.error || !seq;
     if (!isHeartbeat && (isHeld || !this.hasNews || !this.isFollowed)) return undefined;
     const offset = sent.seq === seq && sent.part === shown.part ? sent.length : 0;
     const points = isHeld ? [] : [...withoutHalf(shown.text)].slice(offset);
@@ -238,7 +256,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
       this.error ??= parseError(REFUSALS[error.error]!, JSON.stringify(error), "");
     } else if (state === "stopped" || state === "abandoned") {
       // During a write, its response tells.
-      if (this.isOwn && !this.isWriting) this.interrupt(state);
+      if (this.role === "streaming") this.interrupt(state);
     }
     this.onReport();
   }
