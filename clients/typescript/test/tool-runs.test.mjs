@@ -46,6 +46,39 @@ test("each approved call has its result, although the provider repeats their id"
   assert.equal((await chat.info()).turn.state, "completed");
 });
 
+test("a second click does not approve a later call whose approval has the same id", async () => {
+  const chat = newChat();
+  const pay = (eur) => ({ toolName: "pay", toolCallId: "call_0", input: JSON.stringify({ eur }) });
+  const model = mockModel([pay(5), pay(5000), "Done."]);
+  const paid = [];
+  const execute = async ({ eur }) => paid.push(eur);
+  const options = { tools: { pay: { inputSchema, execute, needsApproval: true } } };
+  const approvalIds = [];
+  const ask = (window) => {
+    approvalIds.push(window.messages.at(-1).content[0].approvalId);
+    // Like Mastra, this makes an approval's id from that of its call.
+    return streamText({ model, _internal: { generateId: () => "run::call_0" }, ...window });
+  };
+  const send = async (message) => (await respond(chat, { message }, ask, options)).text();
+  /** Approve the newest call with the id that the response has shown last. */
+  const clickOn = async (response) => {
+    const [, id] = [...response.matchAll(/"approvalId":"(.+?)"/g)].at(-1);
+    const answer = (await load(chat)).at(-1);
+    const approval = { id, approved: true };
+    Object.assign(answer.parts.at(-1), { state: "approval-responded", approval });
+    return answer;
+  };
+
+  const click = await clickOn(await send(question));
+  const response = await send(click);
+  await send(click);
+  assert.deepEqual(paid, [5]);
+
+  await send(await clickOn(response));
+  assert.deepEqual(paid, [5, 5000]);
+  assert.deepEqual(approvalIds, [undefined, "run::call_0", "run::call_0"]);
+});
+
 for (const allowed of [{}, { redactToolErrors: false }]) {
   const isShown = "redactToolErrors" in allowed;
   test(`the text of a tool's exception is ${isShown ? "shown" : "only logged"}`, async (context) => {

@@ -379,7 +379,10 @@ async function begunAt(
   const inWindow: any[] = window.messages.at(-1)?.parts ?? [];
   for (const { approval, state, toolCallId } of decided) {
     const part = inWindow.findLast((each) => each.approval && each.approval.id === approval?.id);
-    if (part) Object.assign(part, { state, toolCallId });
+    if (!part) continue;
+    Object.assign(part, { state, toolCallId });
+    // A framework may find its paused run by the id that it has given the approval, as Mastra does.
+    part.approval.id = part.approval.originalId ?? part.approval.id;
   }
   const earlier = step.chunks as UIMessageChunk[] | undefined;
   // Without a page this is a takeover, whose draft keeps the id that another worker gave it.

@@ -58,3 +58,8 @@ export function isWaiting(part: Part): boolean {
     isToolUIPart(part) && (!part.state?.startsWith("output-") || Boolean((part as any).preliminary))
   );
 }
+
+/** The tool calls among these parts that wait for a person's decision. */
+export function undecidedCalls(parts: Part[]) {
+  return parts.filter(isToolUIPart).filter((part) => part.state === "approval-requested");
+}

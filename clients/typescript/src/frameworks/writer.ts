@@ -18,7 +18,7 @@ import type { TurnCalls, WindowRead } from "../turn-calls.js";
 import type { Window } from "../window.js";
 import { withCall } from "./calls.js";
 import { Draft } from "./draft.js";
-import { ENDING, isWaiting, lastCalls, without } from "./forms.js";
+import { ENDING, isWaiting, lastCalls, undecidedCalls, without } from "./forms.js";
 import { toModelMessages, withModelOutputs } from "./model-outputs.js";
 import type { ToolRuns } from "./tool-runs.js";
 import { HANDED_OVER } from "./relay.js";
@@ -61,6 +61,7 @@ export interface Begun {
 }
 
 type Send = (chunk: UIMessageChunk) => void;
+type ApprovalRequest = Extract<UIMessageChunk, { type: "tool-approval-request" }>;
 
 /** Stores an answer while it grows, for everybody who follows the chat. */
 export class AnswerWriter {
@@ -92,6 +93,8 @@ export class AnswerWriter {
   private finishReason: string | undefined;
   /** The answer as the node has stored it at its end. */
   private stored: Message | undefined;
+  /** By call id, the newest chunk that has asked the page for an approval. */
+  private readonly approvalRequests = new Map<string, ApprovalRequest>();
   /** Called when `newest` has changed, or the answer is aborted. */
   private readonly watchers = new Set<() => void>();
   /** The calls that want to start, and the request that they share. */
@@ -159,6 +162,8 @@ export class AnswerWriter {
     for (const chunk of [start, ...earlier]) show(chunk);
     let { ending, error } = await this.forward(chunks, (chunk) => {
       show(chunk.type === "start" ? { ...chunk, ...start } : chunk);
+      if (chunk.type === "tool-approval-request")
+        this.approvalRequests.set(chunk.toolCallId, chunk);
       // The SDK keeps a data chunk as a part, and changes it later.
       kept.enqueue({ ...chunk });
     });
@@ -175,6 +180,7 @@ export class AnswerWriter {
     // Another worker of the app goes on, also if this one was frozen and has lost the turn.
     const { app } = this.turn.context.shared.worker;
     if (ending === "abandoned" && app) return HANDED_OVER.forEach((each) => show(each));
+    if (this.turn.state === "paused") this.showRenamedApprovals(show);
     // Send the ending first, because `useChat` reads nothing after an error.
     if (ending !== "completed" || this.begun.hadEnding) {
       show({ type: "message-metadata", messageMetadata: { [ENDING]: ending } });
@@ -190,6 +196,16 @@ export class AnswerWriter {
     if (error && ending === "failed") show(error);
     else if (ending !== "completed" && (this.signal.aborted || ending !== "length"))
       show(lastChunk(ending));
+  }
+
+  /** Ask the page again for each approval that the node has renamed, because its id had been used. */
+  private showRenamedApprovals(show: Send): void {
+    const stored = (this.stored?.parts ?? []) as UIMessage["parts"];
+    for (const { toolCallId, approval } of undecidedCalls(stored)) {
+      const request = this.approvalRequests.get(toolCallId);
+      if (request && request.approvalId !== approval.id)
+        show({ ...request, approvalId: approval.id });
+    }
   }
 
   /** Pass on the chunks until they end or the answer is stopped. An error is held back. */
@@ -278,7 +294,10 @@ export class AnswerWriter {
     const rest = this.draft.rest(this.newest);
     // After tool calls, the browser may ask for the next step of the same message.
     const calls = ending === "completed" ? lastCalls(rest) : [];
-    const end = calls.some(isWaiting) ? { pause: true } : { ending };
+    const undecided = undecidedCalls(calls).map(({ toolCallId }) => toolCallId);
+    // The node remembers the calls that a pause names, so that a second click approves no later one.
+    const pause = undecided.length ? undecided : true;
+    const end = calls.some(isWaiting) ? { pause } : { ending };
     const error = (ending === "failed" && this.errorText) || undefined;
     const fields = { ...end, error, finish_reason: this.reasons() };
     await this.store([{ ...rest, open: calls.length > 0 }], fields);

@@ -226,7 +226,8 @@ class _Repair:
         id = calls.approval_id(part)
         if id not in self.asked_ids:
             return part
-        approval = {**object_or_empty(part.get("approval")), "id": _numbered(id, self.asked_ids)}
+        approval = {"originalId": id, **object_or_empty(part.get("approval"))}
+        approval["id"] = _numbered(id, self.asked_ids)
         return {**part, "approval": approval}
 
     def _with_object(self, part: Part, broken: dict[str, str]) -> Part:
