@@ -7,8 +7,9 @@ Each row is a ratio of one node's CPU times:
   milliseconds are those of 1,000 letters.
 - A regeneration, against a plain turn in the same chat, whose window is full.
 
-The last row is no ratio. It has the longest time that a stop has taken while the chat's window was
-refilled, and how long those refills took.
+The last two rows are no ratios. They have the longest time that a stop has taken while the chat's
+window was refilled, and how long those refills took. In the first, an answer is running and another
+request needs the refill. In the second, the stopped question needs it, and is not stored yet.
 
     against another commit:  --ref COMMIT
 """
@@ -73,13 +74,14 @@ def main() -> None:
     parser.add_argument("--only", default="", help="only rows whose name contains this")
     options = parser.parse_args()
     commands = {"this": OUR_COMMAND} | ({options.ref: set_up(options.ref)} if options.ref else {})
-    rows: dict[str, Callable[[Path, int], str]] = {
+    rows = {
         "a letter of a long answer, at full speed": partial(compare_letters, is_paced=False),
         "a letter of a long answer, at a model's pace": partial(compare_letters, is_paced=True),
     }
     for budget in BUDGETS:
         rows[f"a regeneration, at {budget:,} tokens"] = partial(compare_turns, budget=budget)
-    rows[f"a stop during a refill of {BUDGETS[-1]:,} tokens"] = time_stops
+    rows[f"a stop during a refill of {BUDGETS[-1]:,} tokens"] = partial(time_stops, is_own=False)
+    rows["a stop of the question that needs that refill"] = partial(time_stops, is_own=True)
     print(machine())
     print(f"| ratio of CPU times | {' | '.join(commands)} |\n|{' --- |' * (len(commands) + 1)}")
     for name, compare in rows.items():
@@ -154,29 +156,34 @@ def compare_turns(command: Path, rounds: int, *, budget: int) -> str:
         return compare_work(node, regenerate, ask, rounds, TURNS)
 
 
-def time_stops(command: Path, rounds: int) -> str:
+def time_stops(command: Path, rounds: int, *, is_own: bool) -> str:
     with (
         tempfile.TemporaryDirectory() as folder,
         node_server(Path(folder), *QUIET, command=command) as node,
         Store(node.url) as store,
     ):
         fill(store.context("long", budget=BUDGETS[-1]), BUDGETS[-1])
-        times = [time_stop(store, delay_s) for delay_s in STOP_DELAYS_S * rounds]
+        times = [time_stop(store, delay_s, is_own) for delay_s in STOP_DELAYS_S * rounds]
     overlapping = [(stop_s, refill_s) for stop_s, refill_s in times if stop_s is not None]
     stops_s, refills_s = zip(*overlapping, strict=True)
     refill_s = statistics.median(refills_s)
     return f"{max(stops_s):.2f} s (the slowest of {len(stops_s)}; a refill takes {refill_s:.2f} s)"
 
 
-def time_stop(store: Store, delay_s: float) -> tuple[float | None, float]:
+def time_stop(store: Store, delay_s: float, is_own: bool) -> tuple[float | None, float]:
     """Return the seconds of a stop and of a refill. The first is None if the refill was over."""
     small, large = (store.context("long", budget=budget) for budget in BUDGETS)
     small.window("openai")
     question = {"id": uuid4().hex, "role": "user", "content": "And now?"}
-    store.request("POST", "/v1/contexts/long/turns", {"token": uuid4().hex, "message": question})
+    begin = {"token": uuid4().hex, "message": question}
+    if not is_own:
+        store.request("POST", "/v1/contexts/long/turns", begin)
 
     def refill() -> float:
         began_at = time.monotonic()
+        if is_own:
+            settings = {"token_budget": BUDGETS[-1]}
+            store.request("POST", "/v1/contexts/long/turns", {**begin, "settings": settings})
         assert large.window("openai").used_tokens > BUDGETS[-1] / 2
         return time.monotonic() - began_at
 
