@@ -11,7 +11,8 @@ from context_node.cli.conversations.alignment import align
 from context_windows.errors import InvalidFileError
 from context_windows.formats import write_window
 from context_windows.readers.files import Conversation, ConversationFile, parse_record
-from context_windows.readers.rows import GOES_BACKWARDS, InvalidRecord, stored_form
+from context_windows.readers.rows import InvalidRecord, stored_form
+from context_windows.readers.transcripts import GOES_BACKWARDS
 from support.formats.program_outputs import OUTPUTS
 from support.formats.said_texts import check_nothing_is_lost
 
@@ -111,9 +112,20 @@ def test_an_answer_follows_the_question_whose_time_it_has(
 def test_a_question_without_an_answer_takes_no_later_one(
     read: Callable[[dict[str, str]], Conversation],
 ) -> None:
-    chat = read(dated("q1 a2 q2 a3 q3", "12233"))
+    chat = read(dated("a0 q0 q1 a2 q2 a3 q3", "0012233"))
 
-    assert active(chat.messages, chat.head_seq) == ["q1", "q2", "a2", "q3", "a3"]
+    assert active(chat.messages, chat.head_seq) == ["q0", "a0", "q1", "q2", "a2", "q3", "a3"]
+    assert not chat.notes[GOES_BACKWARDS]
+
+
+@pytest.mark.parametrize("read", [of_claude, of_librechat, of_table])
+def test_an_import_asks_if_nothing_tells_which_question_has_no_answer(
+    read: Callable[[dict[str, str]], Conversation],
+) -> None:
+    chat = read(dated("q1 a1 q2 a2 q3", "12233"))
+
+    assert active(chat.messages, chat.head_seq) == ["q1", "a1", "q2", "a2", "q3"]
+    assert chat.notes[GOES_BACKWARDS]
 
 
 @pytest.mark.parametrize("read", [of_claude, of_librechat, of_table])
@@ -126,13 +138,22 @@ def test_answers_keep_their_place_if_each_has_the_time_of_the_next_question(
     assert not chat.notes[GOES_BACKWARDS]
 
 
-def test_a_greeting_that_is_stored_with_the_first_question_stays_before_it() -> None:
-    assert active(of_table(dated("a0 q1 a1", "112")).messages) == ["a0", "q1", "a1"]
+@pytest.mark.parametrize(
+    ("listed", "minutes"),
+    [("a0 q1 a1", "112"), ("a0 a00 q1 a1", "1112"), ("a0 q1 a1 q2 a2", "11111")],
+)
+def test_a_greeting_that_is_stored_with_the_first_question_stays_before_it(
+    listed: str, minutes: str
+) -> None:
+    chat = of_table(dated(listed, minutes))
+
+    assert active(chat.messages) == listed.split()
+    assert not chat.notes[GOES_BACKWARDS]
 
 
 @pytest.mark.parametrize(
     ("listed", "minutes"),
-    [("a2 q1 a1", "111"), ("q1 a2 q2 a3 q3", "12233"), ("a1 q1 a2 q2", "1111")],
+    [("a2 q1 a1", "111"), ("a1 q1 a2 q2", "1111")],
 )
 def test_rows_whose_order_nothing_tells_count_as_shuffled(listed: str, minutes: str) -> None:
     assert of_table(dated(listed, minutes)).notes[GOES_BACKWARDS]
@@ -144,7 +165,7 @@ def test_an_import_asks_if_the_messages_of_a_line_name_two_chats() -> None:
         return {"id": "s", "messages": messages}
 
     with pytest.raises(InvalidRecord, match="differ in their `thread_id`"):
-        parse_record(line("t1", "t2"))
+        parse_record(line(None, "t1", "t2"))
     assert len(parse_record(line("t1", None, "t1")).messages) == 3
 
 

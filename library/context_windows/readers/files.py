@@ -58,6 +58,7 @@ from context_windows.readers.rows import (
     RowReader,
     ambiguous_columns,
     column,
+    column_of_several_chats,
     dividing_column,
     keep_in_metadata,
 )
@@ -616,13 +617,12 @@ def _read_rows(
 ) -> list[dict[str, Any]]:
     """Convert the rows to messages. A system prompt among the conversation's `fields` is removed
     from them and becomes the first message."""
-    for row in rows[1:]:
-        if name := dividing_column(row, rows[0]):
-            raise InvalidRecord(
-                f"Its messages differ in their `{name}`, so they may be several chats. If they are,"
-                " write one message on each line, with that column AS chat_id. If not, leave the"
-                " column out."
-            )
+    if name := column_of_several_chats(rows):
+        raise InvalidRecord(
+            f"Its messages differ in their `{name}`, so they may be several chats. If they are,"
+            " write one message on each line, with that column AS chat_id. If not, leave the"
+            " column out."
+        )
     if rows and _is_sharegpt(rows[0]):
         rows = reader.from_sharegpt(rows)
     if isinstance(fields.get("system"), (str, list)) and (system := fields.pop("system")):

@@ -7,7 +7,7 @@ import keeps only the fields that the message's format defines, and moves the re
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import lru_cache
@@ -28,7 +28,7 @@ from context_windows.messages.parts import CALL, RESULT, part_kind
 from context_windows.messages.shapes import object_or_empty, string_or_empty
 from context_windows.preparation.new_messages import MessageBody, parse_message
 from context_windows.readers.chat_apps import read_sharegpt
-from context_windows.readers.transcripts import objects, spare_answers, timestamp
+from context_windows.readers.transcripts import GOES_BACKWARDS, objects, spare_answers, timestamp
 
 # Recognized column names, in order of preference. Case and underscores are ignored, so `chatId`
 # matches `chat_id`.
@@ -51,9 +51,6 @@ ROLES = {
     **dict.fromkeys(("human", "customer"), "user"),
     **dict.fromkeys(("bot", "chatbot", "ai", "model", "gpt", "chatgpt", "agent"), "assistant"),
 }
-
-GOES_BACKWARDS = "Conversations whose times go backwards, kept in the file's order"
-"""The note for rows that are probably shuffled, as they are when a table is ordered by a UUID."""
 
 _NEW_BRANCH = "Messages that begin a branch, by their parent id"
 _NEW_ROOT = (
@@ -164,17 +161,17 @@ class RowReader:
             return order
         questions = {at for at in said if _is_question(messages[at])}
         spare = spare_answers([[at not in questions for at in tie] for tie in ties])
-        for before, tie, has_spare_answer in zip([[], *ties], ties, spare, strict=False):
+        for number, tie in enumerate(ties):
             question_count = len(questions.intersection(tie))
             if not question_count or tie[0] in questions:
                 continue
-            follows_question = bool(before) and order[before[-1]] in questions
-            is_pair = len(tie) == 2
-            # Several rows around one question may be the shuffled steps of its answer.
-            may_be_greeting = is_pair or question_count > 1
-            if has_spare_answer and (follows_question or may_be_greeting):
+            follows_question = number > 0 and order[ties[number - 1][-1]] in questions
+            is_answered_later = tie[-1] in questions and any(spare[number + 1 : number + 2])
+            # Otherwise, the rows around a single question may be the shuffled steps of its answer.
+            is_in_order = follows_question or is_answered_later or question_count > 1
+            if spare[number] and is_in_order:
                 continue
-            if is_pair and not follows_question:
+            if len(tie) == 2 and not follows_question:
                 order[tie[0]], order[tie[1]] = tie[1], tie[0]
                 self.notes["Answers with their question's time, put after it"] += 1
             else:  # Nothing tells which question is answered, or the order of the answer's rows.
@@ -401,16 +398,26 @@ def ambiguous_columns(row: Mapping[str, Any]) -> str:
     return ""
 
 
+def column_of_several_chats(rows: Sequence[Mapping[str, Any]]) -> str:
+    """Return a column by which the rows of one conversation may belong to several chats, or an
+    empty string."""
+    ids: dict[str, Any] = {}
+    for row in rows:
+        if name := dividing_column(row, rows[0]):
+            return name
+        # A row without such an id divides nothing, because an app may give one only to answers.
+        name = column(row, CHAT_IDS)
+        if name and ids.setdefault(name, row[name]) != row[name]:
+            return name
+    return ""
+
+
 def dividing_column(row: Mapping[str, Any], first: Mapping[str, Any]) -> str:
     """Return the column by which a row and the `first` row of its chat may belong to two chats, or
     an empty string.
 
     In LobeChat's table, for example, `session_id` names the assistant and `topic_id` the chat.
     """
-    for known in CHAT_IDS:  # Here, a missing value divides nothing: only answers may have one.
-        name = column(row, [known])
-        if name and first.get(name) not in (None, row[name]):
-            return name
     for known in SUBCHAT_IDS:
         name = column(row, [known]) or column(first, [known])
         if name and row.get(name) != first.get(name):

@@ -16,6 +16,9 @@ from context_windows.formats.reading.usage import read_usage
 from context_windows.formats.rules.media_rules import unix_s
 from context_windows.messages.shapes import Part, object_or_empty
 
+GOES_BACKWARDS = "Conversations whose times go backwards, kept in the file's order"
+"""The note for rows that are probably shuffled, as they are when a table is ordered by a UUID."""
+
 
 class Position(NamedTuple):
     """The end of a branch of a conversation, saved so that a reader can continue from there
@@ -265,12 +268,20 @@ def _by_time(
     by_time = sorted(keys, key=lambda key: times[key] or "")
     ties = [list(group) for _, group in groupby(by_time, times.get)]
     spare = spare_answers([[key in answers for key in tied] for tied in ties])
+    has_pairs = False  # Whether an earlier answer has had the time of its own question.
     for tied, has_spare_answer in zip(ties, spare, strict=True):
         first = [key for key in tied if key not in answers]
         second = [key for key in tied if key in answers]
         awaits_answer = bool(ordered) and ordered[-1] not in answers
         if awaits_answer and has_spare_answer:  # It belongs to the question before.
             first, second = second, first
+        elif first and second:
+            # Only this chat's other pairs can tell which of two questions has got no answer.
+            if awaits_answer and tied[0] in answers and not has_pairs:
+                transcript.notes[GOES_BACKWARDS] += 1
+                first, second = second, first
+            else:
+                has_pairs = True
         ordered += [key for pair in zip_longest(first, second) for key in pair if key is not None]
     if ordered != keys:
         transcript.notes["Conversations whose messages were put into the order of their times"] += 1

@@ -26,7 +26,8 @@ from context_node.cli.remote.progress import ProgressBar
 from context_node.http.schema.responses import policy_for_request
 from context_node.state.api.requests import FORKED_FROM
 from context_windows.readers.files import Conversation, ConversationFile, Entry
-from context_windows.readers.rows import GOES_BACKWARDS, other_user
+from context_windows.readers.rows import other_user
+from context_windows.readers.transcripts import GOES_BACKWARDS
 from contextstore import AsyncStore, Conflict, TooLarge
 
 BATCH_BYTES_MAX = 2 << 20
