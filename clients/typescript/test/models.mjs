@@ -20,7 +20,7 @@ export function toStream(chunks, others) {
   });
 }
 /**
- * A model that says these texts, one a call. An object is a tool call.
+ * A model that says these texts, one a call. An object is a tool call, and a list has several.
  *
  * @param {(string | object)[]} answers
  * @param {Promise<void>} [others] The model waits for this before its last words.
@@ -38,7 +38,14 @@ export function mockModel(answers, others) {
             ...deltas.map((delta) => ({ type: "text-delta", id: "1", delta })),
             { type: "text-end", id: "1" },
           ]
-        : [{ type: "tool-call", toolCallId: `c${answers.length}`, input: "{}", ...answer }];
+        : [answer]
+            .flat()
+            .map((call) => ({
+              type: "tool-call",
+              toolCallId: `c${answers.length}`,
+              input: "{}",
+              ...call,
+            }));
       const unified = isText ? "stop" : "tool-calls";
       const finish = { type: "finish", finishReason: { unified }, usage };
       return { stream: toStream([...parts, finish], others) };

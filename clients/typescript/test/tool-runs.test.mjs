@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { isStepCount, jsonSchema, streamText } from "ai";
-import { load, respond } from "contextstore-client/ai-sdk";
+import { load, respond, stop } from "contextstore-client/ai-sdk";
 
 import { mockModel } from "./models.mjs";
 import { newChat } from "./support.mjs";
@@ -77,6 +77,29 @@ test("a second click does not approve a later call whose approval has the same i
   await send(await clickOn(response));
   assert.deepEqual(paid, [5, 5000]);
   assert.deepEqual(approvalIds, [undefined, "run::call_0", "run::call_0"]);
+});
+
+test("a page's tools may have run, although a decision about another call is missing", async () => {
+  const chat = newChat();
+  const tools = {
+    locate: { inputSchema },
+    print: { inputSchema, needsApproval: true },
+    pay: { inputSchema, needsApproval: true, execute: () => assert.fail("It is not approved.") },
+  };
+  const calls = Object.keys(tools).map((toolName) => ({ toolName, toolCallId: toolName }));
+  const model = mockModel([calls]);
+  await post(chat, question, model, { tools });
+  const answer = (await load(chat)).at(-1);
+  const print = answer.parts.find(({ toolCallId }) => toolCallId === "print");
+  print.state = "approval-responded";
+  print.approval.approved = true;
+
+  await post(chat, answer, model, { tools });
+  assert.equal((await chat.info()).turn.state, "paused");
+  await stop(chat);
+
+  const { outcomes } = (await chat.page()).messages.at(-1).metadata;
+  assert.deepEqual(outcomes, { locate: "unknown", print: "unknown", pay: "cancelled" });
 });
 
 for (const allowed of [{}, { redactToolErrors: false }]) {

@@ -109,7 +109,7 @@ def _continued_part(part: Part, given: Part, request: PageRequest) -> Part:
     if asked.get("id") == answered.get("id") and (decision := _decision(given)) is not None:
         part = calls.with_decision(part, decision)
     may_run = part["state"] == "input-available" or calls.is_approved(part)
-    if not (may_run and _runs_in_page(part, request)):
+    if not (may_run and runs_in_page(part, request)):
         return part
     if given.get("state") == "output-available":
         return {**part, "state": "output-available", "output": given.get("output")}
@@ -118,7 +118,7 @@ def _continued_part(part: Part, given: Part, request: PageRequest) -> Part:
     return part
 
 
-def _runs_in_page(part: Part, request: PageRequest) -> bool:
+def runs_in_page(part: Part, request: PageRequest) -> bool:
     """An approved tool runs on the server, unless the app has said that it cannot."""
     name = kinds.describe_part(part, 0).name
     if part.get("providerExecuted") or name in request.server_tools:

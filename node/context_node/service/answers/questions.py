@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from context_node.cluster.replication.command_needs import id_rows
-from context_node.service.answers import calls, marks, orphans
+from context_node.service.answers import browser, calls, marks, orphans
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.decisions import Standing, decide
 from context_node.service.answers.live_answers import LiveAnswers
@@ -146,7 +146,8 @@ class Questions:
         asking = filter(calls.awaits_approval, form.parts)
         undecided = [calls.call_id(part) for part in asking if calls.approval_id(part) in named]
         if undecided:
-            await self._resume(ref, request, ref.turn, [replace(form, open=True)], undecided)
+            paused = _with_page_runs(ref.turn, form, request)
+            await self._resume(ref, request, paused, [replace(form, open=True)], undecided)
             return
         await self.log.reopen(ref, self._next_turn(ref, answer, request), seq, form)
 
@@ -333,7 +334,8 @@ class Questions:
         turn = replace(
             paused.after("resume"),
             token=request.token,
-            started=_none_started(request),
+            # While the pause lasts, a page may still be running its own tools.
+            started=paused.started if undecided else _none_started(request),
             caller=self._caller(ref, request),
         )
         change = Change(pause=undecided or None)
@@ -418,6 +420,15 @@ def _stored_name(ref: ContextRef, id: str) -> MessageName | None:
 def _none_started(request: Begin) -> tuple[()] | None:
     """Return `Turn.started` for a writer that has just got the turn."""
     return () if request.holds_calls else None
+
+
+def _with_page_runs(paused: Turn, form: NewMessage, request: Begin) -> Turn:
+    """Count a page's own tools as started once they are approved, because it runs them unasked."""
+    if request.page is None or paused.started is None:
+        return paused
+    approved = filter(calls.is_approved, form.parts)
+    in_page = [calls.call_id(part) for part in approved if browser.runs_in_page(part, request.page)]
+    return replace(paused, started=(*paused.started, *in_page))
 
 
 def _denial(decision: Decision) -> NewMessage:
