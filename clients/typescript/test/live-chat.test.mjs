@@ -5,12 +5,15 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { useChat } from "@ai-sdk/react";
-import { DefaultChatTransport, streamText } from "ai";
+import { DefaultChatTransport, jsonSchema, streamText } from "ai";
 import { follow, openChat, respond, resume, stop } from "contextstore-client/ai-sdk";
 import { useLiveChat } from "contextstore-client/react";
 
 import { mockModel } from "./models.mjs";
 import { ANSWER, newChat, QUESTION, store } from "./support.mjs";
+
+const inputSchema = jsonSchema({ type: "object" });
+const tools = { pay: { inputSchema, needsApproval: true, execute: async () => "Paid." } };
 
 /**
  * @param {import("node:test").TestContext} context
@@ -29,7 +32,7 @@ async function openTab(context, chat, model, status = 200) {
     if (request.method === "GET") return follow(chat, request, { limit: 4 });
     if (request.method === "DELETE") return stop(chat);
     const ask = (/** @type {any} */ window) => streamText({ model, onError() {}, ...window });
-    const response = await respond(chat, await request.json(), ask);
+    const response = await respond(chat, await request.json(), ask, { tools });
     const wire = new TransformStream({
       start: (each) => void (network.cut = () => each.error(new TypeError("network error"))),
     });
@@ -59,6 +62,26 @@ test("a second tab sees an answer grow, and stops it for both", async (context) 
   assert.ok((await chat.page()).messages[1].metadata.unfinished);
   await tabs[1].current.stop();
   for (const tab of tabs) await tab.shows(["Count.", "One two"]);
+});
+
+test("a tab shows the next approval, although its call has an earlier one's id", async (context) => {
+  const [chat, pay] = [newChat(), { toolName: "pay", toolCallId: "call_0" }];
+  const model = mockModel([pay, pay]);
+  const [tab, other] = [await openTab(context, chat, model), await openTab(context, chat)];
+  const calls = (/** @type {any} */ { current }) =>
+    current.messages[1]?.parts.filter((/** @type {any} */ part) => part.toolCallId) ?? [];
+  const states = (/** @type {any} */ page) => calls(page).map((/** @type {any} */ at) => at.state);
+  await tab.current.sendMessage({ text: "Pay twice." });
+  await until(() => `${states(other)}` === "approval-requested");
+
+  await tab.current.addToolApprovalResponse({ id: calls(tab)[0].approval.id, approved: true });
+  await tab.current.sendMessage();
+  await chat.patchMessageMetadata(1, { rating: "up" });
+
+  for (const page of [tab, other]) {
+    await until(() => page.current.messages[0].metadata?.rating);
+    await until(() => `${states(page)}` === "output-available,approval-requested");
+  }
 });
 
 test("edits, ratings, erasures and a delete reach every tab", async (context) => {

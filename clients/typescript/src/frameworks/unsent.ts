@@ -56,13 +56,21 @@ function withDecisions(message: UIMessage, own: UIMessage | undefined): UIMessag
   // The same object lets React skip the messages that have not changed.
   if (!own || own === message || !message.parts.some(isWaiting)) return message;
   const parts = message.parts.map((part: any) => {
-    const given: any =
-      isWaiting(part) && own.parts.find((each: any) => each.toolCallId === part.toolCallId);
+    const given = isWaiting(part) ? copyOf(part, message, own) : undefined;
     const isResult = given?.state?.startsWith("output-") && !given.preliminary;
     const isDecision = given?.state === "approval-responded" && part.state === "approval-requested";
     return isResult || isDecision ? given : part;
   });
   return { ...message, parts };
+}
+
+/** Find a stored tool part in the page's `own` copy. Some providers give every call the same id. */
+function copyOf(part: any, stored: UIMessage, own: UIMessage): any {
+  const hasSameId = (each: any) => each.toolCallId === part.toolCallId;
+  const index = stored.parts.filter(hasSameId).indexOf(part);
+  const copy: any = own.parts.filter(hasSameId)[index];
+  // A decision under an id that the node has replaced counts for nothing, so the page asks again.
+  return copy?.approval?.id === part.approval?.id ? copy : undefined;
 }
 
 /** Return the index after a message and its answer, or the end if that message is gone. */
