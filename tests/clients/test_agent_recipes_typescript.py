@@ -132,6 +132,18 @@ def test_mastra_remembers_a_decided_call(app: App, chat: Context, is_approved: b
 
 
 @only_mastra
+def test_mastra_goes_on_after_two_approvals_in_one_step(app: App, chat: Context) -> None:
+    post(app, chat, "Refund!", calling("A", "B", tool="refund"))
+    for script in [], [DONE]:  # Mastra asks for one after the other.
+        paused = read_page(chat)["messages"][-1]
+        (call,) = [part for part in paused["parts"] if part.get("state") == "approval-requested"]
+        call["state"], call["approval"]["approved"] = "approval-responded", True
+        post(app, chat, paused, *script)
+
+    assert app.tool_runs() == ["refund A", "refund B"]
+
+
+@only_mastra
 def test_the_processor_refuses_to_run_inside_respond(app: App, chat: Context) -> None:
     assert "would store them twice" in post(app, chat, "Where?", twice=True)
     assert json.dumps([each["parts"] for each in chat.history()]).count("Where?") == 1
