@@ -121,6 +121,23 @@ async def test_an_append_that_is_under_way_stays_on_the_users_branch_too(chat: C
 
 
 @in_virtual_time
+async def test_a_summary_that_is_under_way_does_not_replace_a_turns_other_branch(chat: Chat):
+    await chat.talk("A", "One.")
+    await chat.ask("B", replaces="A")
+    await chat.call("PUT", "/branch", through="A")
+
+    async def read_slowly() -> Json:
+        await asyncio.sleep(0.5)
+        return await overtaken(chat.write("B", **READ), asyncio.sleep(0, {}))
+
+    summary = [{"role": "user", "content": "About A"}]
+    compacting = chat.call("POST", "/compact", replacement=summary, through_seq=2)
+    await overtaken(compacting, read_slowly(), (MessagePreparer, "make"))
+
+    assert texts(await chat.write("B", **READ)) == ["B"]
+
+
+@in_virtual_time
 async def test_a_stop_leaves_the_users_branch_on_display_while_a_turn_reads_another(chat: Chat):
     await chat.talk("A", "One.")
     await chat.talk("B", "Two.", replaces="A")
