@@ -60,6 +60,6 @@ export function isWaiting(part: Part): boolean {
 }
 
 /** The tool calls among these parts that wait for a person's decision. */
-export function undecidedCalls(parts: Part[]) {
+export function undecidedCalls(parts: Part[]): Extract<Part, { state: "approval-requested" }>[] {
   return parts.filter(isToolUIPart).filter((part) => part.state === "approval-requested");
 }
