@@ -18,7 +18,7 @@ from support.contexts.planted import Mutant, edited, module_source, module_with,
 
 pytestmark = pytest.mark.slow
 
-SEEDS_MAX, ROUNDS = 60, 150
+SEEDS_MAX, ROUNDS = 400, 150
 
 
 class Bug(NamedTuple):
@@ -52,7 +52,7 @@ BUGS = {
     ),
     "a retry trusts the cancelled calls of an older turn": Bug(
         "TWICE",
-        4,
+        98,
         'answer.calls_from(cut_seq, "cancelled") if _is_newest(ref, answer) else set()',
         'answer.calls_from(cut_seq, "cancelled")',
     ),
