@@ -110,9 +110,11 @@ def compare_nodes(
     this: Path, other: Path, folder: Path, only: str, rounds: int, seconds: int
 ) -> None:
     """Compare one node of each version."""
+    # All contexts fill up in the same second. Their compactions would make a node refuse requests.
+    queueing = "--queue-wait-s", "60"
     with (
-        node_server(folder / "this", command=this) as ours,
-        node_server(folder / "other", command=other) as theirs,
+        node_server(folder / "this", *queueing, command=this) as ours,
+        node_server(folder / "other", *queueing, command=other) as theirs,
     ):
         for server in (ours, theirs):
             path, _ = asyncio.run(loads.window_of_4000_tokens(server.url))
