@@ -86,6 +86,7 @@ START, STEP, FINISH = {"type": "start"}, {"type": "start-step"}, {"type": "finis
 UI_RUN = START, STEP, ui_call("c"), ui_result("c"), STEP, *ui_text("In Oslo."), FINISH
 
 
+@pytest.mark.slow
 def test_two_nodes_of_a_graph_speak_in_one_answer(chat: Context) -> None:
     ask = yielding("Rou", "ting.", said("Routing."), "In ", "Oslo.", said("In Oslo."))
 
@@ -303,6 +304,7 @@ def test_an_ask_that_only_runs_the_approved_call_is_called_again(
     assert sent(chat)[1:] == ["CALL", "Oslo", "Done."]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("items", [["Look", calling("c")], [START, *ui_text("Look"), ui_call("c")]])
 async def test_a_stop_cancels_the_run_and_its_call_ends_as_unknown(
     node: RunningNode, chat: Context, items: list[Any]
@@ -408,6 +410,7 @@ def log_bytes(node: RunningNode) -> float:
     return float(re.findall(r"^contextstore_log_bytes_total (\S+)", metrics, re.MULTILINE)[0])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("calls_in_step", [1, 3, 30])
 @pytest.mark.parametrize("kind", ["messages", "chunks", "no steps", "only calls"])
 def test_an_answer_writes_at_most_three_times_its_size_to_the_log(

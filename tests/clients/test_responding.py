@@ -475,6 +475,7 @@ def test_a_worker_that_wakes_up_after_a_takeover_has_no_answer_for_its_bot(
     assert [each.text for each in answers if each.is_new] == ["In Oslo."]
 
 
+@pytest.mark.slow
 async def test_an_answer_that_is_declined_is_left_to_its_user(
     node: RunningNode, chat: Context
 ) -> None:
@@ -494,6 +495,7 @@ async def test_an_answer_that_is_declined_is_left_to_its_user(
     assert offered == [chat.id] and last_answer(chat) == ("", "abandoned")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fits", [True, False])
 def test_a_finished_answer_waits_for_the_store_as_far_as_memory_allows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, fits: bool

@@ -137,6 +137,7 @@ def test_h11_the_call_of_a_dead_worker_is_not_run_again(chat: Chat, site: Site):
     assert dead.result(60)["ending"] == "abandoned"
 
 
+@pytest.mark.slow
 def test_h11_a_result_is_kept_although_the_user_has_moved_on(chat: Chat, site: Site):
     blocked = chat.send("Book it", app=site.gated)
     tool = running_tool(chat)
@@ -156,6 +157,7 @@ def test_h11_a_result_is_kept_although_the_user_has_moved_on(chat: Chat, site: S
     ]
 
 
+@pytest.mark.slow
 def test_h11_a_worker_that_has_lost_its_turn_starts_no_call(chat: Chat, site: Site):
     frozen, call = chat.send("Book it", app=site.gated), chat.model()
     site.cut_off(chat)
@@ -168,6 +170,7 @@ def test_h11_a_worker_that_has_lost_its_turn_starts_no_call(chat: Chat, site: Si
     assert chat.page() == ["user: Book it", "assistant: No rooms are left."]
 
 
+@pytest.mark.slow
 def test_h9_an_abandoned_turn_that_nobody_took_returns_to_its_writer(chat: Chat, site: Site):
     slow = chat.send("Book it", app=site.gated)
     tool = running_tool(chat)
