@@ -1,6 +1,6 @@
 """Reports the CPU time of each test file, with its fixtures and the processes that they start.
 
-    make test ARGS="--cpu-times build/cpu.tsv"
+    make test ARGS="--cpu-times=build/cpu.tsv"
 
 The file gets a row for each test: CPU seconds, wall seconds and name. It needs Linux's /proc.
 """
