@@ -38,14 +38,12 @@ export function mockModel(answers, others) {
             ...deltas.map((delta) => ({ type: "text-delta", id: "1", delta })),
             { type: "text-end", id: "1" },
           ]
-        : [answer]
-            .flat()
-            .map((call) => ({
-              type: "tool-call",
-              toolCallId: `c${answers.length}`,
-              input: "{}",
-              ...call,
-            }));
+        : [answer].flat().map((call) => ({
+            type: "tool-call",
+            toolCallId: `c${answers.length}`,
+            input: "{}",
+            ...call,
+          }));
       const unified = isText ? "stop" : "tool-calls";
       const finish = { type: "finish", finishReason: { unified }, usage };
       return { stream: toStream([...parts, finish], others) };
