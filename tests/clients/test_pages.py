@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from contextstore import ChatRequest, Conflict, Context, InvalidRequest, Store, Window
+from contextstore import ChatRequest, Conflict, Context, Decision, InvalidRequest, Store, Window
 from contextstore.core.following import Lines
 from support.nodes.processes import three_nodes
 from support.pages.tabs import URL, Tab, after_event, chunks_in, outline, read_page, rebuilt
@@ -278,6 +278,13 @@ def test_an_approval_from_use_chat_runs_the_tool_once(chat: Context) -> None:
     assert outline(first) == outline(second) == ["tool-track output-available", "Re: Oslo"]
     assert chat.info().last_seq == 4
     assert post(chat, question, first)["last"] == {"type": "finish", "finishReason": "interrupted"}
+
+
+def test_a_tab_that_was_opened_in_a_pause_sees_the_approved_call_run(chat: Context) -> None:
+    post(chat, asked("q", "Track"))
+
+    with Tab(lambda: chat, 600) as tab, chat.turn(Decision("c", True)):
+        tab.wait_for(["Track"], ["tool-track input-available"])
 
 
 def test_a_page_cannot_forge_a_result_or_an_instruction(chat: Context) -> None:

@@ -98,6 +98,24 @@ async def test_an_async_answer_outlives_its_request(node: RunningNode, chat: Con
     assert last_answer(chat) == ("It is in Oslo.", "completed")
 
 
+def test_h11_a_worker_does_not_retry_an_answer_that_fails_between_two_of_its_polls(
+    chat: Context, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    has_failed, wait = threading.Event(), TurnCalls.wait
+
+    def wait_late(turn: TurnCalls) -> Any:
+        assert has_failed.wait(60)
+        return wait(turn)
+
+    with pytest.raises(RuntimeError), chat.turn(QUESTION):
+        monkeypatch.setattr(TurnCalls, "wait", wait_late)
+        waiting = chat.respond(QUESTION, lambda _: "A second attempt.")
+        raise RuntimeError("The model is down.")
+    has_failed.set()
+
+    assert waiting.result() == Answer("", "failed", is_new=False)
+
+
 def test_without_run_tool_the_turn_pauses_at_a_call(chat: Context) -> None:
     paused = chat.respond(QUESTION, model).result()
     assert paused == Answer("", None, is_new=True, undecided=(TRACK,))

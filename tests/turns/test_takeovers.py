@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 from context_node.service.answers.orphans import HANDOVER_GRACE_S
-from context_node.service.answers.takeovers import BACKLOG_PER_S
+from context_node.service.answers.takeovers import BACKLOG_PER_S, CLAIMS_MAX
 from context_node.state.api.answers import LEASE_S
 from support.api.memory_http import MemoryHttp
 from support.turns.outputs import Json
@@ -88,6 +88,27 @@ async def test_a_framework_may_have_started_any_call_that_it_has_stored(chat: Ch
     )
 
     assert not await claim(chat, 60)
+
+
+@in_virtual_time
+async def test_h11_a_takeover_hands_out_no_call_that_its_writer_got_unasked(chat: Chat) -> None:
+    await chat.ask("A", recovery=APP)
+    assert [call["id"] for call in (await chat.write("A", calling("search")))["calls"]] == ["c1"]
+
+    told = await take(chat, "B")
+
+    assert "calls" not in told and "unknown" in told["window"]["messages"][-1]["content"]
+
+
+@in_virtual_time
+async def test_an_offer_outlasts_any_number_of_workers_that_shut_down(chat: Chat) -> None:
+    await chat.ask("A", **OWN)
+    await chat.write("A", hand_over=True)
+    for _ in range(CLAIMS_MAX + 1):
+        assert await claim(chat, 2)
+        await chat.call("DELETE", "/takeovers/1?for_others=true")
+
+    assert "token" in await take(chat, "B")
 
 
 @in_virtual_time
