@@ -39,16 +39,9 @@ def test_events_may_be_cut_anywhere() -> None:
         assert seqs(following, data[:cut]) + seqs(following, data[cut:]) == [1, 2]
 
 
-def test_a_stream_goes_on_with_a_node_that_does_not_know_incarnations() -> None:
+def test_a_new_connection_names_the_context_that_was_followed() -> None:
     following = follower()
-    state = event("context", incarnation="3")
-    error = {"error": "invalid_request", "message": "No.", "details": {"field": "incarnation"}}
-    seqs(following, state)
-    assert "incarnation=3" in following.request().url
-
-    assert following.pause_s(Response(400, {}, json.dumps(error).encode())) == 0
-    assert "incarnation" not in following.request().url
-    seqs(following, state)
+    seqs(following, event("context", incarnation="3"))
     assert "incarnation=3" in following.request().url
 
 

@@ -28,7 +28,6 @@ from support.machine.missing import skip_outside_ci
 CONFIGS: dict[str, type[msgspec.Struct]] = {
     "last_n": strategies.LastNConfig,
     "auto": strategies.AutoConfig,
-    "agent": strategies.AutoConfig,
     "skip_parts": strategies.SkipPartsConfig,
     "semantic": strategies.SemanticConfig,
     "manual": strategies.ManualConfig,
@@ -88,7 +87,8 @@ def needs_config(strategy: str) -> bool:
 
 
 def test_python_has_the_strategies_of_the_server() -> None:
-    assert set(by_strategy(Policy)) == set(CONFIGS) == set(strategies.STRATEGY_NAMES)
+    only_stored = {"agent"}
+    assert set(by_strategy(Policy)) == set(CONFIGS) == {*strategies.STRATEGY_NAMES} - only_stored
 
 
 def test_a_name_alone_means_each_strategy_that_needs_no_config() -> None:

@@ -9,7 +9,7 @@ from typing import Any, get_type_hints
 import pytest
 
 from contextstore import Context, Store, Turn, formats
-from contextstore.core.overloads import StepOptions, TurnStepOptions, WindowOptions
+from contextstore.core.overloads import ReadOptions, StepOptions, WindowOptions
 
 TYPES = {
     "openai": formats.OpenAIRequest,
@@ -51,7 +51,7 @@ def test_a_request_has_the_keys_of_its_type(store: Store, format: str) -> None:
 
 @pytest.mark.parametrize(
     ("method", "options"),
-    [(Context.window, WindowOptions), (Context.step, StepOptions), (Turn.step, TurnStepOptions)],
+    [(Context.window, WindowOptions), (Context.step, StepOptions), (Turn.step, ReadOptions)],
 )
 def test_the_overloads_take_the_arguments_of_their_method(method: Any, options: Any) -> None:
     parameters = inspect.signature(method).parameters.values()

@@ -137,7 +137,7 @@ def test_a_missing_format_gets_an_error_that_says_what_to_write(workers: list[St
         workers[0].context(next(IDS)).step(QUESTION)
 
 
-@pytest.mark.parametrize("name", ["auto", "agent", "last_n", "semantic", "manual"])
+@pytest.mark.parametrize("name", ["auto", "last_n", "semantic", "manual"])
 def test_the_name_of_a_strategy_is_a_policy(workers: list[Store], name: str) -> None:
     chat = workers[0].context(next(IDS), policy=name)
     chat.append(QUESTION)

@@ -434,7 +434,7 @@ def test_a_slow_model_does_not_undo_what_has_replaced_its_turn(
         before = list(chat.history())
 
         if streams:
-            slow.write("Late", window=window)
+            slow.write("Late")
         else:
             slow.append({"role": "assistant", "content": "Late"}, window=window)
 

@@ -16,7 +16,7 @@ UPSTREAM = ["--upstream", "http://127.0.0.1:8080"]
 @pytest.mark.parametrize(
     ("text", "policy"),
     [
-        ("agent", {"strategy": "agent"}),
+        ("auto", {"strategy": "auto"}),
         ("manual", {"strategy": "manual"}),
         ("support", {"ref": "support"}),
         ('{"ref": "agent"}', {"ref": "agent"}),

@@ -2,9 +2,6 @@
 
 from pathlib import Path
 
-import pytest
-
-from context_node.service.feature_level import FeatureLevel
 from support.nodes.in_process import node_api
 
 CONTEXT = "/v1/contexts/c1"
@@ -31,16 +28,3 @@ async def test_only_the_history_has_the_raw_output(tmp_path: Path) -> None:
     assert history["messages"][1]["parts"] == [PART]
     assert "lighthouse" in str(window) and "marzipan" not in str(window)
     assert len(found["results"]) == 1 and withheld["results"] == []
-
-
-async def test_w5_it_is_refused_until_the_upgrade_is_finalized(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def has_level_4(self: FeatureLevel, level: int) -> bool:
-        return level <= 4
-
-    async with node_api(tmp_path) as api:
-        monkeypatch.setattr(FeatureLevel, "has", has_level_4)
-        refused = await api.call("POST", f"{CONTEXT}/messages?create=true", BODY)
-
-    assert refused.status == 422 and "finalize" in str(refused.json)

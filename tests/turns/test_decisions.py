@@ -20,31 +20,30 @@ def call(arguments: Any, **more: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
-    ("standing", "for_a_poll", "for_a_retry", "for_a_client_of_0_4"),
+    ("standing", "for_a_poll", "for_a_retry"),
     [
-        (Standing(None), "begin", "begin", "begin"),
-        (Standing(None, is_busy=True), "wait", "wait", "wait"),
-        (Standing(None, is_on_page=False), "report", "report", "report"),
-        (Standing(None, has_steps=True), "report", "begin", "begin"),
-        (Standing("failed"), "report", "retry", "retry"),
-        (Standing("abandoned"), "report", "retry", "retry"),
-        (Standing("failed", ends_chat=False), "report", "report", "report"),
-        (Standing("paused"), "report", "report", "lift"),
-        (Standing("paused", needs_decision=True), "report", "report", "report"),
-        (Standing("running", is_busy=True), "report", "report", "report"),
-        (Standing("stopped"), "report", "report", "report"),
-        (Standing("length"), "report", "report", "report"),
-        (Standing("completed", lacks_variant=True), "regenerate", "regenerate", "regenerate"),
-        (Standing("failed", is_own=True), "repeat", "repeat", "repeat"),
-        (Standing("paused", has_next_form=True, has_old_form=True), "reopen", "reopen", "reopen"),
-        (Standing("failed", has_old_form=True), "report", "report", "report"),
+        (Standing(None), "begin", "begin"),
+        (Standing(None, is_busy=True), "wait", "wait"),
+        (Standing(None, is_on_page=False), "report", "report"),
+        (Standing(None, has_steps=True), "report", "begin"),
+        (Standing("failed"), "report", "retry"),
+        (Standing("abandoned"), "report", "retry"),
+        (Standing("failed", ends_chat=False), "report", "report"),
+        (Standing("paused"), "report", "report"),
+        (Standing("running", is_busy=True), "report", "report"),
+        (Standing("stopped"), "report", "report"),
+        (Standing("length"), "report", "report"),
+        (Standing("completed", lacks_variant=True), "regenerate", "regenerate"),
+        (Standing("failed", is_own=True), "repeat", "repeat"),
+        (Standing("paused", has_next_form=True, has_old_form=True), "reopen", "reopen"),
+        (Standing("failed", has_old_form=True), "report", "report"),
     ],
 )
 def test_h11_what_a_request_for_a_stored_question_gets(
-    standing: Standing, for_a_poll: str, for_a_retry: str, for_a_client_of_0_4: str
+    standing: Standing, for_a_poll: str, for_a_retry: str
 ) -> None:
-    found = [decide(standing, retry) for retry in (False, True, None)]
-    assert found == [for_a_poll, for_a_retry, for_a_client_of_0_4]
+    found = [decide(standing, only_waits) for only_waits in (True, False)]
+    assert found == [for_a_poll, for_a_retry]
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ ROUNDS = 150
 
 
 def test_h10_h11_a_short_random_chat_keeps_the_rules(tmp_path: Path) -> None:
-    seen = play_on_one_node(tmp_path, 9, 60)
+    seen = play_on_one_node(tmp_path, 46, 60)
 
     assert {"begin: waiting", "write: completed", "write: stopped"} <= seen.keys()
     assert {"start_tools", "decision: running", "result: unknown", "late result"} <= seen.keys()
@@ -33,24 +33,15 @@ def test_h10_h11_random_chats_keep_the_rules_in_every_format(tmp_path: Path, see
 
 @pytest.mark.slow
 @pytest.mark.full
-@pytest.mark.parametrize("seed", seeds(20))
-def test_h10_h11_random_chats_keep_the_rules_with_the_fields_of_0_4(
-    tmp_path: Path, seed: int
-) -> None:
-    play_on_one_node(tmp_path, seed, ROUNDS, speaks_0_4=True)
-
-
-@pytest.mark.slow
-@pytest.mark.full
-def test_the_same_chats_make_release_0_4_start_calls_twice_and_without_approval() -> None:
+def test_the_same_chats_break_the_rules_on_release_0_5() -> None:
     # The release lacks pytest, which the helpers import. Its own packages must come first.
     folders = [str(Path(each).parents[1]) for each in (__file__, pytest.__file__)]
-    program = f"import sys; sys.path += {folders}; import support.turns.wrong_starts as p; p.main()"
+    program = f"import sys; sys.path += {folders}; import support.turns.broken_rules as p; p.main()"
 
-    found = json.loads(subprocess.check_output([python_of("0.4"), "-c", program]))
+    found = json.loads(subprocess.check_output([python_of("0.5"), "-c", program]))
 
     print(json.dumps(found, indent=2))
-    assert found.keys() >= {"TWICE", "UNAPPROVED", "INCOMPLETE"}
+    assert found.keys() >= {"PAGE"}
     assert "STATUS" not in found
 
 

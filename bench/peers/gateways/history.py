@@ -200,8 +200,7 @@ def _library(stack: ExitStack, command: Path) -> Side:
     words = [command.with_name("python"), Path(__file__).with_name("timed_fit.py")]
     pipe = subprocess.PIPE
     process = stack.enter_context(subprocess.Popen(words, stdin=pipe, stdout=pipe, text=True))
-    # `agent` is now an alias of the default strategy.
-    arguments = {"model": MODEL, "budget": LIMIT_TOKENS, "format": "openai", "policy": "agent"}
+    arguments = {"model": MODEL, "budget": LIMIT_TOKENS, "format": "openai", "policy": "auto"}
 
     def call(number: int, messages: list[Json]) -> float:
         assert process.stdin and process.stdout

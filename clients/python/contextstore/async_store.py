@@ -52,7 +52,7 @@ from contextstore.core.keywords import checked_methods
 from contextstore.core.live import LiveChannel
 from contextstore.core.messages import Branch, JsonObject, Media, encode, with_bytes
 from contextstore.core.options import shared, timeout_for
-from contextstore.core.overloads import ChatSettings, StepOptions, TurnStepOptions, WindowOptions
+from contextstore.core.overloads import ChatSettings, ReadOptions, StepOptions, WindowOptions
 from contextstore.core.pages import ChunkRelay, Relay, Served, serve
 from contextstore.core.privacy import (
     AuditEvent,
@@ -204,7 +204,7 @@ class AsyncStore:
             trigger_ratio: The same, under the name that the HTTP API and the library use.
             target_ratio: The share of the budget to which the window then shrinks. It must be below
                 `trigger`.
-            policy: `auto`, `agent`, `last_n`, `semantic` or `manual`, or a strategy with options:
+            policy: `auto`, `last_n`, `semantic` or `manual`, or a strategy with options:
                 `{"strategy": "last_n", "config": {"limit": 60}}`. Any other string names a stored
                 policy, and `{"ref": name}` always does.
             metadata: JSON values, at most 16 KiB. Only fields that the context lacks are set. Use
@@ -1610,9 +1610,7 @@ class AsyncTurn:
         calls and their results."""
         return self._calls.messages
 
-    async def write(
-        self, text: str | None, *, window: Window | None = None, finish_reason: object = None
-    ) -> None:
+    async def write(self, text: str | None, *, finish_reason: object = None) -> None:
         """Add the next piece of the model's streaming answer. Readers of the chat see it live, and
         it is kept if the answer is interrupted. This never waits for the network.
 
@@ -1626,7 +1624,6 @@ class AsyncTurn:
 
         Args:
             text: The new text. It goes to the store in the background.
-            window: Not needed, because the turn knows what its model has read.
             finish_reason: The provider's finish reason, such as `length`, if this chunk has one.
 
         Raises:
@@ -1638,14 +1635,17 @@ class AsyncTurn:
 
     async def append(self, *messages: Any, window: Window | None = None) -> None:
         """Store the model's output or tool results while answering a user's question. See
-        `AsyncContext.append` for the arguments.
+        `AsyncContext.append` for the messages.
+
+        Args:
+            window: The window that the model has read, if it came from the chat and not the turn.
 
         Raises:
             TurnTaken: Another worker of your app has taken over answering the question.
             Stopped: The answer was stopped, for example by the user.
             Conflict: The turn has its final answer already.
         """
-        await self._store._run(self._calls.append(messages or [[]]))
+        await self._store._run(self._calls.append(messages or [[]], seen=window))
 
     @overload
     async def window(self, format: Literal["openai"]) -> Window[OpenAIRequest]: ...
@@ -1671,36 +1671,35 @@ class AsyncTurn:
 
     @overload
     async def step(
-        self, format: Literal["openai"], *messages: Any, **options: "Unpack[TurnStepOptions]"
+        self, format: Literal["openai"], *messages: Any, **options: "Unpack[ReadOptions]"
     ) -> Window[OpenAIRequest]: ...
     @overload
     async def step(
         self,
         format: Literal["openai-responses"],
         *messages: Any,
-        **options: "Unpack[TurnStepOptions]",
+        **options: "Unpack[ReadOptions]",
     ) -> Window[OpenAIResponsesRequest]: ...
     @overload
     async def step(
-        self, format: Literal["anthropic"], *messages: Any, **options: "Unpack[TurnStepOptions]"
+        self, format: Literal["anthropic"], *messages: Any, **options: "Unpack[ReadOptions]"
     ) -> Window[AnthropicRequest]: ...
     @overload
     async def step(
-        self, format: Literal["gemini"], *messages: Any, **options: "Unpack[TurnStepOptions]"
+        self, format: Literal["gemini"], *messages: Any, **options: "Unpack[ReadOptions]"
     ) -> Window[GeminiRequest]: ...
     @overload
     async def step(
-        self, format: Literal["bedrock"], *messages: Any, **options: "Unpack[TurnStepOptions]"
+        self, format: Literal["bedrock"], *messages: Any, **options: "Unpack[ReadOptions]"
     ) -> Window[BedrockRequest]: ...
     @overload
     async def step(
-        self, format: str, *messages: Any, **options: "Unpack[TurnStepOptions]"
+        self, format: str, *messages: Any, **options: "Unpack[ReadOptions]"
     ) -> Window[Any]: ...
     async def step(
         self,
         format: str,
         *messages: Any,
-        window: Window | None = None,
         model: str | None = None,
         model_family: str | None = None,
         budget: int | None = None,

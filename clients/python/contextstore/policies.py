@@ -16,7 +16,7 @@ if sys.version_info >= (3, 11):
 else:
     from typing_extensions import NotRequired, Required, TypedDict
 
-SIMPLE_STRATEGIES = ("auto", "agent", "last_n", "semantic", "manual")
+SIMPLE_STRATEGIES = ("auto", "last_n", "semantic", "manual")
 """The built-in strategies that need no config, so that an app can select them by name, as in
 `policy="last_n"`."""
 
@@ -216,7 +216,7 @@ class LastNPolicy(_WithRecall):
 
 
 class AutoPolicy(_WithRecall):
-    strategy: Literal["auto", "agent"]
+    strategy: Literal["auto"]
     config: NotRequired[AutoConfig]
 
 

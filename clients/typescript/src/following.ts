@@ -84,8 +84,6 @@ export async function* follow<F extends Format>(
   let newest: any;
   /** What `onHidden` got last, as JSON. */
   let reported = "";
-  /** False from a node's refusal of that parameter until a stream opens. 0.4 lacks it. */
-  let namesIncarnation = true;
   const { runtime, headers, timeoutMs, urls } = exchange;
   const retries = new RetryBudget(exchange);
   // The leader has live text first. If that connection fails, any node will do.
@@ -110,7 +108,7 @@ export async function* follow<F extends Format>(
         format: format ?? "parts",
         ...view,
       });
-      if (incarnation && namesIncarnation) query.set("incarnation", incarnation);
+      if (incarnation) query.set("incarnation", incarnation);
       if (media) query.set("media", media);
       if (ticket) query.set("ticket", await ticket());
       const response = await within(
@@ -127,10 +125,6 @@ export async function* follow<F extends Format>(
         // A stream waits for a context that does not exist yet. So these errors mean that the
         // context was purged, and its id may have been reused.
         if (error.code === "context_not_found" || error.code === "cursor_ahead") return;
-        if (error.details.field === "incarnation" && namesIncarnation) {
-          namesIncarnation = false;
-          continue;
-        }
         if (!(error instanceof Unavailable)) throw new Fatal(error);
         busyMs = retryAfterMs(response);
         throw error;
@@ -167,7 +161,6 @@ export async function* follow<F extends Format>(
             const state = JSON.parse(text);
             const { head_seq, open_seqs, open_revision, hidden, cleared_seq, turn } = state;
             incarnation ??= state.incarnation;
-            namesIncarnation = true;
             if (cursor < 0) {
               cursor = sealedSeq = head_seq;
               for (const seq of open_seqs) revisions.set(seq, seq === head_seq ? open_revision : 0);

@@ -30,7 +30,6 @@ export interface Recall {
 type Strategy =
   | { strategy: "last_n"; config?: LastNConfig }
   | { strategy: "auto"; config?: AutoConfig }
-  | { strategy: "agent"; config?: AutoConfig }
   | { strategy: "semantic"; config?: SemanticConfig }
   | { strategy: "skip_parts"; config: SkipPartsConfig }
   | { strategy: "manual"; config?: ManualConfig }

@@ -23,7 +23,7 @@ export interface Settings {
   /** What counts the tokens, such as `o200k_base`. By default `model` decides. */
   tokenizer?: string;
   /**
-   * `auto`, `agent`, `last_n`, `semantic` or `manual`, or a strategy with options:
+   * `auto`, `last_n`, `semantic` or `manual`, or a strategy with options:
    * `{ strategy: "last_n", config: { limit: 60 } }`. Any other string names a stored policy, and
    * `{ ref: name }` always does.
    */
@@ -66,7 +66,7 @@ const SETTINGS = [
 ] as const;
 
 /** The strategies that need no config, so that their name alone is a policy. */
-const SIMPLE_STRATEGIES = ["auto", "agent", "last_n", "semantic", "manual"];
+const SIMPLE_STRATEGIES = ["auto", "last_n", "semantic", "manual"];
 
 function policyNamed(name: string): object {
   return SIMPLE_STRATEGIES.includes(name) ? { strategy: name } : { ref: name };

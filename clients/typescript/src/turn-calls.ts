@@ -8,7 +8,6 @@
 import type { LiveStatus, Progress, TurnResponse, TurnView } from "./api.js";
 import {
   AccessDenied,
-  InvalidRequest,
   NotFound,
   parseError,
   Stopped,
@@ -27,8 +26,6 @@ const BATCH_CHARS_MAX = 8192;
 /** What a turn that waits for the store is taken to hold besides its request. */
 const WAITING_TURN_BYTES = 64 * 2 ** 10;
 const OUTAGE_PAUSE_MS = 1_000;
-const OLD_NODE =
-  "The node is older than this client. Upgrade the nodes and finalize, and then the app.";
 
 export type TurnState = TurnView["state"];
 
@@ -96,14 +93,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   async begin(body: object, query: RequestOptions["query"], window?: WindowRead): Promise<Step> {
     const timeoutMs = "wait_s" in body ? 1000 * (WAIT_S + 10) : undefined;
     const request = { body: { retry: true, ...body, token: this.token }, query, timeoutMs };
-    try {
-      return await this.post("/turns", request, window);
-    } catch (error: any) {
-      // The client chooses the fields at the top of the body. The app's own have a path.
-      const isUnknown = /^\w+ is not a field/.test(error.message);
-      if (error.code !== "route_not_found" && !isUnknown) throw error;
-      throw new InvalidRequest(OLD_NODE, error.code, error.status, {}, error.requestId);
-    }
+    return this.post("/turns", request, window);
   }
 
   /**

@@ -33,8 +33,6 @@ export interface Decision {
 }
 
 export interface TurnAppendOptions {
-  /** Not needed, because the turn knows what its model has read. */
-  window?: { version: number };
   /** The format of the messages. By default it is detected from their shape. */
   format?: Format;
 }
@@ -42,7 +40,7 @@ export interface TurnAppendOptions {
 export type TurnStepOptions = TurnAppendOptions &
   Pick<WindowOptions, "model" | "modelFamily" | "budget" | "cacheMarks">;
 
-export interface TurnWriteOptions extends Pick<TurnAppendOptions, "window"> {
+export interface TurnWriteOptions {
   /** The provider's finish reason, such as `length`, if this chunk has one. */
   finishReason?: string | null;
 }
@@ -165,7 +163,7 @@ export class Turn {
    * @throws The error with which the store has refused earlier text.
    */
   write(text: string | null | undefined, options: TurnWriteOptions = {}): void {
-    checkOptions(options, ["window", "finishReason"]);
+    checkOptions(options, ["finishReason"]);
     // Mistral's `delta.content` is a list while it thinks, whatever the SDK's types say.
     if (typeof (text ?? "") !== "string") {
       throw new TypeError("write takes a string. Pass a stream of OpenAI's SDK to read.");
@@ -192,7 +190,7 @@ export class Turn {
    * @throws `Conflict` if the turn has its final answer already, or was left.
    */
   async append(messages: object, options: TurnAppendOptions = {}): Promise<void> {
-    checkOptions(options, ["window", "format"]);
+    checkOptions(options, ["format"]);
     await this.store(this.output(messages), options.format);
   }
 
@@ -202,8 +200,8 @@ export class Turn {
     messages: object,
     options: TurnStepOptions = {},
   ): Promise<Window<F>> {
-    checkOptions(options, ["window", "format", "model", "modelFamily", "budget", "cacheMarks"]);
-    const { window: _, format: given, ...wanted } = options;
+    checkOptions(options, ["format", "model", "modelFamily", "budget", "cacheMarks"]);
+    const { format: given, ...wanted } = options;
     const window = await this.store(this.output(messages), given, { ...wanted, format });
     return window ?? this.context.window(format, wanted);
   }

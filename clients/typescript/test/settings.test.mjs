@@ -111,7 +111,7 @@ test("a string is a strategy that needs no config, or else a stored policy", asy
     });
   }
   const chosen = [];
-  for (const policy of ["agent", "helpdesk", "semantic", { ref: "semantic" }]) {
+  for (const policy of ["auto", "helpdesk", "semantic", { ref: "semantic" }]) {
     chosen.push((await newChat().update({ policy })).policy.ref);
   }
   assert.deepEqual(chosen, [undefined, "helpdesk", undefined, "semantic"]);

@@ -132,9 +132,8 @@ test("a node without turns gets a clear error", async () => {
 test("a slow model does not undo an edit, and a stop aborts a silent one", async () => {
   const chat = newChat();
   const slow = await chat.turn({ id: "q1", role: "user", content: "Oslo?" });
-  const window = await chat.window("openai");
   const edited = await chat.turn({ id: "q2", role: "user", content: "Rome?" }, { replaces: "q1" });
-  slow.write("Cold", { window });
+  slow.write("Cold");
   await slow.finish().catch((error) => slow.fail(error));
   assert.deepEqual([slow.ending, (await chat.page()).seqs], ["stopped", [3, 4]]);
 

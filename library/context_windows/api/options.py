@@ -95,10 +95,9 @@ class SkipPartsConfig(LastNConfig, SkipPartsOption):
 
 
 class AutoPolicy(TypedDict):
-    """A policy with the default strategy, `auto`, and its options. `agent` is an alias of
-    `auto`."""
+    """A policy with the default strategy, `auto`, and its options."""
 
-    strategy: Literal["auto", "agent"]
+    strategy: Literal["auto"]
     config: NotRequired[AutoConfig]
 
 
@@ -123,7 +122,7 @@ class ManualPolicy(TypedDict):
     config: NotRequired[StrategyConfig]
 
 
-PolicyName = Literal["auto", "agent", "last_n", "semantic", "manual"]
+PolicyName = Literal["auto", "last_n", "semantic", "manual"]
 """The name of a compaction strategy that can be used without options."""
 
 Policy = PolicyName | AutoPolicy | LastNPolicy | SkipPartsPolicy | ManualPolicy

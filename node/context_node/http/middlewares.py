@@ -21,6 +21,7 @@ from prometheus_client import Histogram, disable_created_metrics
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from context_node import __version__
 from context_node.admission.fair_queue import FlowId, Lane
 from context_node.admission.scheduler import Admitted
 from context_node.base.config.settings import KIB, HttpLimits
@@ -461,7 +462,7 @@ def _no_route(path: str) -> str:
         advice = "the window is at GET /v1/contexts/{id}/context"
     elif path.startswith("/v1/contexts/") and path.endswith("/history"):
         advice = "the history is at GET /v1/contexts/{id}/messages"
-    return f"No route has this path; {advice}."
+    return f"No route has this path in release {__version__}; {advice}."
 
 
 def _resumes_stream(request: web.Request) -> bool:

@@ -204,7 +204,6 @@ class Service:
             recaller=Recaller(searcher, others, histories, preparer, recall_timeout_s),
             settings=settings,
             defaults=defaults,
-            feature_level=feature_level,
             check_derived=self.erasures.check_derived,
         )
         turn_log = TurnLog(
@@ -221,7 +220,6 @@ class Service:
             appends=self.appends,
             histories=histories,
             answers=self.answers,
-            feature_level=feature_level,
         )
         settings.before_override = self.takeovers.keep_preamble
         self.drafts = Drafts(

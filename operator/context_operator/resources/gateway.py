@@ -9,7 +9,7 @@ from context_operator.resources.spec import Cluster, GatewaySpec, Object
 
 KEY_DIR, KEY_FILE = "/etc/contextstore/upstream", "key"
 SECRET_DIR = "/etc/contextstore/gateway"
-STRATEGIES = ("auto", "agent", "last_n", "semantic", "manual")
+STRATEGIES = ("auto", "last_n", "semantic", "manual")
 """The values that the gateway's `--policy` reads as a built-in strategy rather than as the name of
 a stored policy."""
 REPLICAS = 2

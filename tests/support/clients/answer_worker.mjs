@@ -84,10 +84,9 @@ const withTurn = {
       if (turn.messages.at(-1)?.parts.at(-1).type === "tool_call") {
         await turn.append({ role: "tool", tool_call_id: "c1", content: "Done." });
       }
-      const window = await chat.window("openai");
       let text = "";
       for await (const word of words(job)) {
-        turn.write(word, { window });
+        turn.write(word);
         tell(job, { text: (text += word) });
       }
       turn.write(null, { finishReason: job.reason });

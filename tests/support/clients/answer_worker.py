@@ -35,9 +35,8 @@ async def ask(chat: AsyncContext, job: Job) -> None:
             await turn.append({"role": "assistant", "tool_calls": [CALL]})
             await asyncio.sleep(job["tool_s"])
             await turn.append({"role": "tool", "tool_call_id": "c1", "content": "Done."})
-        window = await chat.window("openai")
         async for word in model(job):
-            await turn.write(word, window=window)
+            await turn.write(word)
             tell(job, text=(text := text + word))
         if job["reason"] != "stop":
             await turn.write(None, finish_reason=job["reason"])

@@ -235,16 +235,15 @@ class Round:
 
 
 class Reference:
-    """Checks one chat. With `has_faults`, leaders may die at any time. Without `keeps_steps`, a
-    retry may start afresh, as it does for the UI messages of 0.4's clients."""
+    """Checks one chat. With `has_faults`, leaders may die at any time."""
 
-    def __init__(self, has_faults: bool, keeps_steps: bool = True) -> None:
+    def __init__(self, has_faults: bool) -> None:
         self.now = Snapshot()
         self.round = Round()
         self.origins: dict[str, Origin] = {}
         self.has_strays = False
         """Whether a request without a response may still arrive."""
-        self._has_faults, self._keeps_steps = has_faults, keeps_steps
+        self._has_faults = has_faults
         self._writers: list[Writer] = []
         self._erased: set[str] = set()
         self._stored: set[str] = set()
@@ -259,7 +258,7 @@ class Reference:
         """The last seq of a clear. On other branches, not every cleared message says `hidden`."""
 
     def fork(self, copy: Snapshot) -> "Reference":
-        forked = Reference(self._has_faults, self._keeps_steps)
+        forked = Reference(self._has_faults)
         forked.now, forked.origins, forked.copied = copy, self.origins, len(copy.messages)
         forked._erased, forked._cleared = set(self._erased), min(self._cleared, forked.copied)
         forked._stored = self._stored | {word for each in copy.messages for word in each.words}
@@ -342,7 +341,7 @@ class Reference:
     def _steps_to_keep(self, old: Snapshot) -> list[str]:
         """Return the calls on the page that may have had an effect. If a retry left one behind, the
         model would make it again."""
-        if not self._keeps_steps or self.round.erased:
+        if self.round.erased:
             return []
         parts = [part for each in old.page for part in each.tool_parts]
         return [

@@ -45,9 +45,7 @@ class OneNode:
             self._node.forget_all()
 
 
-def play_on_one_node(
-    folder: Path, seed: int, rounds: int, speaks_0_4: bool = False
-) -> Counter[str]:
+def play_on_one_node(folder: Path, seed: int, rounds: int) -> Counter[str]:
     """Returns what the chat has seen. A seed repeats a run exactly. Raises `Broken`."""
     seen = Counter[str]()
 
@@ -57,7 +55,7 @@ def play_on_one_node(
             options(folder, shards=1), random_bytes=random.randbytes, make_worker=InlineWorker
         )
         site = OneNode(await node.start(), random)
-        chat = RandomChat(site, "chat", seed, speaks_0_4)
+        chat = RandomChat(site, "chat", seed)
         try:
             for _ in range(rounds):
                 await chat.play_round()

@@ -42,12 +42,13 @@ class Worker:
         self._chat, self._random = chat, chat.random
         self._question, self._request, self._token = question, request, chat.name("token")
         self._regeneration = question, request.get("regenerate", regeneration)
-        self._holds_calls = not chat.speaks_0_4 and self._random.random() < 0.7
+        self._holds_calls = self._random.random() < 0.7
         self._output: OpenAi = chat.output(request.get("answer", {}).get("id", chat.name("answer")))
         self._read = {"window": {"format": self._output.format}}
         self._due: list[tuple[Call, object]] = []
         """The calls to start next, with their arguments."""
         self._undecided: list[Call] = []
+        self._open_calls = 0
         self._text = ""
         """What the model has said in its present call."""
         self._shown: list[Json] | None = None
@@ -79,10 +80,6 @@ class Worker:
                 sent.retried += [self._question] * (not is_new)
             elif not is_new:
                 sent.regenerated.append(self._regeneration)
-            if chat.speaks_0_4 and not only_waits:
-                # To 0.4's fields, a retry and an approval are the same request.
-                for call, _ in self._due:
-                    call.is_approved |= call.was_paused
         elif told.get("state") in ("waiting", "running"):
             named = {name: body[name] for name in ("regenerate",) if name in body}
             self._request = {"question": id_of(self._question), **named}
@@ -108,10 +105,10 @@ class Worker:
 
     def _begin_body(self, only_waits: bool) -> Json:
         body = {"token": self._token, "answer": self._output.first_form(), **self._request}
-        if only_waits and (self._chat.speaks_0_4 or self._random.random() < 0.5):
-            body["wait_s"] = WAIT_S
-        elif not self._chat.speaks_0_4:
+        if self._random.random() < 0.5:
             body["retry"] = not only_waits
+        elif only_waits:
+            body["wait_s"] = WAIT_S
         if self._holds_calls:
             body["hold_calls"] = True
         body |= self._read if self._random.random() < 0.7 else {}
@@ -137,12 +134,11 @@ class Worker:
             self._undecided = [known[at] for at in self._output.tools_in("approval-requested")]
             return
         self._due, self._undecided = [], []
+        self._open_calls = len(told.get("calls", ()))
         for listed in told.get("calls", ()):
             call = known[listed["name"]]
             call.id = listed["id"]
-            # An app of 0.4 takes it for an approval if a turn goes on after its pause.
-            is_approved = call.was_paused if self._chat.speaks_0_4 else listed["approved"]
-            if call.needs_approval and not is_approved:
+            if call.needs_approval and not listed["approved"]:
                 self._undecided.append(call)
             self._due.append((call, listed["arguments"]))
         if self._undecided:  # A pause says that no open call has run.
@@ -261,7 +257,7 @@ class Worker:
         chat, random = self._chat, self._random
         is_good = random.random() < 0.88
         reasons = GOOD_REASONS if is_good else BAD_REASONS
-        reason = random.choice([at for at in reasons if not (chat.speaks_0_4 and type(at) is list)])
+        reason = random.choice(reasons)
         calls: list[Call] = []
         for position in range(random.choice((1, 1, 2, 3))):
             id = f"call{position}" if chat.repeats_ids else chat.name("call")
@@ -338,7 +334,10 @@ class Worker:
         assert self.writer is not None
         self.writer.may_be_stopped = True  # by a question that is waiting
         ids = [call.id for call in self._undecided]
-        body: Json = {"pause": ids if self._chat.names_calls else True}
+        # A pause without names waits for all open calls, so it suits only one that has no others.
+        is_plain = not isinstance(self._output, AiSdk) and self._open_calls == len(ids)
+        has_names = self._chat.names_calls and not (is_plain and self._random.random() < 0.3)
+        body: Json = {"pause": ids if has_names else True}
         if isinstance(self._output, AiSdk):
             body["messages"] = self._output.snapshot(open=True)
         for call in self._undecided:

@@ -53,15 +53,14 @@ class Site(Protocol):
 
 
 class RandomChat:
-    """A chat's user, and the workers that serve the user's requests. With `speaks_0_4`, they send
-    only the fields that release 0.4 knows."""
+    """A chat's user, and the workers that serve the user's requests."""
 
-    def __init__(self, site: Site, id: str, seed: int, speaks_0_4: bool = False) -> None:
-        self.id, self.random, self.speaks_0_4 = id, Random(seed), speaks_0_4
+    def __init__(self, site: Site, id: str, seed: int) -> None:
+        self.id, self.random = id, Random(seed)
         self.output = OUTPUTS[seed % len(OUTPUTS)]
-        self.reference = Reference(site.has_faults, not (speaks_0_4 and self.output is AiSdk))
+        self.reference = Reference(site.has_faults)
         self.calls = CallReference()
-        self.names_calls = not speaks_0_4 and (self.output is not AiSdk or seed % 8 < 4)
+        self.names_calls = self.output is not AiSdk or seed % 8 < 4
         """Whether pauses and decisions name their calls. Otherwise a page sends its message."""
         self.repeats_ids = self.output is not AiSdk and self.random.random() < 0.3
         """Whether the model numbers the calls of each response from 0, as some servers do."""
@@ -169,9 +168,6 @@ class RandomChat:
         clicks = [{call: random.random() < 0.7 for call in chosen}]
         if (dice := random.random()) < 0.2:
             clicks.append({call: dice < 0.1 and approved for call, approved in clicks[0].items()})
-        if self.speaks_0_4 and self.output is not AiSdk:  # It has only one answer for all calls.
-            request = {"question": id_of(chosen[0].writer.question)}
-            return await self._hire(chosen[0].writer.question, request).begin()
         made = [(self._decision_request(now, click), click) for click in clicks]
         self._decisions += made
         await together([partial(self._deliver, *each) for each in made])

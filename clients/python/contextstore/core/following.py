@@ -69,8 +69,6 @@ class Follower:
         self._view = "".join(f"&{name}={value}" for name, value in view.items())
         self._incarnation = incarnation
         """The context that was followed so far. After its purge, another user may take its id."""
-        self._names_incarnation = True
-        """False from a node's refusal of that parameter until a stream opens. 0.4 lacks it."""
         self._lines = Lines()
 
     def request(self) -> Send:
@@ -80,7 +78,7 @@ class Follower:
         self._lines = Lines()
         self._node = self._exchange.nodes.current
         query = f"cursor={self.cursor}&format={quote(self._format)}&media={quote(self._media)}"
-        if self._incarnation is not None and self._names_incarnation:
+        if self._incarnation is not None:
             query += f"&incarnation={self._incarnation}"
         # The leader has live text first. If that connection fails, any node will do.
         leader = self._exchange.leader_url(self._path) if self._is_first else None
@@ -137,7 +135,6 @@ class Follower:
 
     def _note_state(self, state: dict[str, Any]) -> None:
         self._incarnation = self._incarnation or state.get("incarnation")
-        self._names_incarnation = True
         # Replace -1 by a real seq, so that a reconnection skips no messages.
         if self.cursor < 0:
             self.cursor = self._sealed_seq = head = state["head_seq"]
@@ -156,9 +153,6 @@ class Follower:
                 # The server waits for a context that is yet to be created. So these errors mean
                 # that the context was purged, and its id may have been reused.
                 self.is_over = True
-                return 0.0
-            if error.details.get("field") == "incarnation" and self._names_incarnation:
-                self._names_incarnation = False
                 return 0.0
             if not isinstance(error, Unavailable):
                 raise error

@@ -10,14 +10,16 @@ from contextstore.core.responses import Window
 from contextstore.policies import Policy
 
 
-class _ReadOptions(TypedDict, total=False):
+class ReadOptions(TypedDict, total=False):
+    """The keyword arguments of every read of a window, and all of `Turn.step`."""
+
     model: str | None
     model_family: str | None
     budget: int | None
     cache_marks: bool
 
 
-class WindowOptions(_ReadOptions, total=False):
+class WindowOptions(ReadOptions, total=False):
     """The keyword arguments of `Context.window`."""
 
     if_version: int | None
@@ -26,16 +28,10 @@ class WindowOptions(_ReadOptions, total=False):
     segments: bool
 
 
-class TurnStepOptions(_ReadOptions, total=False):
-    """The keyword arguments of `Turn.step`, which appends messages and reads the next window while
-    an app is answering a question."""
-
-    window: Window | None
-
-
-class StepOptions(TurnStepOptions, total=False):
+class StepOptions(ReadOptions, total=False):
     """The keyword arguments of `Context.step`."""
 
+    window: Window | None
     explain: bool
     segments: bool
     message_format: str | None

@@ -19,7 +19,6 @@ from contextstore.core.errors import (
     AnswerError,
     Conflict,
     ContextStoreError,
-    InvalidRequest,
     NotFound,
     Stopped,
     StorageLimitExceeded,
@@ -54,8 +53,6 @@ _REFUSALS = {"too_large": TooLarge, "storage_limit_exceeded": StorageLimitExceed
 """The errors for streamed text with which sending it again does not help."""
 
 _POLL_FIELDS = "token", "regenerate", "hold_calls", "recovery", "owner"
-
-OLD_NODE = "The node is older than this client. Upgrade the nodes and finalize, and then the app."
 
 Role = Literal["waiting", "streaming", "writing", "left"]
 """What this worker is to its turn. It is `waiting` until it has the token. It is `writing` while a
@@ -133,14 +130,7 @@ class TurnCalls:
         query = {"create": "true", "recall": str(body.pop("recall", "")).lower() or None}
         body |= {"token": self._token, "retry": True, **_named(question)}
         self._can_hand_over = "recovery" in body
-        try:
-            yield from self._begin(body, read, query)
-        except InvalidRequest as error:
-            # The client chooses the fields at the top of the body. The app's own have a path.
-            field = str(error.details.get("field"))
-            is_unknown = "." not in field and error.message.startswith(f"{field} is not a field")
-            is_old_node = is_unknown or error.code == "route_not_found"
-            raise InvalidRequest(OLD_NODE) if is_old_node else error from None
+        yield from self._begin(body, read, query)
         if "takeover" in body and self._role == "waiting":  # Another worker was faster.
             self._role = "left"
         # A worker that waits may begin the next turn, but it never retries one.
@@ -267,9 +257,10 @@ class TurnCalls:
         return early[1] if early and early[0] == read else (yield from self.step((), read))
 
     def append(
-        self, messages: Sequence[Any], read: WindowRead | None = None
+        self, messages: Sequence[Any], read: WindowRead | None = None, seen: Window | None = None
     ) -> Steps[Window | None]:
-        """Store the model's output or tool results, in place of any streamed text."""
+        """Store the model's output or tool results, in place of any streamed text. `seen` is the
+        window that the model has read, if that is not the turn's own."""
         body: JsonObject = {}
         if messages:
             # Gemini's last chunk looks like a whole response. A message may have any text.
@@ -280,6 +271,8 @@ class TurnCalls:
                 reasons = [word_of(self._finish_reason)]
             whole = [*self.draft.held, *extract_messages(messages)]
             body = {"messages": whole, "finish_reason": reasons or None}
+            if seen is not None:
+                body["window_version"] = seen.version
         return (yield from self._write(body, read))
 
     def start(self, call: ToolCall) -> Steps[None]:

@@ -31,7 +31,6 @@ async def claim_takeovers(call: Call, body: ClaimBody) -> TakeoversResponse:
     needs the scope `read` too.
     """
     auth.require(call.identity, READ)
-    await call.service.turns.check_level()
     if (prefix := auth.listed_prefix(call.identity, body.prefix)) is None:
         return TakeoversResponse([])
     takeovers, clock = call.service.takeovers, asyncio.get_running_loop().time
@@ -53,7 +52,6 @@ async def claim_takeovers(call: Call, body: ClaimBody) -> TakeoversResponse:
 @routes.add("DELETE", CONTEXT + "/takeovers/{seq}", WRITE, PATH, rate="overdraft")
 async def decline_takeover(call: Call, context_id: str, seq: int, query: DeclineQuery) -> None:
     """Decline the takeover of the question `seq`, so that its turn is left to its user."""
-    await call.service.turns.check_level()
     if query.for_others:
         await call.service.takeovers.release_takeover(context_id)
     else:

@@ -61,13 +61,10 @@ async def begin_turn(call: Call, context_id: str, query: BeginQuery) -> TurnResp
     """
     upload = await read_upload(call, context_id)
     body, is_repaired = parsing.decode_repaired(upload.json, _BEGIN, call.limits.json_depth_max)
-    _check_one_question(body)
+    _check_one_kind(body)
     page = None
     if body.request is not None:
         body, page = await _read_page_request(call, context_id, body, body.request, upload)
-    since_0_5 = body.hold_calls, body.decisions, body.request, body.recovery, body.owner
-    if body.retry is not None or any(since_0_5):
-        await call.service.turns.check_level()  # A leader of 0.4 would ignore these.
     request = replace(_begin(call, context_id, query, body, upload), page=page)
     read = None if body.window is None else window_read(call, body.window)
     turns, timeout_s = call.service.turns, call.limits.request_timeout_s / 2
@@ -123,8 +120,6 @@ async def write_turn(
             replace(at, window_version=version) if at.role == "assistant" else at for at in messages
         ]
     request = _write(token, replace(_append(call, context_id, body, messages), key=key), body)
-    if request.start or request.undecided or request.has_more or request.hands_over:
-        await call.service.turns.check_level()
     read = None if body.window is None else window_read(call, body.window)
     async with upload.stored_files(call, context_id):
         timeout_s = call.limits.request_timeout_s / 2
@@ -155,11 +150,18 @@ async def stop_answers(call: Call, context_id: str, body: StopBody) -> StopRespo
     return StopResponse(stopped)
 
 
-def _check_one_question(body: TurnBody) -> None:
+def _check_one_kind(body: TurnBody) -> None:
     others = [each for each in (body.question, body.decisions, body.request) if each is not None]
     if len(others) != (1 if body.message is UNSET else 0):
         text = "Give one of message, question for a stored one, decisions, and request."
         raise InvalidRequest(text, field="message")
+    is_new_question = body.question is None and body.decisions is None
+    for name, place in ("replaces", body.replaces), ("parent", body.parent):
+        if place is not None and not is_new_question:
+            raise InvalidRequest(f"{name} needs a new message.", field=name)
+    if body.regenerate is not None and (body.decisions or body.takeover):
+        text = "A decision or a takeover goes on with an answer. Leave regenerate out."
+        raise InvalidRequest(text, field="regenerate")
 
 
 async def _read_page_request(
@@ -235,7 +237,6 @@ def _begin(call: Call, context_id: str, query: BeginQuery, body: TurnBody, uploa
         replaces=body.replaces,
     )
     token = valid_id(body.token or secrets.token_hex(16), TOKEN_CHARS_MAX, "token")
-    only_waits = body.retry is None and body.wait_s > 0
     return Begin(
         token,
         append,
@@ -243,7 +244,7 @@ def _begin(call: Call, context_id: str, query: BeginQuery, body: TurnBody, uploa
         body.regenerate,
         answer,
         stops_running=body.if_busy == "stop",
-        retry=False if only_waits else body.retry,
+        retry=not body.wait_s if body.retry is None else body.retry,
         holds_calls=body.hold_calls,
         decisions=body.decisions or (),
         recovery=body.recovery,

@@ -284,7 +284,7 @@ class WriteBody(CallBody, frozen=True):
     kept as the `draft`. Send it again at the beginning of your next write."""
     pause: CallIds | bool = False
     """The ids of the calls that need a person's decision. The turn is `paused` until all have one.
-    With `true`, as the clients of 0.4 send it, any begin without `retry` and `wait_s` lifts it."""
+    `true` means all calls without a result, which then count as possibly started."""
     window_version: Count | None = None
     """The `version` of the window that the model got, if it is not the turn's own."""
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec import inspect
 
+from context_node import __version__
 from context_node.state.api.errors import InvalidRequest
 from context_windows.preparation.invalid_values import invalid_value
 
@@ -42,7 +43,9 @@ def with_remedy(problem: str, expected: Any, what: str = "field") -> InvalidRequ
         return InvalidRequest(f"{path} must be one of {', '.join(values)}.", field=path)
     if problem.startswith("Object contains unknown field") and fields:
         remedy = _remedy(name, fields, what)
-        return InvalidRequest(f"{path} is not a {what} of this request. {remedy}", field=path)
+        # The release tells the user of a newer client that the nodes need an upgrade first.
+        text = f"{path} is not a {what} of this request in release {__version__}. {remedy}"
+        return InvalidRequest(text, field=path)
     return error
 
 

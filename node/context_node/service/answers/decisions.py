@@ -1,7 +1,7 @@
 """Decides what a request gets whose question is stored already. This module is pure.
 
 A poll, a repeat and a retry all name the same question. A request that only waits may begin the
-first answer, but it never begins a second attempt, and it never lifts a pause.
+first answer, but it never begins a second attempt. None of them lifts a pause.
 """
 
 from dataclasses import dataclass
@@ -9,14 +9,13 @@ from typing import Literal
 
 from context_node.state.api.views import TurnState
 
-Action = Literal["report", "repeat", "regenerate", "reopen", "begin", "retry", "lift", "wait"]
+Action = Literal["report", "repeat", "regenerate", "reopen", "begin", "retry", "wait"]
 """- `report`: return the answer as it is, and change nothing.
 - `repeat`: return it to its own writer, whose first response was lost.
 - `regenerate`: start another answer on a new branch.
 - `reopen`: store the request's form of an open UI message, and go on from there.
 - `begin`: start a turn after all that is stored of the answer.
 - `retry`: start a turn that replaces the broken end of the answer.
-- `lift`: let the paused turn go on.
 - `wait`: let the question wait for the running turn.
 """
 
@@ -35,8 +34,6 @@ class Standing:
     """Whether its answer can be replaced without taking another message off the page."""
     is_busy: bool = False
     """Whether a turn of the context is running."""
-    needs_decision: bool = False
-    """Whether it is paused, and only a decision about a named call may lift that."""
     lacks_variant: bool = False
     """Whether the request asks for another answer, under a name that none has yet."""
     is_own: bool = False
@@ -52,8 +49,8 @@ class Standing:
         return self.state or ("paused" if self.has_old_form else "stopped")
 
 
-def decide(standing: Standing, retry: bool | None) -> Action:
-    """Return what to do for a request. `retry` is as in `Begin`."""
+def decide(standing: Standing, only_waits: bool) -> Action:
+    """Return what to do for a request."""
     if standing.lacks_variant:
         return "regenerate"
     if standing.is_own:
@@ -63,12 +60,9 @@ def decide(standing: Standing, retry: bool | None) -> Action:
     if standing.has_old_form:
         return "report"
 
-    only_waits = retry is False
     match standing.state:
         case "failed" | "abandoned" if standing.ends_chat and not only_waits:
             return "retry"
-        case "paused" if standing.is_on_page and not standing.needs_decision and retry is None:
-            return "lift"  # This is how the clients of 0.4 approve.
         case None if standing.is_on_page and not (only_waits and standing.has_steps):
             return "wait" if standing.is_busy else "begin"
         case _:

@@ -116,7 +116,7 @@ class Questions:
             answer = await history.answer(question, variant_seq)
 
         standing = self._standing(ref, request, seq, answer, lacks_variant=variant_seq == 0)
-        match decide(standing, request.retry):
+        match decide(standing, request.retry is False):
             case "report":
                 return _result(answer, seq, standing.reported_state)
             case "repeat":
@@ -129,9 +129,6 @@ class Questions:
                 return _started(ref, seq)
             case "wait":
                 return await self._wait(ref, request, question)
-            case "lift":
-                await self._resume(ref, request, ref.turn)
-                return _started(ref, seq, answer.steps)
             case "begin":
                 return await self._go_on(history, request, question, answer, cut_seq=0)
             case "retry":
@@ -155,15 +152,12 @@ class Questions:
         self, ref: ContextRef, request: Begin, seq: int, answer: Answer, lacks_variant: bool
     ) -> Standing:
         state, form = self._state(ref, answer), request.answer
-        is_paused = state == "paused"
         return Standing(
             state,
             has_steps=bool(answer.messages),
             is_on_page=seq in ref.meta.branch and not answer.is_superseded,
             ends_chat=bool(answer.messages) and _ends_chat(ref, answer, request),
             is_busy=ref.state == "running",
-            # A paused tool part gets its decision in the next form of its message.
-            needs_decision=is_paused and bool(ref.turn.undecided or not ref.turn.calls),
             lacks_variant=lacks_variant,
             is_own=_is_newest(ref, answer) and ref.turn.token == request.token,
             has_next_form=form is not None and _continues(ref, answer, form),
@@ -466,8 +460,7 @@ def _with_finished_parts(request: Begin, broken: Answer) -> NewMessage | None:
     that have finished are copied."""
     stored = broken.newest
     parts = calls.finished_parts(stored["parts"], stored["metadata"])
-    # The clients of 0.4 know nothing of this, and would overwrite the copy.
-    if not parts or request.retry is None:
+    if not parts:
         return request.answer
     form = request.answer or marks.BLANK
     return replace(form, parts=parts, source=None, file_key=stored.get("file_key", ""))

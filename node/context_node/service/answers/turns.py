@@ -24,7 +24,6 @@ from context_node.service.answers.stored_answers import Stored, StoredAnswers
 from context_node.service.answers.takeovers import Takeovers
 from context_node.service.answers.turn_log import TurnLog
 from context_node.service.appends.appends import Appends, Stepped
-from context_node.service.feature_level import FeatureLevel
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_context, find_copies, find_seq
 from context_node.service.routing import On, Operations, read, write
@@ -38,7 +37,7 @@ from context_node.state.api.errors import (
 )
 from context_node.state.api.requests import Append, MessageName, ReadWindow
 from context_node.state.api.results import Appended
-from context_node.state.api.turns import CALLS_LEVEL, Begin, TurnResult, Write
+from context_node.state.api.turns import Begin, TurnResult, Write
 from context_node.state.api.views import TurnState, TurnView
 from context_node.state.apply.checks import check_active, check_version
 from context_node.state.shard.context import ACTIVE
@@ -68,13 +67,8 @@ class Turns(Operations):
     appends: Appends
     histories: HistoryReader
     answers: LiveAnswers
-    feature_level: FeatureLevel
     _begins: Counter[str] = field(default_factory=Counter)
     """For each context, how many requests to begin a turn have its lock or wait for it."""
-
-    async def check_level(self) -> None:
-        """Raise `Unprocessable` unless all nodes know how calls are started and approved."""
-        await self.feature_level.require(CALLS_LEVEL, "The turns of this client")
 
     @write(On.SHARD_LEADER)
     async def begin_turn(
@@ -90,8 +84,6 @@ class Turns(Operations):
             VersionConflict: The question is hidden or erased, or `if_version` does not match.
         """
         ref = ContextRef(self.shards.replica_for(context_id), context_id)
-        if request.holds_calls or request.decisions or request.page or request.recovery:
-            await self.check_level()
         async with self._beginning(context_id), self.write_locks.hold(context_id):
             append, owner = request.append, request.owner
             if owner is not None:
@@ -126,8 +118,6 @@ class Turns(Operations):
         """Store a writer's messages after the turn's own, and end the turn if they finish it.
         Raises `TurnEnded` if the turn takes no more."""
         ref = ContextRef(self.shards.replica_for(context_id), context_id)
-        if request.undecided or request.hands_over:
-            await self.check_level()
         attempt = partial(self._write, ref, request, read, timeout_s)
         try:
             async with self.write_locks.hold(context_id):

@@ -22,7 +22,6 @@ from context_node.cluster.replication.command_needs import id_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.service.contexts.calibration import answered_extra
 from context_node.service.contexts.settings import NO_CHANGE, ContextSettings, settings_needed
-from context_node.service.feature_level import FeatureLevel
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import (
     find_context,
@@ -71,7 +70,7 @@ from context_node.state.shard.derived import may_be_derived
 from context_node.state.shard.policies import first_config, strategy_for
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import TurnChange
-from context_windows.messages.parts import MODEL_OUTPUT, encode_json
+from context_windows.messages.parts import encode_json
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage
 
@@ -84,12 +83,8 @@ It stays well below the size that nodes can relay to each other. Otherwise the r
 lost although the append succeeded.
 """
 
-MODEL_OUTPUTS_LEVEL = 5
-"""The feature level from which a note lists no value of an output that is only for pages."""
-
-
 _NOT_APPENDED = Appended(first_seq=0, last_seq=0, version=0, token_estimate=0)
-"""Stands in a turn's `Stepped`, where nobody reads it. A node of 0.4 could not decode None."""
+"""Stands in a turn's `Stepped`, where nobody reads it. A node of 0.5 could not decode None."""
 
 
 class Stepped(msgspec.Struct, frozen=True, array_like=True):
@@ -125,7 +120,6 @@ class Appends(Operations):
     recaller: Recaller
     settings: ContextSettings
     defaults: Defaults
-    feature_level: FeatureLevel
     check_derived: Callable[[str, int], Awaitable[None]]
     """A callback that erases newly appended messages that were made from an already erased message,
     as a search tool's result might be. It takes the context's id and the seq of the first new
@@ -453,8 +447,6 @@ class Appends(Operations):
     ) -> tuple[PreparedMessage, ...]:
         """Count the tokens of the request's messages for the context's model, and encode the
         messages for storage."""
-        if any(MODEL_OUTPUT in part for message in request.messages for part in message.parts):
-            await self.feature_level.require(MODEL_OUTPUTS_LEVEL, "Tool parts with `modelOutput`")
         strategy = strategy_for(config.policy, replica.machine.policies)
         context = replica.machine.contexts.get(context_id)
         tools = tools_in_force(replica, config, context.preamble.tools if context else b"")

@@ -6,7 +6,7 @@ model is about to write is the turn's *draft*. See docs/design/answers.md.
 """
 
 from collections.abc import Sequence
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -16,9 +16,6 @@ from context_node.state.api.requests import Append, MessageName
 from context_node.state.api.views import TurnState
 from context_windows.preparation.fields import JsonObject
 from context_windows.preparation.new_messages import NewMessage
-
-CALLS_LEVEL: Final = 5
-"""The feature level from which a turn's record knows which calls were started or approved."""
 
 AppName = Annotated[str, msgspec.Meta(min_length=1, max_length=100)]
 
@@ -99,8 +96,8 @@ class Begin(msgspec.Struct, frozen=True):
     stops_running: bool = False
     """Whether to stop a running turn, instead of waiting for its end."""
     retry: bool | None = None
-    """Whether a broken answer may be tried again. False only waits. None is the request of a client
-    of 0.4: it retries, and it also lifts a pause that has named no call."""
+    """Whether a broken answer may be tried again. False only waits. A node of 0.5 forwards None
+    for True."""
     holds_calls: bool = False
     """Whether the writer asks before it runs a call, with `Write.start`."""
     decisions: Sequence[Decision] = ()
