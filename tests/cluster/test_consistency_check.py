@@ -16,7 +16,7 @@ from context_node.state.shard.commands import NEWEST, Compare, Rules, Tombstone
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import OtherVersion
 from context_node.storage.sqlite import connect
-from context_windows.compaction.revisions import REVISION
+from context_windows.compaction.revisions import OLDEST_REVISION, REVISION
 from support.api.service_calls import append, message
 from support.disks.stored_text import change_messages
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
@@ -99,13 +99,16 @@ def test_a_comparison_with_a_dead_node_compares_the_others(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("step", "advice"), [(1, "newer version"), (-2, "older version")])
+@pytest.mark.parametrize(
+    ("revision", "advice"),
+    [(REVISION + 1, "newer version"), (OLDEST_REVISION - 1, "older version")],
+)
 def test_w5_an_entry_of_another_revision_of_compaction_is_not_applied(
-    tmp_path: Path, step: int, advice: str
+    tmp_path: Path, revision: int, advice: str
 ) -> None:
     async def check() -> None:
         cluster = await TestCluster(tmp_path).start(3)
-        leading, rules = await cluster.leader(0), Rules(compaction_revision=REVISION + step)
+        leading, rules = await cluster.leader(0), Rules(compaction_revision=revision)
         leading.engine.replicas[0].level = lambda: NEWEST + 1
         with suppress(ApiError):
             await leading.engine.replicas[0].propose(Tombstone("c", 1, rules))

@@ -1,4 +1,4 @@
-"""Under the previous release's revision, a model gets the requests that it got from that release.
+"""Under an earlier release's revision, a model gets the requests that it got from that release.
 
 `tests/releases/test_released_logs.py` checks the same for what replicas store.
 """
@@ -13,9 +13,9 @@ import pytest
 
 import context_windows
 from context_windows.compaction.plan import Plan
-from context_windows.compaction.revisions import OLDEST_REVISION
+from context_windows.compaction.revisions import OLDEST_REVISION, PREVIOUS_REVISION
 
-DIGESTS = {4: "49a55ce14c6cdf0b"}
+DIGESTS = {4: "49a55ce14c6cdf0b", 5: "9c9eed392bdcd326"}
 """By revision. Add a line for a new revision, and never change a released one."""
 
 POLICIES: list[Any] = [
@@ -72,10 +72,11 @@ def ui_conversation(seed: int) -> list[dict[str, Any]]:
 
 
 @pytest.mark.filterwarnings("ignore:Only a store can recall")
-def test_w5_a_change_of_any_window_needs_a_new_revision(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        "context_windows.api.settings.Plan", partial(Plan, revision=OLDEST_REVISION)
-    )
+@pytest.mark.parametrize("revision", range(OLDEST_REVISION, PREVIOUS_REVISION + 1))
+def test_w5_a_change_of_any_window_needs_a_new_revision(
+    revision: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("context_windows.api.settings.Plan", partial(Plan, revision=revision))
     fit = partial(context_windows.fit, cache=context_windows.Cache())
     digest = sha256()
     for messages in map(conversation, range(4)):
@@ -87,4 +88,4 @@ def test_w5_a_change_of_any_window_needs_a_new_revision(monkeypatch: pytest.Monk
         for end in range(2, len(messages), 2):
             window = fit(messages[:end], model="gpt-4o", budget=800, format="ai-sdk")
             digest.update(msgspec.json.encode(window.messages))
-    assert DIGESTS[OLDEST_REVISION] == digest.hexdigest()[:16], "the change needs a gate"
+    assert DIGESTS[revision] == digest.hexdigest()[:16], "the change needs a gate"

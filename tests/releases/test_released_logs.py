@@ -109,9 +109,9 @@ def test_s4_the_previous_release_can_connect_and_finalizing_gives_the_newest_rul
 def test_removing_any_gate_fails_the_replay(
     gate: tuple[str, int], logs: list[FrozenLog], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def apply_elsewhere(revision: int) -> bool:
+    def apply_elsewhere(revision: int, *, up_to: int) -> bool:
         caller = sys._getframe(1)
-        return revision == OLDEST_REVISION and (caller.f_code.co_filename, caller.f_lineno) != gate
+        return revision <= up_to and (caller.f_code.co_filename, caller.f_lineno) != gate
 
     monkeypatch.setattr(previous_rules, "apply_to", apply_elsewhere)
     assert any(differences(logs))

@@ -122,7 +122,7 @@ def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outco
         return replace(_compact_around_block(window, plan), reason=reason)
     if not plan.marks_gaps:
         return _compact_around_list(window, plan, reason)
-    if previous_rules.apply_to(plan.revision):
+    if previous_rules.apply_to(plan.revision, up_to=4):
         return _compact_around_notes(window, plan, reason)
     return _compact_reasoning_first(window, plan, reason)
 
@@ -210,7 +210,8 @@ def _add_notes(
     room = plan.room(window)
     values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX) if plan.strategy.identifiers else 0
     count = plan.count_text and cache(plan.count_text)
-    left_out = previous_rules.PreviousLeftOut if previous_rules.apply_to(plan.revision) else LeftOut
+    is_previous = previous_rules.apply_to(plan.revision, up_to=4)
+    left_out = previous_rules.PreviousLeftOut if is_previous else LeftOut
     left = left_out(before, window.items, count, is_by_hand=is_by_hand)
     items = with_gap_notes(
         left, NoteRoom(room, free, wanted, values, plan.items_max - window.count)

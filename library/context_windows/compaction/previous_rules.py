@@ -1,7 +1,7 @@
-"""How release 0.4 made windows, wherever that differs from the present rules.
+"""How earlier releases made windows, wherever that differs from the present rules.
 
-A cluster follows these rules until its upgrade is finalized. They must never change, not even to
-fix a bug. The next release deletes them, and each branch that uses them.
+A cluster follows the previous release's rules until its upgrade is finalized, and a stored log may
+name those of any release since 0.4. So they stay, and must never change, not even to fix a bug.
 """
 
 from collections.abc import Sequence
@@ -9,18 +9,23 @@ from collections.abc import Sequence
 from context_windows.compaction.gap_notes import LEAD_IN_TOKENS_MAX, LeftOut
 from context_windows.compaction.note_layout import Group
 from context_windows.compaction.quotes import Quotes
-from context_windows.compaction.revisions import OLDEST_REVISION
 from context_windows.window import sentences
 from context_windows.window.items import MessageItem
 from context_windows.window.list_entries import ListEntry
 
+
+def apply_to(revision: int, *, up_to: int) -> bool:
+    """Whether a window of `revision` follows an old rule, whose last revision was `up_to`.
+
+    Every gate calls this, so that a test can find the gates and remove each in turn.
+    """
+    return revision <= up_to
+
+
+# --- up to revision 4, which is release 0.4 -------------------------------------------------------
+
 FACT_MIN = sentences.WORD_WEIGHT // 16
 """The rank from which a statement counts as a fact."""
-
-
-def apply_to(revision: int) -> bool:
-    """Whether a window of this revision is made by the rules of 0.4."""
-    return revision == OLDEST_REVISION
 
 
 def asks(text: str) -> bool:

@@ -60,11 +60,11 @@ FIRST_FORMAT: Final = 5
 DATA_FORMAT: Final = FIRST_FORMAT + len(MIGRATIONS)
 """The version of the on-disk data format that this release writes."""
 
-PREVIOUS_RELEASE: Final = "0.4"
-"""The release whose feature level is `OLDEST_REVISION`."""
+OLDEST_RELEASE: Final = "0.4"
+"""The oldest release whose volumes open. Its feature level is `OLDEST_REVISION`."""
 
-THROUGH_PREVIOUS: Final = (
-    f"Go through release {PREVIOUS_RELEASE} first: run it on this data, finalize the upgrade if"
+THROUGH_OLDEST: Final = (
+    f"Go through release {OLDEST_RELEASE} first: run it on this data, finalize the upgrade if"
     " this is a cluster, and stop it with SIGTERM"
 )
 """The remedy for a data directory that is too old."""
@@ -132,7 +132,7 @@ def other_version(
     remedy = (
         "Start that release or a later one, or restore an earlier backup into a new directory"
         if found > own
-        else THROUGH_PREVIOUS
+        else THROUGH_OLDEST
     )
     return OtherVersion(path, f"{both_versions(meta.get('release'), what, found, own)}. {remedy}")
 
@@ -142,9 +142,9 @@ def unfinalized_cluster(level: int) -> str:
     text lacks its subject, such as "This node"."""
     return (
         f"belongs to a cluster at feature level {level}, and this is {__version__}, which needs"
-        f" level {OLDEST_REVISION}. Run release {PREVIOUS_RELEASE} on all nodes, run `contextstore"
+        f" level {OLDEST_REVISION}. Run release {OLDEST_RELEASE} on all nodes, run `contextstore"
         " cluster finalize`, and then start this release again. If the cluster is finalized"
-        f" already, this node stopped before it had saved that: run {PREVIOUS_RELEASE} on it for"
+        f" already, this node stopped before it had saved that: run {OLDEST_RELEASE} on it for"
         " ten more seconds"
     )
 

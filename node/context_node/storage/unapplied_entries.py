@@ -1,7 +1,7 @@
 """Refuses to upgrade a data directory whose last upgrade was cut short by a crash.
 
 After a crash, the newest acknowledged writes may exist only in the log, under rules that this
-release no longer has. The check runs before anything is migrated, so the previous release can still
+release no longer has. The check runs before anything is migrated, so an earlier release can still
 open the directory.
 """
 
@@ -18,7 +18,7 @@ from context_node.storage.disk import DiskAccess
 from context_node.storage.errors import OtherVersion
 from context_node.storage.log.log_store import read_log
 from context_node.storage.log.records import RAFT_RECORDS, read_entries
-from context_node.storage.migrations import FIRST_FORMAT, THROUGH_PREVIOUS
+from context_node.storage.migrations import FIRST_FORMAT, THROUGH_OLDEST
 from context_node.storage.sqlite import abandon, connect
 from context_windows.compaction.revisions import OLDEST_REVISION
 
@@ -44,7 +44,7 @@ def check_unapplied_entries(
         ]
         if _is_behind(state_path(shard, found.generation), disk, max(outdated, default=0)):
             problem = f"has writes that need an earlier release, and this is {__version__}"
-            raise OtherVersion(path, f"{problem}. {THROUGH_PREVIOUS}")
+            raise OtherVersion(path, f"{problem}. {THROUGH_OLDEST}")
 
 
 def _is_outdated(data: bytes) -> bool:

@@ -16,7 +16,7 @@ if __name__ == "__main__":
 
 from support.contexts.planted import Mutant, plant
 
-LEVEL = 6
+LEVEL = 7
 """The feature level of the next version."""
 
 MEMBER = "written_as"

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import asyncpg  # type: ignore[import-untyped]
 
 from context_node.jobs.archive import schema as sql
-from context_node.storage.migrations import PREVIOUS_RELEASE, both_versions
+from context_node.storage.migrations import OLDEST_RELEASE, both_versions
 
 
 class ArchiveError(Exception):
@@ -57,7 +57,7 @@ def check_version(meta: Mapping[str, str], schema: str) -> int:
     ):  # Release 0.4 adds this row to each archive that it opens.
         raise ArchiveError(
             "foreign",
-            f"{text}: go through release {PREVIOUS_RELEASE}, which updates the archive when its"
+            f"{text}: go through release {OLDEST_RELEASE}, which updates the archive when its"
             " cluster starts and can restore it, or give another archive_schema",
         )
     return found

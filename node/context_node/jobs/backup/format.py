@@ -23,7 +23,7 @@ from context_node.storage.databases.rows import ContextRow, PolicyRow, RewriteRo
 from context_node.storage.migrations import (
     DATA_FORMAT,
     FIRST_FORMAT,
-    PREVIOUS_RELEASE,
+    OLDEST_RELEASE,
     both_versions,
 )
 from context_windows.window.ranges import Range
@@ -119,7 +119,7 @@ class Versions(msgspec.Struct, frozen=True):
 
 OWN_VERSIONS: Final = Versions(__version__, DATA_FORMAT, NEWEST)
 
-_EARLIER_FORMATS: Final = {4: 5}
+_EARLIER_FORMATS: Final = {4: 5, 5: 6}
 """The storage formats of earlier releases, as `{cluster's feature level: format version}`.
 
 A cluster keeps writing the old format until its upgrade is finalized. Backups made meanwhile are
@@ -260,7 +260,7 @@ def check_versions(versions: Versions, what: str) -> None:
     remedy = "Run the command with that version."
     if versions.data_format < FIRST_FORMAT:
         remedy = (
-            f"Go through release {PREVIOUS_RELEASE}: restore it into a finalized cluster of that"
+            f"Go through release {OLDEST_RELEASE}: restore it into a finalized cluster of that"
             " release, and make a new backup there."
         )
     raise BackupRefused(f"{what} {both_versions(versions.release, *numbers)}. {remedy}")

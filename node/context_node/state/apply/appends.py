@@ -527,7 +527,7 @@ def _add_messages(
     """
     meta, window, items = context.meta, context.window, []
     first_seq, replaced = meta.last_seq + 1, former
-    has_asides = not previous_rules.apply_to(command.rules.compaction_revision)
+    has_asides = not previous_rules.apply_to(command.rules.compaction_revision, up_to=4)
     # An imported chat is dated by its first message, not by the import.
     if first_seq == 1 and 0 < command.messages[0].at_ms < meta.created_at_ms:
         meta.history.began_at_ms = command.messages[0].at_ms

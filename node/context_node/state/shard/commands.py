@@ -809,13 +809,13 @@ def decode_command(data: bytes) -> Command:
     return _decoder.decode(data)
 
 
-NEWEST: Final = 5
+NEWEST: Final = 6
 """The newest version of the Raft command set that this release supports. A newly created cluster
 uses it from the start."""
 
 SINCE: Final[Mapping[type, int]] = {}
-"""Maps a command type to the version of the Raft command set that introduced it. The previous
-release knows the types that are not listed."""
+"""Maps a command type to the version of the Raft command set that introduced it. Release 0.4
+knows the types that are not listed."""
 
 
 class OlderRevision(Exception):
