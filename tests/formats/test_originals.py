@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from context_node.service.answers import marks
+from context_node.service.answers.messages import Stored, answer_text, as_new
 from context_node.service.answers.responses import judge
 from context_node.state.messages.histories import write_history
 from context_windows.formats import FormatError, write_window
@@ -438,8 +438,9 @@ def test_a_turn_has_no_answer_while_a_search_waits() -> None:
     paused = {"role": "assistant", "parts": [text("I search. "), SEARCH]}
     rest = {"role": "assistant", "parts": [FOUND, text("Yes.")]}
 
-    assert judge([marks.as_new({**paused, "metadata": {}})], (), ()).ending is None
-    assert marks.answer_text([paused, rest]) == "I search. Yes."
+    assert judge([as_new({**paused, "metadata": {}})], (), ()).ending is None
+    bodies = [json.dumps({"seq": 1, "metadata": {}} | each).encode() for each in (paused, rest)]
+    assert answer_text(map(Stored.decode, bodies)) == "I search. Yes."
 
 
 def test_a_search_that_the_user_interrupts_is_left_out() -> None:

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from context_node.service.answers.decisions import Standing, decide
+from context_node.service.answers.intents import read_write
 from context_node.service.answers.late_writes import classify
 from context_node.service.answers.responses import FINISH_REASONS, judge
 from context_node.state.api.requests import Append
@@ -108,6 +109,6 @@ PAID = {"type": "tool-pay", "toolCallId": "c", "state": "output-available", "out
 def test_h10_what_is_taken_from_a_writer_whose_turn_has_ended(
     messages: list[NewMessage], fields: Any, after_a_stop: str, after_a_death: str
 ) -> None:
-    request = Write("token", Append(messages), **fields)
-    found = [classify(request, ["c"], is_stopped) for is_stopped in (True, False)]
+    writing = read_write(Write("token", Append(messages), **fields))
+    found = [classify(writing, ["c"], is_stopped) for is_stopped in (True, False)]
     assert found == [after_a_stop, after_a_death]

@@ -35,8 +35,8 @@ BUGS = {
     "a retry ignores the messages after the broken answer": Bug(
         "PAGE",
         1,
-        "return seq == meta.head_seq or (request.regenerate",
-        "return seq in meta.branch or (request.regenerate",
+        "return seq == meta.head_seq or (writer.regenerate",
+        "return seq in meta.branch or (writer.regenerate",
     ),
     "a writer whose turn was stopped may write to the next": Bug(
         "FENCE",

@@ -9,7 +9,9 @@ from context_node.cluster.nodes.members import ShardMap
 from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.control.health.conditions import Readiness
 from context_node.jobs.backup.destination import Destination
+from context_node.service.answers.approvals import Approvals
 from context_node.service.answers.drafts import Drafts
+from context_node.service.answers.ended_turns import EndedTurns
 from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.live_text import LiveText
 from context_node.service.answers.questions import Questions
@@ -215,7 +217,10 @@ class Service:
         self.turns = Turns(
             **common,
             log=turn_log,
-            questions=Questions(turn_log, self.appends, histories, self.answers, common["now_ms"]),
+            questions=Questions(
+                turn_log, Approvals(turn_log), self.appends, histories, self.answers
+            ),
+            ended=EndedTurns(turn_log, histories),
             takeovers=self.takeovers,
             appends=self.appends,
             histories=histories,

@@ -26,7 +26,7 @@ from context_node.http.schema.bodies import PageBody, StopBody, TurnBody, WriteB
 from context_node.http.schema.queries import BeginQuery, WriteQuery
 from context_node.http.schema.responses import StopResponse, TurnResponse
 from context_node.service.answers import browser
-from context_node.service.answers.marks import has_content
+from context_node.service.answers.messages import has_content
 from context_node.service.answers.turns import TurnStep
 from context_node.service.pages.answer_reads import FIRST_SEQ, chunks_so_far, position_after
 from context_node.state.api.errors import InvalidRequest, TooLarge, Unprocessable
@@ -186,8 +186,8 @@ def _last_calls(message: dict[str, Any], upload: Upload) -> NewMessage:
     """Return the calls of an answer's last step. Each is read alone, because the page may have
     joined the results of several stored messages."""
     read = []
-    for part in browser.last_calls(message["parts"]):
-        alone = msgspec.Raw(msgspec.json.encode({"role": "assistant", "parts": [part]}))
+    for tool in browser.last_calls(message["parts"]):
+        alone = msgspec.Raw(msgspec.json.encode({"role": "assistant", "parts": [tool.json]}))
         read.append(upload.read_message(alone, "ai-sdk", browser.FIELD))
     file_key = next((each.file_key for each in read if each.file_key), "")
     parts = [part for each in read for part in each.parts]

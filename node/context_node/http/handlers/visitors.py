@@ -10,9 +10,8 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from context_node.service.answers.marks import OF_TURN
 from context_node.service.service import Service
-from context_node.state.api.answers import ENDING, UNFINISHED
+from context_node.state.api.marks import ENDING, OF_TURN, UNFINISHED
 from context_node.state.api.views import ContextView, Frame, Page
 from context_node.state.shard.derived import may_be_derived, named_sources
 from context_windows.messages.parts import encode_json

@@ -9,18 +9,18 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
-from context_node.service.answers import calls, marks
-from context_node.state.api.answers import ENDING, ERROR, LEASE, STORED, UNFINISHED
+from context_node.service.answers import tool_parts
+from context_node.service.answers.intents import PageTools
+from context_node.service.answers.tool_parts import ToolPart
 from context_node.state.api.errors import InvalidRequest
-from context_node.state.api.turns import Decision, PageRequest
-from context_windows.messages import parts as kinds
+from context_node.state.api.marks import MARKS, STORED
+from context_node.state.api.turns import Decision
+from context_windows.messages.parts import STEP_START
 from context_windows.preparation.new_messages import Part
 
 FIELD: Final = "request.message"
 
-_RESERVED: Final = frozenset(
-    {*marks.OF_TURN, calls.OUTCOMES, ENDING, ERROR, LEASE, STORED, UNFINISHED, "marker"}
-)
+_RESERVED: Final = frozenset({*MARKS, STORED, "marker"})
 _LINKED_FILE: Final = re.compile(r"[^#]{0,4096}[?&]file=([0-9a-f]{64})")
 
 _FIELD_TYPES: Final = {"text": str, "toolCallId": str, "state": str, "approval": dict, "id": str}
@@ -77,76 +77,73 @@ def _user_part(part: Part, context_id: str) -> Part:
 def decisions_in(sent: Sequence[Part], awaited: Collection[str]) -> list[Decision]:
     """Return what a page's copy of an answer says about the calls that wait for a decision."""
     decisions: dict[str, Decision] = {}
-    for part in sent:
-        if part["toolCallId"] in awaited and (decision := _decision(part)) is not None:
-            decisions[decision.call_id] = decision
+    for tool in tool_parts.among(sent):
+        if tool.id in awaited and (decision := _decision(tool)) is not None:
+            decisions[tool.id] = decision
     return list(decisions.values())
 
 
-def _decision(part: Part) -> Decision | None:
-    approval = part.get("approval") or {}
-    if not isinstance(approved := approval.get("approved"), bool):
+def _decision(tool: ToolPart) -> Decision | None:
+    if not isinstance(approved := tool.approval.get("approved"), bool):
         return None
-    reason = approval.get("reason")
-    return Decision(
-        part["toolCallId"], approved, reason[:2_000] if isinstance(reason, str) else None
-    )
+    reason = tool.approval.get("reason")
+    return Decision(tool.id, approved, reason[:2_000] if isinstance(reason, str) else None)
 
 
-def continued(stored: Sequence[Part], sent: Sequence[Part], request: PageRequest) -> list[Part]:
+def continued(stored: Sequence[Part], sent: Sequence[Part], tools: PageTools) -> list[Part]:
     """Return the parts of a stored UI message with the approvals and results that a page has added
     to its copy."""
-    by_id = {part.get("toolCallId"): part for part in sent}
+    by_id = {tool.id: tool for tool in tool_parts.among(sent)}
     parts = []
     for part in stored:
-        given = by_id.get(part["toolCallId"]) if calls.is_waiting_tool_part(part) else None
-        parts.append(part if given is None else _continued_part(part, given, request))
+        tool = ToolPart.of(part)
+        if tool is not None and tool.is_waiting and tool.id in by_id:
+            part = _continued_part(tool, by_id[tool.id], tools)
+        parts.append(part)
     return parts
 
 
-def _continued_part(part: Part, given: Part, request: PageRequest) -> Part:
-    asked, answered = part.get("approval") or {}, given.get("approval") or {}
-    if asked.get("id") == answered.get("id") and (decision := _decision(given)) is not None:
-        part = calls.with_decision(part, decision)
-    may_run = part["state"] == "input-available" or calls.is_approved(part)
-    if not (may_run and runs_in_page(part, request)):
-        return part
-    if given.get("state") == "output-available":
-        return {**part, "state": "output-available", "output": given.get("output")}
-    if given.get("state") == "output-error":
-        return {**part, "state": "output-error", "errorText": str(given.get("errorText"))}
-    return part
+def _continued_part(tool: ToolPart, given: ToolPart, tools: PageTools) -> Part:
+    is_same_approval = tool.approval.get("id") == given.approval.get("id")
+    if is_same_approval and (decision := _decision(given)) is not None:
+        tool = tool.with_decision(decision)
+    if not (tool.is_ready and runs_in_page(tool, tools)):
+        return tool.json
+    if given.state == "output-available":
+        return {**tool.json, "state": given.state, "output": given.json.get("output")}
+    if given.state == "output-error":
+        return {**tool.json, "state": given.state, "errorText": str(given.json.get("errorText"))}
+    return tool.json
 
 
-def runs_in_page(part: Part, request: PageRequest) -> bool:
+def runs_in_page(tool: ToolPart, tools: PageTools) -> bool:
     """An approved tool runs on the server, unless the app has said that it cannot."""
-    name = kinds.describe_part(part, 0).name
-    if part.get("providerExecuted") or name in request.server_tools:
+    if tool.is_hosted or tool.name in tools.of_server:
         return False
-    return name in request.page_tools or "approval" not in part
+    return tool.name in tools.of_page or "approval" not in tool.json
 
 
 def asks_next_step(stored: Sequence[Part], sent: Sequence[Part]) -> bool:
     """Whether all calls of an answer's last step are settled, in the store and on the page."""
-    shown = {part.get("toolCallId"): part.get("state") for part in last_calls(sent)}
+    shown = {tool.id: tool.state for tool in last_calls(sent)}
     last = last_calls(stored)
-    is_shown = all(shown.get(part["toolCallId"]) == part["state"] for part in last)
-    return bool(last) and is_shown and all(map(calls.is_settled, last))
+    return bool(last) and all(tool.is_settled and shown.get(tool.id) == tool.state for tool in last)
 
 
-def last_calls(parts: Sequence[Part]) -> list[Part]:
+def last_calls(parts: Sequence[Part]) -> list[ToolPart]:
     """Return the tool parts of the last step that has any content."""
-    step: list[Part] = []
+    step: list[ToolPart] = []
     is_over = False
     for part in parts:
-        if part["type"] == kinds.STEP_START:
+        if part["type"] == STEP_START:
             is_over = True
             continue
         if is_over:
             step, is_over = [], False
-        is_done_by_provider = part.get("providerExecuted") and "output" in part
-        if part.get("toolCallId") and part.get("state") and not is_done_by_provider:
-            step.append(part)
+        if (tool := ToolPart.of(part)) is None or not (tool.id and tool.state):
+            continue
+        if not (tool.is_hosted and "output" in part):
+            step.append(tool)
     return step
 
 

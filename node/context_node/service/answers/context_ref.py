@@ -3,14 +3,12 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any
-
-import msgspec
 
 from context_node.cluster.replication.replica import Replica
+from context_node.service.answers.messages import Stored
 from context_node.service.lookups import require_context
 from context_node.state.api.errors import Stale
-from context_node.state.apply.checks import check_version
+from context_node.state.apply.checks import check_active, check_version, conflict
 from context_node.state.shard.context import Context, ContextMeta
 from context_node.state.shard.turns import Turn
 from context_node.state.window.stored_items import info_decoder
@@ -34,6 +32,14 @@ class ContextRef:
             check_version(self.context, self.if_version)
         yield self.meta.version if self.exists else 0
         self.if_version = None
+
+    @contextmanager
+    def unchanged(self) -> Iterator[None]:
+        """Raise `Stale` if another write comes during the reads in the block."""
+        version = self.meta.version
+        yield
+        if self.meta.version != version:
+            raise Stale("Another write came during the read.")
 
     @property
     def exists(self) -> bool:
@@ -73,11 +79,24 @@ class ContextRef:
         """Whether a message is hidden from the model, or cleared."""
         return any(each.first <= seq <= each.last for each in self.meta.hidden())
 
-    def open_message(self, seq: int) -> dict[str, Any] | None:
+    def check_answerable(self, question: Stored) -> None:
+        """Raise unless a model may read this question."""
+        check_active(self.context)
+        if question.is_erased:
+            text = "This question was erased. Send another one, with a new id."
+            raise conflict(self.context, text)
+        if self.is_hidden(question.seq):
+            raise conflict(
+                self.context,
+                "This question is hidden from the model, or cleared. Call unhide or unclear first,"
+                " or send it with a new id.",
+            )
+
+    def open_message(self, seq: int) -> Stored | None:
         """Return a stored message if it is open. Such messages are always in memory."""
         if self.meta.open_message(seq) is None:
             return None
-        return dict(msgspec.json.decode(self.context.recent_row(seq)[1]))
+        return Stored.decode(self.context.recent_row(seq)[1])
 
     def reserved_version(self, seq: int) -> int:
         """Return the version of the context at which the open draft `seq` got its place."""

@@ -286,7 +286,7 @@ def _has_other_text(live: LiveContext, seq: int, part: int) -> bool:
     if (piece := live.drafts[seq].piece) is None or piece.part == part:
         return False
     stored = ContextRef(live.replica, live.id).open_message(seq)
-    return stored is not None and with_piece(stored, piece) is not None
+    return stored is not None and with_piece(stored.fields, piece) is not None
 
 
 def _unsaved_text(live: LiveContext, seq: int, progress: Progress) -> Piece | None:
@@ -294,11 +294,11 @@ def _unsaved_text(live: LiveContext, seq: int, progress: Progress) -> Piece | No
     text part, which is an error only if there is text for it."""
     if (stored := ContextRef(live.replica, live.id).open_message(seq)) is None:
         return None
-    parts, piece, part = stored["parts"], live.drafts[seq].piece, progress.part
+    parts, piece, part = stored.parts, live.drafts[seq].piece, progress.part
     if type(saved := parts[part].get("text") if part < len(parts) else None) is not str:
         if progress.text and progress.offset is None:
             text = f"The draft has no text in part {part}. Write it as an open message first."
             raise InvalidRequest(text, field="part")
         return None
-    grown = with_piece(stored, piece) if piece is not None and piece.part == part else None
+    grown = with_piece(stored.fields, piece) if piece is not None and piece.part == part else None
     return Piece(seq, len(saved), grown["parts"][part]["text"][len(saved) :] if grown else "", part)

@@ -7,8 +7,8 @@ that were running, and after a stop the text that its user has seen. All else is
 from collections.abc import Collection
 from typing import Literal
 
-from context_node.service.answers import calls
-from context_node.state.api.turns import Write
+from context_node.service.answers import calls, tool_parts
+from context_node.service.answers.intents import End, Start, Writing
 
 LateWrite = Literal["nothing", "results", "seen_text", "results_in_draft", "refused"]
 """- `nothing`: the writer only says that it is done.
@@ -19,24 +19,25 @@ LateWrite = Literal["nothing", "results", "seen_text", "results_in_draft", "refu
 """
 
 
-def classify(request: Write, unknown_calls: Collection[str], has_stopped_draft: bool) -> LateWrite:
+def classify(
+    writing: Writing, unknown_calls: Collection[str], has_stopped_draft: bool
+) -> LateWrite:
     """Return what a late write brings.
 
     Args:
         unknown_calls: The ids of the calls whose results are open for this writer.
         has_stopped_draft: Whether a stop has left the draft open for it.
     """
-    messages = request.append.messages
-    if request.start and not request.ending:
+    messages, ending = writing.output.messages, writing.ending if type(writing) is End else None
+    if type(writing) is Start or (writing.output.start and ending is None):
         return "refused"
     if not messages:
-        is_done = request.ending or request.pause or request.hands_over
-        return "nothing" if is_done else "refused"
+        return "nothing"
     answered = [set(calls.result_ids(each.parts)) for each in messages]
     if all(ids and ids.issubset(unknown_calls) for ids in answered):
         return "results"
     if has_stopped_draft:
         is_one_answer = [each.role for each in messages] == ["assistant"]
-        return "seen_text" if request.ending == "stopped" and is_one_answer else "refused"
+        return "seen_text" if ending == "stopped" and is_one_answer else "refused"
     parts = [part for each in messages for part in each.parts]
-    return "results_in_draft" if calls.results_in_tool_parts(parts, unknown_calls) else "refused"
+    return "results_in_draft" if tool_parts.results_in(parts, unknown_calls) else "refused"

@@ -16,12 +16,8 @@ from prometheus_client import Histogram
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.orphans import Orphan, orphan_of
-from context_node.state.api.answers import (
-    LEASE,
-    UNFINISHED,
-    Ending,
-    Piece,
-)
+from context_node.state.api.answers import Ending, Piece
+from context_node.state.api.marks import Marks
 from context_node.state.api.turns import TurnStatus
 from context_node.state.shard.context import ACTIVE, BodyRow, Context
 from context_node.state.shard.shard_state import Event
@@ -36,7 +32,7 @@ node stops."""
 class Draft:
     """The node's in-memory state for an answer that an app is still streaming."""
 
-    token: object = None
+    token: str | None = None
     """The token of the turn that has written it. None for an app with plain appends."""
     size_bytes: int = 0
     piece: Piece | None = None
@@ -170,14 +166,14 @@ def _is_tracked(turn: Turn | None) -> bool:
     return turn is not None and (turn.needs_worker or orphan_of(turn, 0) is not None)
 
 
-class _Marks(msgspec.Struct):
+class _Metadata(msgspec.Struct):
     """A schema for decoding only the metadata of a stored message, which is faster than decoding
     all of it."""
 
     metadata: dict[str, Any]
 
 
-_decode_marks = msgspec.json.Decoder(_Marks).decode
+_decode_metadata = msgspec.json.Decoder(_Metadata).decode
 _LEASED, _UNFINISHED = b'"lease":', b'"unfinished":true'
 _ENDINGS = get_args(Ending)
 
@@ -304,17 +300,17 @@ class LiveAnswers:
 
     def _note_message(self, replica: Replica, context_id: str, seq: int, body: bytes) -> None:
         # Search the bytes first, so that ordinary appends decode no JSON.
-        metadata = _decode_marks(body).metadata if _UNFINISHED in body else {}
-        if metadata.get(UNFINISHED) is not True:
+        marks = Marks.of(_decode_metadata(body).metadata) if _UNFINISHED in body else None
+        if marks is None or not marks.is_unfinished:
             if context_id in self.contexts:
                 self.contexts[context_id].drafts.pop(seq, None)
             return
         live = self.of(replica, context_id)
         live.saved_bytes += len(body)
         draft = live.drafts.setdefault(seq, Draft())
-        if draft.token != metadata.get(LEASE):
+        if draft.token != marks.lease:
             draft.piece = None  # After a takeover, the new text must not continue the old one.
-        draft.token, draft.size_bytes = metadata.get(LEASE), len(body)
+        draft.token, draft.size_bytes = marks.lease, len(body)
         draft.unsaved, draft.unsaved_ticks = None, 0
 
     def _note_change(self, live: LiveContext) -> None:

@@ -1,24 +1,25 @@
-"""Reads and writes what a message's metadata says about its turn."""
+"""Writes the marks that tie a message to its turn. `Marks` reads them."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from context_node.service.answers import calls
-from context_node.state.api.answers import ENDING, JOINED, LEASE, REGENERATE, TURN, UNFINISHED
+from context_node.state.api.marks import (
+    JOINED,
+    LEASE,
+    OF_STATE,
+    OF_TURN,
+    REGENERATE,
+    TURN,
+    UNFINISHED,
+)
 from context_node.state.shard.turns import Turn
 from context_windows import formats
-from context_windows.messages import parts as kinds
-from context_windows.messages.parts import describe_part, part_kind
-from context_windows.preparation.new_messages import NewMessage, Part
+from context_windows.preparation.new_messages import NewMessage
 
 BLANK: Final = NewMessage("assistant", [{"type": "text", "text": ""}])
 """An answer without content. No window contains it."""
-
-OF_TURN: Final = TURN, JOINED, REGENERATE
-
-_OWN_FIELDS = *OF_TURN, ENDING, UNFINISHED, LEASE
 
 
 def marks_of(turn: Turn) -> dict[str, Any]:
@@ -44,7 +45,7 @@ def as_draft(message: NewMessage, turn: Turn) -> NewMessage:
 
 def with_marks(message: NewMessage, marks: Mapping[str, Any]) -> NewMessage:
     """Return a message that has these marks in its metadata, and none of its earlier ones."""
-    return with_fields(message, dict.fromkeys(_OWN_FIELDS) | dict(marks))
+    return with_fields(message, dict.fromkeys(OF_TURN + OF_STATE) | dict(marks))
 
 
 def with_fields(message: NewMessage, fields: Mapping[str, Any]) -> NewMessage:
@@ -62,60 +63,3 @@ def with_fields(message: NewMessage, fields: Mapping[str, Any]) -> NewMessage:
         stored["source"] = message.source
     changed = formats.with_metadata(stored, metadata)
     return replace(message, metadata=changed["metadata"], source=changed.get("source"))
-
-
-def as_new(stored: dict[str, Any]) -> NewMessage:
-    """Return a stored message in the form in which it can be saved again."""
-    return NewMessage(
-        stored["role"],
-        stored["parts"],
-        stored["metadata"],
-        id=stored.get("id"),
-        source=stored["source"] if "source" in stored and formats.has_source(stored) else None,
-        file_key=stored.get("file_key", ""),
-    )
-
-
-def id_of(stored: Mapping[str, Any]) -> str:
-    """Return the name by which an answer refers to this question."""
-    return str(stored.get("id") or f"seq-{stored['seq']}")
-
-
-def has_content(parts: Sequence[Part]) -> bool:
-    """Whether a model could see anything of these parts."""
-    return not all(describe_part(part, 0).is_unseen() for part in parts)
-
-
-def has_text(parts: Sequence[Part]) -> bool:
-    """Whether these parts have words for the user."""
-    return any(part["type"] == "text" and part["text"].strip() for part in parts)
-
-
-def is_empty_answer(message: Mapping[str, Any]) -> bool:
-    """Whether a stored message is an answer that was interrupted before its first word."""
-    if message["metadata"].get(ENDING, "completed") == "completed":
-        return False
-    wordless = kinds.WORDLESS_TYPES
-    return all(
-        part["type"].startswith(wordless) or part.get("text") == "" for part in message["parts"]
-    )
-
-
-def stays_open(message: NewMessage) -> bool:
-    """Whether the writer will send this message again, as the AI SDK does with each tool result."""
-    return message.open or bool(message.id and calls.waiting_tool_parts(message.parts))
-
-
-def answer_text(messages: Iterable[Mapping[str, Any]]) -> str:
-    """Return the text that the model wrote after its last tool call. If several speakers have each
-    finished a text, these are paragraphs."""
-    texts = [""]
-    for message in messages:
-        for part in message["parts"]:
-            if part_kind(part) in (kinds.CALL, kinds.RESULT, kinds.CALL_AND_RESULT):
-                texts = [""]
-            elif message["role"] == "assistant" and part["type"] == "text":
-                texts[-1] += part["text"]
-        if message["parts"] and message["parts"][-1]["type"] == "text":
-            texts.append("")
-    return "\n\n".join(filter(None, texts))

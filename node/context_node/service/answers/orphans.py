@@ -6,12 +6,13 @@ or the worker of a waiting question has gone. Its request must have named its ap
 Invariant: a turn that was stopped, is paused or has failed is never an orphan.
 """
 
-from collections.abc import Iterable, Mapping
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from context_node.service.answers import calls
+from context_node.service.answers import calls, tool_parts
+from context_node.service.answers.messages import Stored
 from context_node.state.api.answers import LEASE_S
 from context_node.state.shard.turns import Caller, Turn
 from context_windows.messages import parts as kinds
@@ -74,20 +75,19 @@ def is_hopeless(turn: Turn) -> bool:
     return turn.state == "running" and has_crashed(turn) and turn.takeovers >= TAKEOVERS_MAX
 
 
-def uncertain_tools(messages: Iterable[Mapping[str, Any]], turn: Turn) -> set[str]:
+def uncertain_tools(messages: Iterable[Stored], turn: Turn) -> set[str]:
     """Return the tools that have a call of unknown outcome among these messages. A model that reads
     that may well make the call again."""
     names: dict[str, str] = {}
     found: set[str] = set()
     open_ids = [*turn.calls] if turn.state == "running" else []
     for message in messages:
-        for part in message["parts"]:
+        for part in message.parts:
             if kinds.part_kind(part) in (kinds.CALL, kinds.CALL_AND_RESULT):
                 names[calls.call_id(part)] = kinds.describe_part(part, 0).name
-        unknown = calls.with_outcome(message["metadata"], "unknown")
-        found |= {names.get(id, "") for id in unknown}
-        if turn.state == "running" and message["seq"] == turn.draft_seq:
-            open_ids += [calls.call_id(at) for at in message["parts"] if calls.may_be_running(at)]
+        found |= {names.get(id, "") for id in message.marks.calls_with("unknown")}
+        if turn.state == "running" and message.seq == turn.draft_seq:
+            open_ids += [at.id for at in tool_parts.among(message.parts) if at.may_be_running]
     return found | {names.get(id, "") for id in open_ids if turn.may_have_started(id)}
 
 

@@ -12,10 +12,11 @@ from typing import Final, Literal
 import msgspec
 from msgspec.structs import replace
 
-from context_node.service.answers import calls, marks
+from context_node.service.answers import calls, marks, tool_parts
+from context_node.service.answers.messages import has_text, stays_open
+from context_node.service.answers.tool_parts import ToolPart
 from context_node.state.api.answers import Ending
 from context_windows.messages import parts as kinds
-from context_windows.messages.shapes import object_or_empty
 from context_windows.preparation.new_messages import NewMessage, Part
 
 Meaning = Literal["failed", "length", "more", "done", "calls"]
@@ -119,13 +120,13 @@ def judge(
         # A writer that passes on only the streamed text has lost the calls.
         has_any_call = any(kinds.part_kind(part) in _CALL_KINDS for part in parts)
         meaning = "done" if has_any_call else "failed"
-    has_calls = bool(calls.open_calls((), parts) or calls.waiting_tool_parts(last.parts))
+    has_calls = bool(calls.open_calls((), parts) or tool_parts.waiting_ids(last.parts))
     ending: Ending | None = None
     if meaning in ("failed", "length"):
         ending = meaning
     elif repair.is_cut or (reasons and _has_cut_tool_part(last)):
         ending = "length"
-    elif meaning is None and word and (has_calls or not marks.has_text(parts)):
+    elif meaning is None and word and (has_calls or not has_text(parts)):
         # An unknown word may stand for a failure. Only a text can be judged by its reader.
         ending = "failed"
     if word and meaning != "done" and word not in (ending, "error"):
@@ -133,7 +134,7 @@ def judge(
     if ending is not None:
         return Verdict(messages, ending, is_rejected=True)
 
-    if has_calls or meaning == "more" or marks.stays_open(last):
+    if has_calls or meaning == "more" or stays_open(last):
         return Verdict([*messages, *repair.results])
     if not word and last.parts and kinds.is_interim(last.parts[-1]):
         return Verdict(messages)
@@ -197,8 +198,8 @@ class _Repair:
             if calls.is_call(part):
                 part = self._with_own_id(part)
                 part = self._with_object(part, broken)
-            if calls.awaits_approval(part):
-                part = self._with_own_approval(part)
+            if (tool := ToolPart.of(part)) is not None and tool.awaits_approval:
+                part = self._with_own_approval(tool)
             parts.append(part)
         if parts == list(message.parts):
             return message
@@ -221,14 +222,13 @@ class _Repair:
         self.open_ids.add(calls.call_id(part))
         return part
 
-    def _with_own_approval(self, part: Part) -> Part:
+    def _with_own_approval(self, tool: ToolPart) -> Part:
         """A tool part keeps its call's id, under which its writer and its pages know it already."""
-        id = calls.approval_id(part)
+        id = tool.approval_id
         if id not in self.asked_ids:
-            return part
-        approval = {"originalId": id, **object_or_empty(part.get("approval"))}
-        approval["id"] = _numbered(id, self.asked_ids)
-        return {**part, "approval": approval}
+            return tool.json
+        approval = {"originalId": id, **tool.approval, "id": _numbered(id, self.asked_ids)}
+        return {**tool.json, "approval": approval}
 
     def _with_object(self, part: Part, broken: dict[str, str]) -> Part:
         """Return a call with an object as its arguments. Any other text is noted in `broken`."""

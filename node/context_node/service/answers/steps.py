@@ -8,10 +8,11 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from context_node.service.answers import calls, marks
-from context_node.service.answers.calls import OUTCOMES, Outcome
-from context_node.state.api.answers import ENDING, ERROR, LEASE, Ending
+from context_node.service.answers import calls, marks, tool_parts
+from context_node.service.answers.messages import stays_open
+from context_node.state.api.answers import Ending
 from context_node.state.api.errors import Unprocessable
+from context_node.state.api.marks import ENDING, ERROR, LEASE, OUTCOMES, Marks, Outcome
 from context_node.state.shard.turns import Action, Turn
 from context_windows.messages.parts import STEP_START
 from context_windows.preparation.new_messages import NewMessage
@@ -66,7 +67,7 @@ def next_step(old: Turn, output: Sequence[NewMessage], change: Change) -> Step:
     if change.pause is not None:
         return Step(turn, messages)
 
-    is_save = bool(messages) and marks.stays_open(messages[-1])
+    is_save = bool(messages) and stays_open(messages[-1])
     if is_save:
         messages[-1] = marks.as_draft(messages[-1], turn)
         return Step(turn, messages, keeps_draft=True)
@@ -77,10 +78,10 @@ def next_step(old: Turn, output: Sequence[NewMessage], change: Change) -> Step:
     return Step(turn, messages, new_draft=marks.as_draft(marks.BLANK, turn))
 
 
-def with_started(turn: Turn, start: Sequence[str], tool_parts: Sequence[str]) -> Turn:
-    """Return a record that has handed out the calls `start`. `tool_parts` are the ids of the
+def with_started(turn: Turn, start: Sequence[str], in_draft: Sequence[str]) -> Turn:
+    """Return a record that has handed out the calls `start`. `in_draft` are the ids of the
     draft's waiting tool parts. Raises `Unprocessable` for a call that is not open."""
-    open_ids = [*turn.calls, *tool_parts]
+    open_ids = [*turn.calls, *in_draft]
     _check_open(start, open_ids, "start")
     if turn.started is None:
         return turn
@@ -90,18 +91,20 @@ def with_started(turn: Turn, start: Sequence[str], tool_parts: Sequence[str]) ->
 
 def closed(message: NewMessage, outcome_of: Callable[[str], Outcome]) -> NewMessage:
     """Return a message of an answer that has ended, in which no part waits for anything."""
-    parts, outcomes = calls.closed_parts(message.parts, outcome_of)
+    parts, outcomes = tool_parts.closed_parts(message.parts, outcome_of)
     message = replace(message, parts=parts)
     if not outcomes:
         return message
-    return marks.with_fields(message, {OUTCOMES: calls.outcomes_in(message.metadata) | outcomes})
+    return marks.with_fields(
+        message, {OUTCOMES: {**Marks.of(message.metadata).outcomes, **outcomes}}
+    )
 
 
 def finished_part_of(draft: NewMessage, turn: Turn) -> NewMessage:
     """Return what another writer has to keep of a draft: the tool parts that may have had an
     effect, and all before them."""
     draft = closed(draft, lambda id: "unknown" if turn.may_have_started(id) else "cancelled")
-    parts = calls.finished_parts(draft.parts, draft.metadata)
+    parts = tool_parts.finished_parts(draft.parts, Marks.of(draft.metadata))
     is_ui = draft.parts[0]["type"] == STEP_START
     empty = [{"type": STEP_START}] if is_ui else marks.BLANK.parts
     if parts:
@@ -123,7 +126,7 @@ def _action(change: Change) -> Action:
 def _with_calls(turn: Turn, output: Sequence[NewMessage], change: Change) -> Turn:
     """Return a record that knows the calls and results of `output`."""
     # The calls of a draft count once it is final, because each save of it has them again.
-    is_save = bool(output) and marks.stays_open(output[-1]) and _action(change) == "write"
+    is_save = bool(output) and stays_open(output[-1]) and _action(change) == "write"
     final = output[:-1] if is_save else output
     parts = [part for message in final for part in message.parts]
     # An id may come again in a later step. It then names a new call, which has no approval yet.
@@ -135,16 +138,15 @@ def _with_calls(turn: Turn, output: Sequence[NewMessage], change: Change) -> Tur
         approved=tuple(id for id in turn.approved if id not in answered),
     )
     last_parts = output[-1].parts if output else []
-    tool_parts = calls.waiting_tool_parts(last_parts)
-    turn = with_started(turn, () if change.is_rejected else change.start, tool_parts)
+    in_draft = tool_parts.waiting_ids(last_parts)
+    turn = with_started(turn, () if change.is_rejected else change.start, in_draft)
     if _action(change) == "pause":
         _check_none_running(turn)
     if change.pause:
-        _check_open(change.pause, [*turn.calls, *tool_parts], "pause")
+        _check_open(change.pause, [*turn.calls, *in_draft], "pause")
         # A writer that names its calls says that it has not run them. A page may run the others.
-        in_page = [id for id in tool_parts if turn.may_have_started(id) and id not in change.pause]
-        asking = filter(calls.awaits_approval, last_parts)
-        approval_ids = {calls.call_id(part): calls.approval_id(part) for part in asking}
+        in_page = [id for id in in_draft if turn.may_have_started(id) and id not in change.pause]
+        approval_ids = {tool.id: tool.approval_id for tool in tool_parts.asking(last_parts)}
         undecided = tuple(approval_ids.get(id, id) for id in change.pause)
         return replace(turn, undecided=undecided, started=tuple(in_page))
     return turn if change.pause is not None else replace(turn, undecided=())
@@ -192,7 +194,7 @@ def _last_step(old: Turn, turn: Turn, messages: list[NewMessage], change: Change
     last = messages.pop() if messages and messages[-1].role == "assistant" else marks.BLANK
     # After a stop, only the writer has all the text that its user has seen.
     awaits_text = change.ending == "stopped" and last.open
-    awaits_result = bool(calls.with_outcome(last.metadata, "unknown"))
+    awaits_result = bool(Marks.of(last.metadata).calls_with("unknown"))
     token = {LEASE: turn.token} if awaits_text or awaits_result else {}
     last = marks.with_marks(last, own | token | {ENDING: change.ending})
     if change.error:

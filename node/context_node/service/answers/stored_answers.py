@@ -8,43 +8,22 @@ from collections import deque
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
-from typing import Any, get_args
 
 import msgspec
 from msgspec.structs import replace
 
-from context_node.service.answers.calls import (
-    Outcome,
-    approval_id,
-    open_calls,
-    outcomes_in,
-    result_ids,
-    tool_calls,
-    with_outcome,
-)
+from context_node.service.answers import tool_parts
+from context_node.service.answers.calls import open_calls, result_ids, tool_calls
 from context_node.service.answers.context_ref import ContextRef
-from context_node.service.answers.marks import (
-    as_new,
-    has_content,
-    id_of,
-    is_empty_answer,
-    marks_in,
-    with_marks,
-)
+from context_node.service.answers.marks import with_marks
+from context_node.service.answers.messages import Stored
 from context_node.service.answers.orphans import uncertain_tools
 from context_node.service.answers.responses import judge
 from context_node.service.history import HistoryReader, with_patches
 from context_node.service.lookups import COPY, find_copies, find_seq, next_copy_id, pause
-from context_node.state.api.answers import (
-    ENDING,
-    JOINED,
-    LEASE,
-    REGENERATE,
-    TURN,
-    UNFINISHED,
-    Ending,
-)
+from context_node.state.api.answers import Ending
 from context_node.state.api.errors import IdempotencyConflict, MessageNotFound
+from context_node.state.api.marks import Outcome
 from context_node.state.api.requests import MessageName
 from context_node.state.api.turns import Decision, ToolCall
 from context_node.state.apply.checks import conflict
@@ -54,11 +33,8 @@ from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import WAITING_MAX, Caller, Question, Turn
 from context_node.state.window.stored_items import recent_info
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, part_kind
-from context_windows.messages.shapes import object_or_empty
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.window.ranges import Range
-
-Stored = dict[str, Any]
 
 READ_MESSAGES, READ_BYTES = 16, 1 << 20
 """How much of the history is read at a time. Most answers directly follow their question."""
@@ -77,7 +53,7 @@ class Answer:
     first: Question
     last: Question
     """The oldest and the newest question that it answers, or would answer."""
-    messages: deque[tuple[bytes, Stored]] = field(default_factory=deque)
+    messages: deque[Stored] = field(default_factory=deque)
     start_seq: int = 0
     """The first message that the model wrote after it had seen `last`, or 0 if there is none."""
     calls: tuple[str, ...] = ()
@@ -87,97 +63,98 @@ class Answer:
 
     @property
     def newest(self) -> Stored:
-        return self.messages[-1][1]
+        return self.messages[-1]
 
     @property
     def is_unfinished(self) -> bool:
-        return bool(self.messages) and self.newest["metadata"].get(UNFINISHED) is True
+        return bool(self.messages) and self.newest.marks.is_unfinished
 
     @property
     def has_calls(self) -> bool:
-        parts = [part for _, message in self.messages for part in message["parts"]]
+        parts = [part for message in self.messages for part in message.parts]
         return any(part_kind(part) in (CALL, CALL_AND_RESULT) for part in parts)
 
     @property
     def steps(self) -> list[bytes]:
         """Its finished messages, without the empty one that marks the start of a retry."""
         return [
-            body
-            for body, each in self.messages
-            if not each["metadata"].get(UNFINISHED)
-            and (ENDING in each["metadata"] or has_content(each["parts"]) or each.get("erased"))
+            each.body
+            for each in self.messages
+            if not each.marks.is_unfinished
+            and (each.marks.ending or each.has_content or each.is_erased)
         ]
 
     @property
     def retry_seq(self) -> int:
         """The first message that a retry leaves behind: the one with the ending, or the results of
         cancelled calls before it. Those calls can still run."""
-        *earlier, last = [message for _, message in self.messages]
-        while earlier and _is_result(earlier[-1], "cancelled"):
-            if not self.is_unbroken_from(earlier[-1]["seq"]):
+        *earlier, last = self.messages
+        while earlier and earlier[-1].is_result("cancelled"):
+            if not self.is_unbroken_from(earlier[-1].seq):
                 break
             last = earlier.pop()
-        return int(last["seq"])
+        return last.seq
 
     def interruption_seq(self, token: str) -> int:
         """Return the first message that the node wrote when it took the turn from this token."""
-        *earlier, last = [message for _, message in self.messages]
+        *earlier, last = self.messages
         while earlier:
-            is_own = earlier[-1]["metadata"].get(LEASE) == token
-            if not (is_own or _is_result(earlier[-1], "cancelled")):
+            is_own = earlier[-1].marks.lease == token
+            if not (is_own or earlier[-1].is_result("cancelled")):
                 break
             last = earlier.pop()
-        return int(last["seq"])
+        return last.seq
 
     def is_unbroken_from(self, seq: int) -> bool:
         """Whether no other message stands between its messages from `seq` on. A branch that began
         at `seq` would take such a message off the page."""
-        own = [message["seq"] for _, message in self.messages if message["seq"] >= seq]
+        own = [message.seq for message in self.messages if message.seq >= seq]
         return own == [*range(seq, seq + len(own))]
 
     def has_id(self, id: str | None) -> bool:
-        return bool(self.messages) and self.newest.get("id") == id
+        return bool(self.messages) and self.newest.id == id
 
     def before(self, seq: int) -> "Answer":
         """Return the answer without its messages from `seq` on. With 0, all stay."""
         kept = Answer(self.first, self.last)
-        for body, message in self.messages:
-            if not seq or message["seq"] < seq:
-                kept.add(body, message)
+        for message in self.messages:
+            if not seq or message.seq < seq:
+                kept.add(message)
         return kept
 
     def calls_from(self, seq: int, outcome: Outcome) -> set[str]:
         """Return the calls that get this outcome in the messages from `seq` on. None do for 0."""
-        later = [message for _, message in self.messages if 0 < seq <= message["seq"]]
-        return {id for message in later for id in with_outcome(message["metadata"], outcome)}
+        later = [message for message in self.messages if 0 < seq <= message.seq]
+        return {id for message in later for id in message.marks.calls_with(outcome)}
 
     def agrees_with(self, decision: Decision, turn: Turn) -> bool:
         """Whether a decision only repeats what has become of its call."""
         if decision.call_id in turn.approved:
             return decision.approved
-        for _, message in reversed(self.messages):
-            for part in message["parts"]:
-                if "approval" in part and approval_id(part) == decision.call_id:
-                    return object_or_empty(part["approval"]).get("approved") is decision.approved
-            if decision.call_id in result_ids(message["parts"]):
-                outcome = outcomes_in(message["metadata"]).get(decision.call_id)
+        for message in reversed(self.messages):
+            for tool in tool_parts.among(message.parts):
+                if tool.approval and tool.approval_id == decision.call_id:
+                    return tool.approval.get("approved") is decision.approved
+            if decision.call_id in result_ids(message.parts):
+                outcome = message.marks.outcomes.get(decision.call_id)
                 return outcome in ((None, "unknown") if decision.approved else ("denied",))
         return False
 
-    def add(self, body: bytes, message: Stored) -> None:
-        self.messages.append((body, message))
+    def add(self, message: Stored) -> None:
+        self.messages.append(message)
+        bytes_max = max(MESSAGES_BYTES_MAX, len(message.body))
         while len(self.messages) > MESSAGES_MAX or (
-            sum(len(each) for each, _ in self.messages) > max(MESSAGES_BYTES_MAX, len(body))
+            sum(len(each.body) for each in self.messages) > bytes_max
         ):
             self.messages.popleft()
-        self.calls = open_calls(self.calls, message["parts"])
-        if (ending := message["metadata"].get(ENDING)) in get_args(Ending):
-            self.ending = ending
-        elif message.get("erased") and message["role"] == "assistant":
+        self.calls = open_calls(self.calls, message.parts)
+        if message.marks.ending is not None:
+            self.ending = message.marks.ending
+        elif message.is_erased and message.role == "assistant":
             self.ending = "stopped"  # Its metadata is gone, and nothing may bring its text back.
-        elif _turn_of(message) is None and not (self.calls or self.is_unfinished):
+        elif message.marks.turn is None and not (self.calls or self.is_unfinished):
             # It was appended without a turn, so only its shape shows whether it is final.
-            self.ending = judge([as_new(message)], (), ()).ending
+            self.ending = judge([message.as_new()], (), ()).ending
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,20 +165,20 @@ class StoredAnswers:
     ref: ContextRef
 
     async def message(self, seq: int) -> Stored:
-        return (await self._read([(seq, seq)]))[0][1]
+        return (await self._read([(seq, seq)]))[0]
 
-    async def steps(self, first: int, last: int) -> list[tuple[bytes, Stored]]:
+    async def steps(self, first: int, last: int) -> list[Stored]:
         """Return the finished messages of turns from `first` to `last`, on the branch of `last`."""
         branch = Branch(self.ref.meta.tree.branch(last).between(first, last))
         found = [each async for each in self._after(branch, first - 1)]
-        return [at for at in found if _turn_of(at[1]) and UNFINISHED not in at[1]["metadata"]]
+        return [each for each in found if each.marks.turn and not each.marks.is_unfinished]
 
     async def calls(self, turn: Turn) -> list[ToolCall]:
         """Return the tool calls of a turn that have no result yet, in the model's order."""
         found: dict[str, ToolCall] = {}
         seq = turn.last_seq
         while len(found) < len(set(turn.calls)) and seq > turn.first.seq:
-            for call in tool_calls((await self.message(seq))["parts"]):
+            for call in tool_calls((await self.message(seq)).parts):
                 if call.id in turn.calls:
                     found.setdefault(call.id, call)
             seq = self.ref.meta.tree.parent(seq)
@@ -212,19 +189,19 @@ class StoredAnswers:
         """Return the results of the tools that were running when the question `seq` arrived."""
         meta, results = self.ref.meta, []
         async with aclosing(self._after(meta.branch, seq)) as messages:
-            async for _, message in messages:
-                had_content = has_content(message["parts"]) or message.get("erased")
-                if (message["role"] == "assistant" and had_content) or seq not in meta.branch:
+            async for message in messages:
+                had_content = message.has_content or message.is_erased
+                if (message.role == "assistant" and had_content) or seq not in meta.branch:
                     break
-                if result_ids(message["parts"]) and meta.is_visible(message["seq"]):
+                if result_ids(message.parts) and meta.is_visible(message.seq):
                     # An erasure finds the copy by its id.
-                    id = next_copy_id(self.ref.replica, self.ref.context, id_of(message))
-                    results.append(replace(with_marks(as_new(message), {}), id=id))
+                    id = next_copy_id(self.ref.replica, self.ref.context, message.name)
+                    results.append(replace(with_marks(message.as_new(), {}), id=id))
         return results
 
     async def is_withdrawn(self, seq: int) -> bool:
         """Whether the question that message `seq` answers is hidden, or it or a step is erased."""
-        asked, meta = (await self.question(seq))["seq"], self.ref.meta
+        asked, meta = (await self.question(seq)).seq, self.ref.meta
         branch, erased = meta.tree.branch(seq), erased_seqs(meta.history.erasures)
         return self.ref.is_hidden(asked) or any(asked <= each and each in branch for each in erased)
 
@@ -233,22 +210,22 @@ class StoredAnswers:
         Raises `MessageNotFound`."""
         replica, context = self.ref.replica, self.ref.context
         message = await self.message(find_seq(replica, context, name))
-        if not _is_question(message) and (id := _newest_question_id(message)):
+        if not message.is_question and (id := message.marks.question_id):
             with suppress(MessageNotFound):  # Other questions may stand between the two.
                 message = await self.message(find_seq(replica, context, id))
-        while not _is_question(message):
-            if not (parent := context.meta.tree.parent(message["seq"])):
+        while not message.is_question:
+            if not (parent := context.meta.tree.parent(message.seq)):
                 raise MessageNotFound(f"The message {name} follows no question of a user.")
             message = await self.message(parent)
-        if isinstance(name, str) or message["seq"] == name:
+        if isinstance(name, str) or message.seq == name:
             return await self._on_page(message)
         return message
 
     async def _on_page(self, question: Stored) -> Stored:
         """Return the copy of a question that a regeneration has made, if that has replaced it."""
         ref = self.ref
-        if question["seq"] not in ref.meta.branch:
-            for seq in find_copies(ref.replica, ref.context, id_of(question)):
+        if question.seq not in ref.meta.branch:
+            for seq in find_copies(ref.replica, ref.context, question.name):
                 if seq in ref.meta.branch:
                     return await self.message(seq)
         return question
@@ -256,22 +233,22 @@ class StoredAnswers:
     async def added_behind(self, answer: Answer) -> list[Stored]:
         """Return the messages that were added to the active branch since `answer` began, if it is
         the newest answer there. For an older one, all later messages belong to its branch."""
-        name, added = _turn_of(answer.newest), list[Stored]()
-        if answer.newest.get("erased"):  # It has lost its marks.
+        name, added = answer.newest.marks.turn, list[Stored]()
+        if answer.newest.is_erased:  # It has lost its marks.
             name = answer.first.id
         if name is None or answer.start_seq not in self.ref.meta.branch:
             return []
         has_waiting = bool(self.ref.newest and self.ref.turn.waiting)
         async with aclosing(self._after(self.ref.meta.branch, answer.start_seq)) as messages:
-            async for _, message in messages:
-                if _turn_of(message) == name or message.get("erased"):
+            async for message in messages:
+                if message.marks.turn == name or message.is_erased:
                     continue
-                follows_question = any(map(_is_question, added))
+                follows_question = any(each.is_question for each in added)
                 is_aside = bool(await self._aside_question(message))
-                is_answer = message["role"] == "assistant" and follows_question and not is_aside
+                is_answer = message.role == "assistant" and follows_question and not is_aside
                 # A question that was stopped before its first word must not hide one that waits.
-                is_passed = has_waiting and _is_bare_stop(message)
-                if not is_passed and (is_answer or _turn_of(message) is not None):
+                is_passed = has_waiting and message.is_bare_stop
+                if not is_passed and (is_answer or message.marks.turn is not None):
                     return []
                 added.append(message)
                 if len(added) > WAITING_MAX:
@@ -288,20 +265,20 @@ class StoredAnswers:
         """Split messages that were added after a question into those that the window shows before
         it, and the others. Both lists have the window's order."""
         # An aside has the position of its question, and comes first.
-        positions = {each["seq"]: await self._aside_question(each) or each["seq"] for each in added}
-        ordered = sorted(added, key=lambda each: (positions[each["seq"]], _is_question(each)))
-        before = [each for each in ordered if positions[each["seq"]] <= question_seq]
+        positions = {each.seq: await self._aside_question(each) or each.seq for each in added}
+        ordered = sorted(added, key=lambda each: (positions[each.seq], each.is_question))
+        before = [each for each in ordered if positions[each.seq] <= question_seq]
         return before, ordered[len(before) :]
 
     async def is_inside_earlier_answer(self, answer: Answer) -> bool:
         """Whether `answer` only says that its question was stopped while it waited, and the turn
         that it waited for has gone on behind it."""
         ref, seq = self.ref, answer.start_seq
-        if seq not in ref.meta.branch or not _is_bare_stop(answer.messages[0][1]):
+        if seq not in ref.meta.branch or not answer.messages[0].is_bare_stop:
             return False
         async with aclosing(self._after(ref.meta.branch, seq)) as messages:
-            async for _, message in messages:
-                if (name := _turn_of(message)) is not None and not _is_bare_stop(message):
+            async for message in messages:
+                if (name := message.marks.turn) is not None and not message.is_bare_stop:
                     asked = find_copies(ref.replica, ref.context, name)
                     return any(
                         each < answer.first.seq and each in ref.meta.branch for each in asked
@@ -320,23 +297,23 @@ class StoredAnswers:
         by a stop. There are at most `MESSAGES_MAX`."""
         branch, found = self.ref.meta.tree.branch(seq), list[Stored]()
         while len(found) < MESSAGES_MAX and (ranges := branch.before(seq + 1, READ_MESSAGES)):
-            for _, message in await self._read(ranges, descending=True):
-                if message["metadata"].get(ENDING) in ("completed", "length", "stopped"):
+            for message in await self._read(ranges, descending=True):
+                if message.marks.ending in ("completed", "length", "stopped"):
                     return found[::-1]
                 found.append(message)
-                seq = message["seq"] - 1
+                seq = message.seq - 1
         return found[::-1]
 
     async def end_of(self, first: Stored) -> int:
         """Return the last of the messages that a page shows as one with `first`."""
-        end_seq, own = int(first["seq"]), marks_in(first["metadata"])
-        if first["role"] != "assistant":
+        end_seq, own = first.seq, first.marks.key
+        if first.role != "assistant":
             return end_seq
         async with aclosing(self._after(self._branch_through(end_seq), end_seq)) as messages:
-            async for _, message in messages:
-                other = marks_in(message["metadata"])
-                if other == own and not _is_question(message):
-                    end_seq = message["seq"]
+            async for message in messages:
+                other = message.marks.key
+                if other == own and not message.is_question:
+                    end_seq = message.seq
                 elif other or not own:  # Only a turn's answer goes on after a question.
                     break
         return end_seq
@@ -344,9 +321,9 @@ class StoredAnswers:
     async def first_said_after(self, seq: int) -> int | None:
         """Return the active branch's first question or answer after message `seq`, if any."""
         async with aclosing(self._after(self.ref.meta.branch, seq)) as messages:
-            async for _, message in messages:
-                if message["role"] in ("user", "assistant"):
-                    return int(message["seq"])
+            async for message in messages:
+                if message.role in ("user", "assistant"):
+                    return message.seq
         return None
 
     def _branch_through(self, seq: int) -> Branch:
@@ -361,22 +338,22 @@ class StoredAnswers:
         has an earlier answer in its place. Otherwise return 0."""
         meta = self.ref.meta
         siblings = meta.tree.siblings([seq]).get(seq, []) if seq in meta.branch else []
-        if not siblings or self.ref.turn.waiting or not is_empty_answer(await self.message(seq)):
+        if not siblings or self.ref.turn.waiting or not (await self.message(seq)).is_empty_answer:
             return 0
         # The earlier answer's branch must have each later message too, or a copy of it.
         needed = []
         async with aclosing(self._after(meta.branch, seq)) as later:
-            async for _, message in later:
-                if COPY not in id_of(message):
+            async for message in later:
+                if COPY not in message.name:
                     return 0
-                needed.append(find_copies(self.ref.replica, self.ref.context, id_of(message)))
+                needed.append(find_copies(self.ref.replica, self.ref.context, message.name))
         # The branch that the user has left last comes first. It need not have the newest answer.
         ends = [*siblings, *[head for head, _ in meta.tree.left]][-VARIANTS_MAX:]
         for end in reversed(ends):
             branch = meta.tree.branch(end)
             other = next((each for each in siblings if each in branch), None)
             has_later = all(any(each in branch for each in copies) for copies in needed)
-            if other and has_later and not is_empty_answer(await self.message(other)):
+            if other and has_later and not (await self.message(other)).is_empty_answer:
                 return end
         return 0
 
@@ -384,8 +361,8 @@ class StoredAnswers:
         """Raise `IdempotencyConflict` if `sent` has the id of the stored message `seq`, but
         other content. Metadata may differ, as a webhook's event id does at each delivery."""
         stored = await self.message(seq)
-        own = _content(stored["role"], stored["parts"], stored.get("file_key", ""))
-        if not stored.get("erased") and own != _content(sent.role, sent.parts, sent.file_key):
+        own = _content(stored.role, stored.parts, stored.file_key)
+        if not stored.is_erased and own != _content(sent.role, sent.parts, sent.file_key):
             raise IdempotencyConflict(
                 "This id was used before for other content; nothing was stored. To edit a"
                 " question, send it with a new id and `replaces`.",
@@ -397,14 +374,14 @@ class StoredAnswers:
     async def answer(self, question: Stored, through: int) -> Answer:
         """Return the answer to a question, on the active branch if that has the message `through`,
         and otherwise on the newest branch that has it."""
-        asked, branch = Question(question["seq"], id_of(question)), self._branch_through(through)
+        asked, branch = Question(question.seq, question.name), self._branch_through(through)
         search = _Search(Answer(asked, asked), {asked.id: asked})
         async with aclosing(self._after(branch, asked.seq)) as messages:
-            async for body, message in messages:
+            async for message in messages:
                 is_first = not search.answer.messages
                 if is_first and 0 < await self._aside_question(message) <= asked.seq:
                     continue
-                search.note(body, message)
+                search.note(message)
                 if search.answer.ending:
                     break
         return search.answer
@@ -412,44 +389,40 @@ class StoredAnswers:
     async def _aside_question(self, message: Stored) -> int:
         """Return the question before which the window shows a message without a turn, or 0. Such a
         message, like a reminder that was appended while the question waited, is not its answer."""
-        if message["role"] != "assistant" or _turn_of(message) is not None:
+        if message.role != "assistant" or message.marks.turn is not None:
             return 0
-        ranges = [(message["seq"], message["seq"])]
+        ranges = [(message.seq, message.seq)]
         rows = await self.histories.stored_messages(self.ref.replica, self.ref.context, ranges)
         return max([recent_info(row.info).precedes for row in rows], default=0)
 
     async def regenerated(self, answer: Answer, name: str) -> int:
         """Return the newest variant of an answer that was regenerated under this name, or 0."""
         # The start of an answer moves when a question joins it, so earlier variants begin before.
-        seqs = [each["seq"] for _, each in answer.messages if each["seq"] < answer.start_seq]
+        seqs = [each.seq for each in answer.messages if each.seq < answer.start_seq]
         siblings = self.ref.meta.tree.siblings([*seqs, answer.start_seq])
         variants = [each for seq in seqs for each in siblings.get(seq, ())]
         variants += siblings.get(answer.start_seq, [answer.start_seq])
         for variant in reversed(variants[-VARIANTS_MAX:]):
-            if (await self.message(variant))["metadata"].get(REGENERATE) == name:
+            if (await self.message(variant)).marks.regenerate == name:
                 return variant
         return 0
 
-    async def _after(self, branch: Branch, seq: int) -> AsyncGenerator[tuple[bytes, Stored], None]:
+    async def _after(self, branch: Branch, seq: int) -> AsyncGenerator[Stored, None]:
         while ranges := branch.after(seq, READ_MESSAGES):
-            for body, message in await self._read(ranges):
-                seq = message["seq"]
-                yield body, message
+            for message in await self._read(ranges):
+                seq = message.seq
+                yield message
             if seq < branch.head:
                 await pause(self.ref.replica)
 
-    async def _read(
-        self, ranges: list[Range], descending: bool = False
-    ) -> list[tuple[bytes, Stored]]:
+    async def _read(self, ranges: list[Range], descending: bool = False) -> list[Stored]:
         replica, context = self.ref.replica, self.ref.context
         rows = await self.histories.read(
             replica, context, ranges, descending=descending, bytes_max=READ_BYTES
         )
         if not rows:
             raise not_found(context.id)
-        return [
-            (body, msgspec.json.decode(body)) for _, body in with_patches(replica, context, rows)
-        ]
+        return [Stored.decode(body) for _, body in with_patches(replica, context, rows)]
 
 
 @dataclass(slots=True)
@@ -462,56 +435,32 @@ class _Search:
     name: str | None = None
     """The mark `turn` of the answer's messages. None if they were appended without a turn."""
 
-    def note(self, body: bytes, message: Stored) -> None:
-        answer, name = self.answer, _turn_of(message)
+    def note(self, message: Stored) -> None:
+        answer, name = self.answer, message.marks.turn
         # In answers that release 0.3 stored, the name of a regeneration follows the question's id.
-        id = _newest_question_id(message) or ""
+        id = message.marks.question_id or ""
         asked = self.questions.get(id) or self.questions.get(id.partition(" ")[0])
-        if _is_question(message) and asked is None:
-            self.questions[id_of(message)] = last = Question(message["seq"], id_of(message))
+        if message.is_question and asked is None:
+            self.questions[message.name] = last = Question(message.seq, message.name)
             answer.last = answer.last if answer.messages else last
         elif not answer.messages:
-            if asked is not None or (name is None and message["role"] == "assistant"):
-                self.name, answer.start_seq = name, message["seq"]
+            if asked is not None or (name is None and message.role == "assistant"):
+                self.name, answer.start_seq = name, message.seq
                 if asked is not None and name is not None:
                     answer.first = self.questions.get(name, Question(answer.first.seq, name))
                     answer.last = asked
-                answer.add(body, message)
-        elif name == self.name or (message.get("erased") and message["role"] != "user"):
+                answer.add(message)
+        elif name == self.name or (message.is_erased and message.role != "user"):
             if asked is not None and asked != answer.last:
-                answer.start_seq, answer.last = message["seq"], asked
-            answer.add(body, message)
+                answer.start_seq, answer.last = message.seq, asked
+            answer.add(message)
         elif name is not None:
             # A question that was stopped while it waited leaves only an ending in another turn.
-            is_mark = ENDING in message["metadata"] and not has_content(message["parts"])
+            is_mark = message.marks.ending is not None and not message.has_content
             answer.is_superseded |= not is_mark
-        elif result_ids(message["parts"]) and len(self.questions) > 1:
+        elif result_ids(message.parts) and len(self.questions) > 1:
             # An edit has stopped the turn, and has taken its results to this branch.
             answer.is_superseded = True
-
-
-def _is_result(message: Stored, outcome: Outcome) -> bool:
-    """Whether a message is a result that the node has written, with this outcome."""
-    return message["role"] == "tool" and bool(with_outcome(message["metadata"], outcome))
-
-
-def _is_bare_stop(message: Stored) -> bool:
-    return message["metadata"].get(ENDING) == "stopped" and not has_content(message["parts"])
-
-
-def _is_question(message: Stored) -> bool:
-    # Some formats send tool results with the role "user".
-    return message["role"] == "user" and not result_ids(message["parts"])
-
-
-def _turn_of(message: Stored) -> str | None:
-    name = message["metadata"].get(TURN)
-    return name if type(name) is str else None
-
-
-def _newest_question_id(message: Stored) -> str | None:
-    name = message["metadata"].get(JOINED)
-    return name if type(name) is str else _turn_of(message)
 
 
 def _content(role: str, parts: object, file_key: str) -> bytes:

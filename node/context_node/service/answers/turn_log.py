@@ -7,35 +7,29 @@ first; decide again then.
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
-from typing import Any
 
 from msgspec.structs import replace
 
 from context_node.cluster.replication.command_needs import id_rows
-from context_node.service.answers import calls, marks, orphans, steps
+from context_node.service.answers import calls, marks, orphans, steps, tool_parts
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.marks import BLANK, as_draft, marks_of, with_marks
+from context_node.service.answers.messages import Stored, as_new, has_content
 from context_node.service.answers.steps import Change
 from context_node.service.answers.stored_answers import StoredAnswers
 from context_node.service.appends.appends import Appends
 from context_node.service.contexts.writes import Writes
 from context_node.service.history import HistoryReader
 from context_node.service.write_locks import WriteLocks
-from context_node.state.api.answers import (
-    ENDING,
-    LEASE,
-    UNFINISHED,
-    Interruption,
-    Piece,
-    with_piece,
-)
+from context_node.state.api.answers import Interruption, Piece, with_piece
 from context_node.state.api.errors import (
     IdempotencyConflict,
     RateLimited,
     Stale,
     VersionConflict,
 )
+from context_node.state.api.marks import ENDING, LEASE, UNFINISHED, Marks, Outcome
 from context_node.state.api.requests import Append, ChooseBranch, PatchMetadata
 from context_node.state.api.results import Appended
 from context_node.state.shard.turns import WAITING_MAX, Caller, Question, Turn, TurnChange
@@ -132,7 +126,7 @@ class TurnLog:
         turn = ref.turn
         seen = [each for each in turn.waiting if each.seq < turn.draft_seq]
         draft = self.draft_so_far(ref)
-        if not seen or draft is None or marks.has_content(draft.parts):
+        if not seen or draft is None or has_content(draft.parts):
             return
         turn = replace(turn, last=seen[-1], waiting=turn.waiting[len(seen) :])
         await self._propose(ref, turn, Append([as_draft(draft, turn)]), turn.draft_seq)
@@ -140,8 +134,8 @@ class TurnLog:
     async def start_calls(self, ref: ContextRef, append: Append, start: Sequence[str]) -> None:
         """Record that the writer is about to run these calls. `append` has no messages."""
         draft = ref.open_message(ref.turn.draft_seq)
-        tool_parts = calls.waiting_tool_parts(draft["parts"]) if draft else []
-        await self._propose(ref, steps.with_started(ref.turn, start, tool_parts), append)
+        in_draft = tool_parts.waiting_ids(draft.parts) if draft else []
+        await self._propose(ref, steps.with_started(ref.turn, start, in_draft), append)
 
     async def write(
         self, ref: ContextRef, append: Append, change: Change, turn: Turn | None = None
@@ -182,7 +176,7 @@ class TurnLog:
                 raise Stale("A clear or an erasure has stopped the turn.")
             messages = []
             if (paused := paused_answer(ref)) is not None:
-                messages = [marks.as_new(paused)]
+                messages = [paused.as_new()]
             elif (draft := self.draft_so_far(ref)) is not None:
                 messages = [replace(draft, open=ending == "stopped")]
             await self.write(ref, Append(messages), Change(ending, error=error))
@@ -215,15 +209,15 @@ class TurnLog:
         if ref.state in (None, "running"):
             return
         left = ref.open_message(ref.turn.draft_seq)
-        if left is not None and UNFINISHED in left["metadata"]:
+        if left is not None and left.marks.is_unfinished:
             await self.close_draft(ref)
 
     async def close_stray_draft(self, ref: ContextRef, seq: int, ending: Interruption) -> None:
         """Give an ending to a draft that belongs to no turn, such as the copy in a fork."""
         stored = ref.open_message(seq)
-        if stored is not None and "id" in stored:  # Only its turn can replace a draft without one.
-            last = steps.closed(marks.as_new(stored), lambda _: "unknown")
-            last = with_marks(last, marks.marks_in(stored["metadata"]) | {ENDING: ending})
+        if stored is not None and stored.id:  # Only its turn can replace a draft without an id.
+            last = steps.closed(stored.as_new(), lambda _: "unknown")
+            last = with_marks(last, marks.marks_in(stored.metadata) | {ENDING: ending})
             with suppress(IdempotencyConflict):  # It is sealed already.
                 await self.appends.append(ref.id, Append([last], if_version=ref.meta.version))
         if seq in self.answers.of(ref.replica, ref.id).drafts:
@@ -270,29 +264,29 @@ class TurnLog:
         while one of its tool parts has an unknown outcome, for that call's real result."""
         if (stored := ref.open_message(seq)) is None:
             raise Stale("The message was closed.")
-        metadata, turn = stored["metadata"], ref.turn
-        is_withdrawn = UNFINISHED in metadata
-        known = calls.outcomes_in(metadata)
+        old, turn = stored.marks, ref.turn
 
-        def outcome_of(id: str) -> calls.Outcome:
-            if id in known:
-                return known[id]
+        def outcome_of(id: str) -> Outcome:
+            if id in old.outcomes:
+                return old.outcomes[id]
             # A writer that does not ask before it runs a call may have one that the node never saw.
-            is_own_record = turn.token == metadata.get(LEASE)
+            is_own_record = turn.token == old.lease
             return "cancelled" if is_own_record and not turn.may_have_started(id) else "unknown"
 
         message = steps.closed(message, outcome_of)
-        kept = marks.marks_in(metadata)
-        if stored["role"] == "assistant":
-            kept[ENDING] = metadata.get(ENDING, "stopped")
-        stays_open = message.open and bool(calls.with_outcome(message.metadata, "unknown"))
+        kept = marks.marks_in(stored.metadata)
+        if stored.role == "assistant":
+            kept[ENDING] = old.ending or "stopped"
+        stays_open = message.open and bool(Marks.of(message.metadata).calls_with("unknown"))
         if stays_open:
-            kept[LEASE] = metadata[LEASE]
-        message = replace(with_marks(message, kept), id=stored.get("id", message.id))
+            kept[LEASE] = old.lease
+        message = replace(with_marks(message, kept), id=stored.id or message.id)
         if turn.draft_seq == seq:
             turn = replace(turn, draft_seq=0)
         await self._propose(ref, turn, Append([replace(message, open=stays_open)]), seq)
-        if is_withdrawn:  # The state machine has stopped its turn, so no write has counted that.
+        if (
+            old.is_unfinished
+        ):  # The state machine has stopped its turn, so no write has counted that.
             self.answers.endings["stopped"] += 1
 
     def draft_so_far(self, ref: ContextRef, piece: Piece | None = None) -> NewMessage | None:
@@ -302,7 +296,7 @@ class TurnLog:
         if (stored := ref.open_message(seq)) is None:
             return None
         piece = piece or self.answers.piece(ref.id, seq)
-        return marks.as_new((piece and with_piece(stored, piece)) or stored)
+        return as_new((piece and with_piece(stored.fields, piece)) or stored.fields)
 
     async def show_previous_answer(self, ref: ContextRef) -> None:
         """If the turn has ended without a word in place of an earlier answer, show that again."""
@@ -372,11 +366,11 @@ def _replaced_seq(ref: ContextRef) -> int:
     return ref.turn.draft_seq
 
 
-def paused_answer(ref: ContextRef) -> dict[str, Any] | None:
+def paused_answer(ref: ContextRef) -> Stored | None:
     """Return the open answer in which the turn has paused, as the AI SDK's does for an approval. A
     stop has to close its tool parts."""
     stored = ref.open_message(ref.turn.last_seq) if ref.state == "paused" else None
-    if stored is None or not calls.waiting_tool_parts(stored["parts"]):
+    if stored is None or not tool_parts.waiting_ids(stored.parts):
         return None
     return stored
 
@@ -384,7 +378,7 @@ def paused_answer(ref: ContextRef) -> dict[str, Any] | None:
 def _has_placeholder(ref: ContextRef) -> bool:
     """Whether the turn ends with the empty message that a retry keeps for a tool's result."""
     stored = ref.open_message(ref.turn.last_seq) if ref.turn.calls else None
-    return stored is not None and not marks.has_content(stored["parts"])
+    return stored is not None and not stored.has_content
 
 
 def _running(ref: ContextRef, turn: Turn) -> Turn:

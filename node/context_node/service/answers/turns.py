@@ -14,33 +14,42 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from context_node.service.answers import calls, late_writes, marks, owners
+from context_node.service.answers import calls, owners, tool_parts
 from context_node.service.answers.context_ref import ContextRef
+from context_node.service.answers.ended_turns import EndedTurns
+from context_node.service.answers.intents import (
+    End,
+    HandOver,
+    Pause,
+    Start,
+    Store,
+    Writing,
+    read_begin,
+    read_write,
+)
 from context_node.service.answers.live_answers import LiveAnswers
+from context_node.service.answers.messages import Stored, answer_text, has_content, stays_open
 from context_node.service.answers.questions import Questions
-from context_node.service.answers.responses import Verdict, judge, stored_ids
-from context_node.service.answers.steps import Change
-from context_node.service.answers.stored_answers import Stored, StoredAnswers
+from context_node.service.answers.stored_answers import StoredAnswers
 from context_node.service.answers.takeovers import Takeovers
 from context_node.service.answers.turn_log import TurnLog
+from context_node.service.answers.writes import meaning_of
 from context_node.service.appends.appends import Appends, Stepped
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_context, find_copies, find_seq
 from context_node.service.routing import On, Operations, read, write
-from context_node.state.api.answers import ENDING, LEASE, UNFINISHED, Interruption
+from context_node.state.api.answers import Interruption
 from context_node.state.api.errors import (
     ContextNotFound,
     ContextTombstoned,
     MessageNotFound,
     Stale,
-    TurnEnded,
 )
 from context_node.state.api.requests import Append, MessageName, ReadWindow
 from context_node.state.api.results import Appended
 from context_node.state.api.turns import Begin, TurnResult, Write
-from context_node.state.api.views import TurnState, TurnView
+from context_node.state.api.views import TurnView
 from context_node.state.apply.checks import check_active, check_version
-from context_node.state.shard.context import ACTIVE
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import turn_ended
 from context_windows.preparation.new_messages import NewMessage
@@ -63,6 +72,7 @@ class Turns(Operations):
 
     log: TurnLog
     questions: Questions
+    ended: EndedTurns
     takeovers: Takeovers
     appends: Appends
     histories: HistoryReader
@@ -104,7 +114,7 @@ class Turns(Operations):
                 incarnation = ref.meta.incarnation
                 append = replace(append, create=False)
             request = replace(request, append=replace(append, if_version=None))
-            begin = partial(self.questions.begin, ref, request)
+            begin = partial(self.questions.begin, ref, read_begin(request, self.now_ms()))
             result = await self.write_locks.repeat(context_id, begin)
             if result.is_own and not ref.turn.calls:  # With open calls, a tool runs first.
                 self.answers.note_asked(self.answers.of(ref.replica, context_id), request.token)
@@ -118,7 +128,8 @@ class Turns(Operations):
         """Store a writer's messages after the turn's own, and end the turn if they finish it.
         Raises `TurnEnded` if the turn takes no more."""
         ref = ContextRef(self.shards.replica_for(context_id), context_id)
-        attempt = partial(self._write, ref, request, read, timeout_s)
+        writing = read_write(request)
+        attempt = partial(self._write, ref, request.token, writing, request.append, read, timeout_s)
         try:
             async with self.write_locks.hold(context_id):
                 return await self.write_locks.repeat(context_id, attempt)
@@ -167,7 +178,7 @@ class Turns(Operations):
     async def resume_abandoned(self, ref: ContextRef, token: str) -> None:
         """Give an abandoned turn back to its writer, who was alive after all, unless the chat has
         gone on. The ending that the node wrote stays on a branch. Hold the context's lock."""
-        await self.write_locks.repeat(ref.id, partial(self._resume_abandoned, ref, token))
+        await self.write_locks.repeat(ref.id, partial(self.ended.resume, ref, token))
 
     @asynccontextmanager
     async def _beginning(self, context_id: str) -> AsyncIterator[None]:
@@ -195,70 +206,46 @@ class Turns(Operations):
             return 2
         return 1 if stops_running or names_waiting else 0
 
-    async def _resume_abandoned(self, ref: ContextRef, token: str) -> None:
-        turn = ref.newest
-        if turn is None or (turn.token, turn.state, turn.waiting) != (token, "abandoned", ()):
-            return
-        history = StoredAnswers(self.histories, ref)
-        answer = await history.answer(await history.message(turn.last.seq), turn.last_seq)
-        meta = ref.meta
-        has_gone_on = meta.status != ACTIVE or turn.last_seq != meta.last_seq
-        if has_gone_on or not answer.messages or answer.newest["seq"] != turn.last_seq:
-            return
-        given_up = answer.newest
-        if given_up.get("erased") or not meta.is_visible(turn.last.seq):
-            return
-
-        cut_seq = answer.interruption_seq(token)
-        if not answer.is_unbroken_from(cut_seq):
-            return
-        is_shown = meta.tree.parent(cut_seq) in meta.branch
-        shown_seq = meta.head_seq
-        turn = replace(turn, calls=answer.before(cut_seq).calls)
-        # An id names one message, and the writer goes on sending the old one.
-        id = given_up.get("id") and f"{given_up['id']}~late"
-        draft = calls.reopened(replace(marks.as_new(given_up), id=id))
-        draft = marks.with_fields(draft, {calls.OUTCOMES: None})
-        await self.log.restart(ref, turn, cut_seq, answer=draft)
-        if not is_shown:  # The user is reading another branch.
-            await self.log.switch(ref, shown_seq)
-        # Call ids may come again, so a later result of this writer could land in these places.
-        for stored in _left_open(ref, token):
-            await self.log.finalize_open_message(ref, stored["seq"], marks.as_new(stored))
-
     async def _write(
-        self, ref: ContextRef, request: Write, read: ReadWindow | None, timeout_s: float
+        self,
+        ref: ContextRef,
+        token: str,
+        writing: Writing,
+        append: Append,
+        read: ReadWindow | None,
+        timeout_s: float,
     ) -> TurnStep:
-        append, token = request.append, request.token
+        """Carry out a write. `append` has its key and its settings."""
+        output = writing.output
         if not ref.is_run_by(token):
             await find_context(self.shards, ref.id)
         if appended := self.appends.repeated(ref.replica, ref.context, append.key, token):
-            if request.start:  # The turn may have been lost together with the first response.
+            if output.start:  # The turn may have been lost together with the first response.
                 await self.resume_abandoned(ref, token)
                 if ref.turn.state_for(token) in ("abandoned", "stopped"):
                     raise turn_ended(ref.turn.state_for(token))
-            result = await self._written(ref, request, appended)
+            result = await self._written(ref, token, writing, appended)
             return await self._step(ref, result, append, read, timeout_s)
-        if append.messages or request.start or request.undecided or read is not None:
+        if _goes_on(writing) or read is not None:
             await self.resume_abandoned(ref, token)
         if not ref.is_run_by(token):
-            return TurnStep(await self._write_late(ref, request))
+            return TurnStep(await self.ended.write(ref, token, writing))
 
         live = self.answers.of(ref.replica, ref.id)
         live.note_writer()
-        if live.asked_at_s is not None and _has_content(append):
+        if live.asked_at_s is not None and any(has_content(at.parts) for at in output.messages):
             self.answers.note_output(live, token)
-        if request.hands_over:
+        if isinstance(writing, HandOver):
             return TurnStep(await self._hand_over(ref))
         append = await self.appends.with_settings(ref.replica, ref.id, append, read)
         if not ref.is_run_by(token):
             raise Stale("The turn has ended while its window was refilled.")
         await self.log.forget_closed_draft(ref)
         # A draft can be saved on any branch.
-        tip_seq = 0 if _only_saves(ref, append, read) else ref.turn.tip_seq
+        tip_seq = 0 if read is None and _only_saves(ref, output.messages) else ref.turn.tip_seq
         async with self.log.on_branch_of(ref, tip_seq):
-            appended = await self._store(ref, replace(request, append=append), read is not None)
-            result = await self._written(ref, request, appended)
+            appended = await self._store(ref, writing, append, reads_window=read is not None)
+            result = await self._written(ref, token, writing, appended)
             step = await self._step(ref, result, append, read, timeout_s)
         if result.state in ("stopped", "failed", "abandoned"):
             await self.log.show_previous_answer(ref)
@@ -273,138 +260,62 @@ class Turns(Operations):
             await self.log.interrupt(ref, "abandoned")
         return TurnResult("abandoned")
 
-    async def _store(self, ref: ContextRef, request: Write, reads_window: bool) -> Appended | None:
+    async def _store(
+        self,
+        ref: ContextRef,
+        writing: Store | Start | Pause | End,
+        append: Append,
+        reads_window: bool,
+    ) -> Appended | None:
         """Carry out a write of the running turn. Returns None if it had nothing to store."""
-        request = replace(request, append=self._with_results_in_draft(ref, request.append))
-        append = request.append
-        if not (append.messages or request.ending or request.pause):
-            if request.start:
-                await self.log.start_calls(ref, append, request.start)
+        output = writing.output
+        if isinstance(writing, Start):
+            if output.start:
+                await self.log.start_calls(ref, append, output.start)
             elif reads_window:
                 await self.log.join_waiting(ref)
             await ref.replica.read_barrier()
             return None
+        if (save := self._save_of_results(ref, output.messages)) is not None:
+            writing = replace(writing, output=replace(output, messages=[save]))
+        draft = None if output.messages else self.log.draft_so_far(ref)
+        messages, change = meaning_of(writing, ref.turn, draft, reads_window)
+        return await self.log.write(ref, replace(append, messages=messages), change)
 
-        if append.messages:
-            verdict = _verdict(request, ref.turn.calls, ref.turn.asked)
-            request = replace(
-                request,
-                undecided=stored_ids(request.undecided, append.messages, verdict),
-                start=stored_ids(request.start, append.messages, verdict),
-            )
-        elif (draft := self.log.draft_so_far(ref)) is not None:
-            # Only a step can wait for a person. To pause in mid-answer gives the answer up.
-            verdict = Verdict([draft], request.ending or "abandoned")
-        else:
-            verdict = Verdict([], request.ending)
-        ending = verdict.ending
-        if ending is None and request.pause and ref.turn.waiting:
-            ending = "stopped"  # The question that would stop the pause has come already.
-        change = Change(
-            ending,
-            is_rejected=verdict.is_rejected,
-            error=request.error,
-            pause=request.undecided if request.pause and not verdict.ending else None,
-            start=request.start,
-            reads_window=reads_window,
-        )
-        return await self.log.write(ref, replace(append, messages=verdict.messages), change)
-
-    def _with_results_in_draft(self, ref: ContextRef, append: Append) -> Append:
-        """Turn results for the tool parts of a UI message into a save of that message. As messages
-        of their own, they would replace it with all its steps."""
-        parts = [part for message in append.messages for part in message.parts]
+    def _save_of_results(
+        self, ref: ContextRef, messages: Sequence[NewMessage]
+    ) -> NewMessage | None:
+        """If these are results for the tool parts of a UI message, return a save of that message.
+        As messages of their own, they would replace it with all its steps."""
+        parts = [part for message in messages for part in message.parts]
         draft = self.log.draft_so_far(ref) if calls.result_ids(parts) else None
-        if draft is None or not calls.are_results_for(draft, parts):
-            return append
-        return replace(append, messages=[replace(calls.with_late_results(draft, parts), open=True)])
-
-    async def _write_late(self, ref: ContextRef, request: Write) -> TurnResult:
-        """Store what a turn that has ended still takes. Raises `TurnEnded` for all else."""
-        token, messages = request.token, request.append.messages
-        state = "stopped" if ref.newest is None else ref.turn.state_for(token)
-        open_messages = _left_open(ref, token)
-        stopped = [each for each in open_messages if each["metadata"].get(ENDING) == "stopped"]
-        seq_by_call = {
-            id: stored["seq"]
-            for stored in open_messages
-            for id in calls.with_outcome(stored["metadata"], "unknown")
-        }
-        history = StoredAnswers(self.histories, ref)
-        if messages and open_messages and await history.is_withdrawn(open_messages[-1]["seq"]):
-            raise turn_ended(state)
-
-        match late_writes.classify(request, seq_by_call, bool(stopped)):
-            case "nothing":
-                for stored in stopped:  # A tool that the writer has given up on may still return.
-                    draft = replace(marks.as_new(stored), open=True)
-                    await self.log.finalize_open_message(ref, stored["seq"], draft)
-            case "results":
-                for message in messages:
-                    await self._store_late_result(ref, message, seq_by_call)
-            case "seen_text":
-                await self.log.finalize_open_message(ref, stopped[0]["seq"], messages[0])
-            case "results_in_draft":
-                parts = [part for each in messages for part in each.parts]
-                results = calls.results_in_tool_parts(parts, seq_by_call)
-                await self._store_late_result(ref, NewMessage("tool", results), seq_by_call)
-                text = f"This token's turn is {state}, so only its tools' results were stored."
-                raise TurnEnded(text, state=state)
-            case "refused":
-                raise turn_ended(state)
-        return await self._late_result(ref, state, open_messages)
-
-    async def _late_result(
-        self, ref: ContextRef, state: TurnState, open_messages: Sequence[Stored]
-    ) -> TurnResult:
-        """Return the last of these messages as it is now, so that a page can show the same."""
-        if not open_messages:
-            return TurnResult(state)
-        seq = open_messages[-1]["seq"]
-        steps = await StoredAnswers(self.histories, ref).steps(seq, seq)
-        return TurnResult(state, messages=[body for body, _ in steps])
-
-    async def _store_late_result(
-        self, ref: ContextRef, message: NewMessage, seq_by_call: dict[str, int]
-    ) -> None:
-        """Put the real results of a message in place of their calls' unknown outcomes."""
-        first, *others = calls.result_ids(message.parts)
-        stored = ref.open_message(seq_by_call[first])
-        if stored is not None and stored["role"] == "assistant":
-            answer = calls.with_late_results(marks.as_new(stored), message.parts)
-            unknown = calls.outcomes_in(answer.metadata).items()
-            left = {id: outcome for id, outcome in unknown if id not in (first, *others)}
-            answer = marks.with_fields(answer, {calls.OUTCOMES: left or None})
-            await self.log.finalize_open_message(ref, stored["seq"], replace(answer, open=True))
-            return
-        for id in others:  # The message stays in one piece, so the other places are emptied.
-            await self.log.finalize_open_message(ref, seq_by_call[id], marks.BLANK)
-        await self.log.finalize_open_message(ref, seq_by_call[first], message)
+        if draft is None or not tool_parts.are_results_for(draft, parts):
+            return None
+        return replace(tool_parts.with_results(draft, parts), open=True)
 
     async def _written(
-        self, ref: ContextRef, request: Write, appended: Appended | None
+        self, ref: ContextRef, token: str, writing: Writing, appended: Appended | None
     ) -> TurnResult:
         """Describe a turn after one of its writes, which may be a repeat of an old one."""
-        token, steps = request.token, []
+        history, steps = StoredAnswers(self.histories, ref), list[Stored]()
         if appended is not None and appended.first_seq:
-            history = StoredAnswers(self.histories, ref)
             steps = await history.steps(appended.first_seq, appended.last_seq)
-        ending = steps[-1][1]["metadata"].get(ENDING) if steps else None
+        ending = steps[-1].marks.ending if steps else None
         state = ending or ref.turn.state_for(token)
         has_ended, is_own = state not in ("running", "paused"), ref.is_run_by(token)
-        said = [each for _, each in steps]
-        if has_ended and said and said[0]["seq"] > ref.turn.last.seq + 1:  # It has earlier steps.
-            history, seq = StoredAnswers(self.histories, ref), said[-1]["seq"]
-            answer = await history.answer(await history.question(seq), seq)
-            said = [each for _, each in answer.messages]
+        said: Sequence[Stored] = steps
+        if has_ended and steps and steps[0].seq > ref.turn.last.seq + 1:  # It has earlier steps.
+            seq = steps[-1].seq
+            said = (await history.answer(await history.question(seq), seq)).messages
+        has_more = isinstance(writing, Store) and writing.has_more
         return TurnResult(
             state,
             is_own=is_own,
             draft_seq=ref.turn.draft_seq if is_own else 0,
-            messages=[body for body, _ in steps],
-            answer=marks.answer_text(said) if has_ended else None,
+            messages=[each.body for each in steps],
+            answer=answer_text(said) if has_ended else None,
             token_estimate=appended.token_estimate if appended else 0,
-            draft=_draft_with_content(ref) if is_own and request.has_more else None,
+            draft=_draft_with_content(ref) if is_own and has_more else None,
         )
 
     async def _step(
@@ -439,7 +350,7 @@ class Turns(Operations):
         meta, seq, draft = ref.meta, ref.turn.draft_seq, ref.open_message(draft_seq)
         read_window = partial(self.appends.read_window, ref.replica, ref.id, append)
         is_followed = meta.last_seq > seq and seq in meta.branch
-        if is_followed and draft is not None and not marks.has_content(draft["parts"]):
+        if is_followed and draft is not None and not draft.has_content:
             # The model sees exactly what precedes its draft, unless some of that has changed since.
             past = replace(read, at_version=(reserved := ref.reserved_version(seq)), base=None)
             is_current = ref.context.window.rewritten_version <= reserved
@@ -472,56 +383,17 @@ def _named_turns(ref: ContextRef, name: MessageName | None) -> tuple[bool, bool]
     return is_in_newest or joins_newest, is_waiting
 
 
-def _verdict(request: Write, open_calls: Sequence[str], asked: Sequence[str]) -> Verdict:
-    """Return what a write's messages mean. An ending that the writer gives has priority, unless the
-    response says that it was worse."""
-    reasons = [each for each in (request.finish_reason, *request.other_reasons) if each]
-    if request.ending == "length":
-        reasons.append("length")
-    verdict = judge(request.append.messages, reasons, open_calls, asked)
-    if request.has_more:
-        return _before_more(verdict, open_calls)
-    if request.ending is None or (request.ending == "completed" and verdict.is_rejected):
-        return verdict
-    return Verdict(verdict.messages, request.ending, verdict.is_rejected)
-
-
-def _has_content(append: Append) -> bool:
-    return any(marks.has_content(message.parts) for message in append.messages)
+def _goes_on(writing: Writing) -> bool:
+    """Whether a write does more than give its turn up, so that a lost turn is worth resuming."""
+    names_calls = isinstance(writing, Pause) and bool(writing.undecided)
+    return bool(writing.output.messages or writing.output.start) or names_calls
 
 
 def _draft_with_content(ref: ContextRef) -> bytes | None:
     draft = ref.open_message(ref.turn.draft_seq)
-    has_content = draft is not None and marks.has_content(draft["parts"])
-    return msgspec.json.encode(draft) if has_content else None
+    return draft.body if draft is not None and draft.has_content else None
 
 
-def _before_more(verdict: Verdict, open_calls: Sequence[str]) -> Verdict:
-    """Take the ending from messages after which more may come. Only calls that must not run still
-    end the turn."""
-    parts = [part for message in verdict.messages for part in message.parts]
-    if verdict.ending is None or calls.open_calls((), parts):
-        return verdict
-    if calls.open_calls(open_calls, parts):
-        return Verdict(verdict.messages)
-    # Only the writer's next write shows whether the last message is the one that gets the ending.
-    *earlier, last = verdict.messages
-    return Verdict([*earlier, replace(last, open=True)])
-
-
-def _only_saves(ref: ContextRef, append: Append, read: ReadWindow | None) -> bool:
-    """Whether a write only replaces the turn's draft."""
-    if read is not None or not ref.turn.draft_seq or len(append.messages) != 1:
-        return False
-    return marks.stays_open(append.messages[0])
-
-
-def _left_open(ref: ContextRef, token: str) -> list[Stored]:
-    """Return the messages that the end of a turn has left open for the writer with this token."""
-    found = []
-    for opened in ref.meta.opened:
-        stored = ref.open_message(opened.seq)
-        metadata = {} if stored is None else stored["metadata"]
-        if stored is not None and metadata.get(LEASE) == token and UNFINISHED not in metadata:
-            found.append(stored)
-    return found
+def _only_saves(ref: ContextRef, messages: Sequence[NewMessage]) -> bool:
+    """Whether these messages only replace the turn's draft."""
+    return bool(ref.turn.draft_seq) and len(messages) == 1 and stays_open(messages[0])

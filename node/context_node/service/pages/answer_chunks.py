@@ -5,12 +5,11 @@ from typing import Any
 
 import msgspec
 
-from context_node.service.answers.calls import OUTCOMES
 from context_node.service.pages.rows import Row
 from context_node.service.pages.tail import Growth, Tail
 from context_node.service.pages.ui_chunks import Chunk, ChunkWriter
 from context_node.service.pages.ui_messages import UiMessage, ui_message
-from context_node.state.api.answers import ENDING, LEASE
+from context_node.state.api.marks import Marks
 from context_node.state.api.views import Frame, TurnView
 
 
@@ -49,8 +48,10 @@ class AnswerChunks:
     @property
     def awaits_writer(self) -> bool:
         """Whether the answer is stopped, and may still get the words that only its writer has."""
-        marks = self.tail.rows[-1].metadata if self.tail.rows else {}
-        return marks.get(ENDING) == "stopped" and LEASE in marks and OUTCOMES not in marks
+        if not self.tail.rows:
+            return False
+        marks = self.tail.rows[-1].marks
+        return marks.ending == "stopped" and marks.lease is not None and not marks.outcomes
 
     def chunks(self, frame: Frame) -> list[Chunk]:
         """Return the chunks for a frame. After the last ones, `is_over` is true."""
@@ -81,7 +82,8 @@ class AnswerChunks:
             case "metadata":  # A draft that takes no more content gets its ending so.
                 data = msgspec.json.decode(frame.data)
                 for row in self.tail.rows:
-                    row.metadata = data["metadata"] if row.seq == data["seq"] else row.metadata
+                    if row.seq == data["seq"]:
+                        row.metadata, row.marks = data["metadata"], Marks.of(data["metadata"])
             case "tombstoned" | "purged" | "gap":
                 return self._leave()
         if self._has_ended():
@@ -118,7 +120,7 @@ class AnswerChunks:
         if row.is_question:
             self._questions.add(row.id)
         elif rows:
-            if self.tail.has(row.seq) or _turn_of(row) == _turn_of(rows[0]):
+            if self.tail.has(row.seq) or row.marks.turn == rows[0].marks.turn:
                 self.tail.put(row)
         elif row.seq == self._first_seq or self._answers_question(row):
             self.tail.put(row)
@@ -133,8 +135,7 @@ class AnswerChunks:
     def _answers_question(self, row: Row) -> bool:
         if row.key is None:  # It was appended without a turn.
             return row.role == "assistant" and not self._is_live
-        turn, joined, _ = row.key
-        return (joined or turn) in self._questions
+        return row.marks.question_id in self._questions
 
     def _more_text(self, growth: Growth) -> Chunk | None:
         """Return the chunk for more of the newest text. Any other growth takes a comparison."""
@@ -146,7 +147,7 @@ class AnswerChunks:
 
     def _has_ended(self) -> bool:
         rows = self.tail.rows
-        if rows and (ENDING in rows[-1].metadata or rows[-1].is_unfinished):
+        if rows and (rows[-1].marks.ending or rows[-1].is_unfinished):
             return not (rows[-1].is_unfinished or self.awaits_writer)
         if not self._is_live:
             # Without a turn, only the next question shows that the answer is whole.
@@ -154,11 +155,7 @@ class AnswerChunks:
         turn = self._turn
         if turn is None or turn.state not in ("running", "waiting"):
             return turn is None or not rows or turn.seq >= rows[-1].seq
-        return bool(rows) and turn.id != _turn_of(rows[0]) and turn.seq > rows[-1].seq
+        return bool(rows) and turn.id != rows[0].marks.turn and turn.seq > rows[-1].seq
 
     def _message(self) -> UiMessage | None:
         return ui_message(self.tail.rows, self._turn, self._siblings) if self.tail.rows else None
-
-
-def _turn_of(row: Row) -> str | None:
-    return row.key and row.key[0]

@@ -15,7 +15,6 @@ from context_node.service.pages.rows import read_row
 from context_node.service.pages.ui_chunks import Chunk, ChunkWriter
 from context_node.service.pages.ui_messages import Group, UiMessage, is_answer, ui_message
 from context_node.service.reads.reads import Reads
-from context_node.state.api.answers import ENDING
 from context_node.state.api.errors import InvalidRequest, MessageNotFound
 from context_node.state.api.fields import Seq
 
@@ -75,5 +74,5 @@ async def _newest_answer(reads: Reads, context_id: str, viewer: Viewer) -> Group
     if not answers:
         return None
     newest = max(answers, key=lambda each: each[-1].seq)
-    has_ended = ENDING in newest[-1].metadata or newest[0].key is None
+    has_ended = newest[-1].marks.ending is not None or newest[0].key is None
     return newest if newest is groups[-1] or not has_ended else None

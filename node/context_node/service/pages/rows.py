@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 
-from context_node.service.answers import calls, marks
-from context_node.state.api.answers import JOINED, REGENERATE, TURN, UNFINISHED
+from context_node.service.answers.messages import name_of
+from context_node.state.api.marks import AnswerKey, Marks, Outcome
 from context_windows.formats.writing.grouping import shown_pieces
 from context_windows.messages import parts as kinds
 from context_windows.messages.file_fields import stub_in
@@ -20,8 +20,6 @@ from context_windows.messages.parts import Piece, read_part
 
 Part = dict[str, Any]
 Stored = dict[str, Any]
-AnswerKey = tuple[str, str, str]
-"""What the messages of one answer share: their marks `turn`, `joined` and `regenerate`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +42,7 @@ class Row:
     id: str
     role: str
     metadata: dict[str, Any]
+    marks: Marks
     time: str
     is_hidden: bool
     is_ui: bool
@@ -58,13 +57,11 @@ class Row:
     @property
     def key(self) -> AnswerKey | None:
         """The answer that it belongs to, if a turn has written it."""
-        if type(turn := self.metadata.get(TURN)) is not str:
-            return None
-        return turn, str(self.metadata.get(JOINED, "")), str(self.metadata.get(REGENERATE, ""))
+        return self.marks.key
 
     @property
     def is_unfinished(self) -> bool:
-        return self.metadata.get(UNFINISHED) is True
+        return self.marks.is_unfinished
 
     @property
     def is_question(self) -> bool:
@@ -82,9 +79,10 @@ def read_row(stored: Stored, size_bytes: int, files_url: str | None) -> Row:
     row = Row(
         seq=seq,
         parent=stored.get("parent", seq - 1),
-        id=marks.id_of(stored),
+        id=name_of(stored),
         role=stored["role"],
         metadata=stored["metadata"],
+        marks=Marks.of(stored["metadata"]),
         time=stored["inserted_at"],
         is_hidden=bool(stored.get("hidden")),
         is_ui=begins_step or stored.get("source", {}).get("format") == "ai-sdk",
@@ -132,7 +130,7 @@ def _add_piece(row: Row, piece: Piece) -> None:
     elif piece.kind == kinds.CALL:
         row.parts.append(_call(piece.name, piece.call_id, piece.value, kinds.is_hosted(piece)))
     elif piece.kind == kinds.RESULT:
-        row.results.append(_result(piece, calls.outcomes_in(row.metadata).get(piece.call_id)))
+        row.results.append(_result(piece, row.marks.outcomes.get(piece.call_id)))
     elif piece.media is not None and piece.media.data_url:
         row.parts.append(_file(piece.media))
     else:
@@ -160,7 +158,7 @@ def _call(name: str, id: str, arguments: Any, is_hosted: bool) -> Part:
     return {**part, "providerExecuted": True} if is_hosted else part
 
 
-def _result(piece: Piece, outcome: calls.Outcome | None) -> Result:
+def _result(piece: Piece, outcome: Outcome | None) -> Result:
     text, media = text_and_media(piece)
     fields: Part
     if outcome == "denied":

@@ -13,10 +13,11 @@ from zlib import crc32
 
 import msgspec
 
+from context_node.service.answers.tool_parts import ToolPart
 from context_node.service.pages.rows import Part
 from context_node.service.pages.ui_messages import UiMessage
-from context_node.state.api.answers import ENDING, ERROR, STORED, UNFINISHED
 from context_node.state.api.fields import Count
+from context_node.state.api.marks import ENDING, ERROR, STORED, UNFINISHED
 from context_windows.messages.parts import STEP_START, encode_json
 
 Chunk = dict[str, Any]
@@ -148,12 +149,13 @@ class ChunkWriter:
                     yield from self._text_chunks(part, starts[kind])
                 starts[kind] += len(part["text"])
                 continue
-            version = _version(part)
+            tool = ToolPart.of(part)
+            version = _version(tool) if tool else str(crc32(encode_json(part.get("data"))))
             if (old := self.sent.get(name)) == version:
                 continue
             self.sent[name] = version
             # Files, sources and data are the same as parts and as chunks.
-            for chunk in _tool_chunks(part, str(old or "")) if "toolCallId" in part else [part]:
+            for chunk in _tool_chunks(tool, str(old or "")) if tool else [part]:
                 self.sent["has_news"] = True
                 yield chunk
 
@@ -219,36 +221,35 @@ def _names(step: int, parts: Sequence[Part]) -> Iterator[str]:
     """Yield for each part of a step a name that stays the same while the part changes."""
     counts = Counter[str]()
     for part in parts:
-        kind = "call" if "toolCallId" in part else part["type"]
+        tool = ToolPart.of(part)
+        kind = "call" if tool else part["type"]
         if part.get("transient"):
             kind = f"transient {kind}"
-        name = f"{step} {kind} {part.get('toolCallId') or part.get('id')}"
+        name = f"{step} {kind} {tool.id if tool else part.get('id')}"
         counts[name] += 1
         yield f"{name} {counts[name]}"
 
 
-def _version(part: Part) -> str:
-    """Return a short text that changes whenever a page has to hear of a part again."""
-    if "toolCallId" not in part:
-        return str(crc32(encode_json(part.get("data"))))
-    approval = part.get("approval") or {}
-    facts = [str(part.get("state"))]
+def _version(tool: ToolPart) -> str:
+    """Return a short text that changes whenever a page has to hear of a call again."""
+    approval, facts = tool.approval, [tool.state]
     facts += ["requested"] if approval else []
     facts += ["decided"] if "approved" in approval else []
-    return " ".join([*facts, _result_sum(part)])
+    return " ".join([*facts, _result_sum(tool)])
 
 
-def _result_sum(part: Part) -> str:
+def _result_sum(tool: ToolPart) -> str:
     """Tell the results of one call apart. A final output never changes, so it is not read."""
+    part = tool.json
     may_change = part.get("preliminary") or "errorText" in part
     return (
         str(crc32(encode_json([part.get("output"), part.get("errorText")]))) if may_change else "-"
     )
 
 
-def _tool_chunks(part: Part, old_version: str) -> Iterator[Chunk]:
-    state, (old_state, *known) = part.get("state"), old_version.split(" ")
-    id, approval = part["toolCallId"], part.get("approval") or {}
+def _tool_chunks(tool: ToolPart, old_version: str) -> Iterator[Chunk]:
+    old_state, *known = old_version.split(" ")
+    part, id, approval = tool.json, tool.id, tool.approval
     common = _given(
         toolCallId=id,
         providerExecuted=part.get("providerExecuted"),
@@ -256,7 +257,7 @@ def _tool_chunks(part: Part, old_version: str) -> Iterator[Chunk]:
         dynamic=part["type"] == "dynamic-tool" or None,
     )
     if old_state in ("", "input-streaming"):
-        yield from _call_chunks(part, common, is_begun=bool(old_state))
+        yield from _call_chunks(tool, common, is_begun=bool(old_state))
     if approval and "requested" not in known:
         yield _chunk(
             "tool-approval-request",
@@ -270,13 +271,13 @@ def _tool_chunks(part: Part, old_version: str) -> Iterator[Chunk]:
     if "approved" in approval and "decided" not in known:
         decision = _given(approved=approval["approved"], reason=approval.get("reason"))
         yield _chunk("tool-approval-response", approvalId=approval.get("id")) | decision
-    has_same_result = old_state == state and _result_sum(part) in known
+    has_same_result = old_state == tool.state and _result_sum(tool) in known
     if not has_same_result:
-        yield from _result_chunks(part, common)
+        yield from _result_chunks(tool, common)
 
 
-def _result_chunks(part: Part, common: Chunk) -> Iterator[Chunk]:
-    state, id = part.get("state"), part["toolCallId"]
+def _result_chunks(tool: ToolPart, common: Chunk) -> Iterator[Chunk]:
+    part, state, id = tool.json, tool.state, tool.id
     if state == "output-available":
         more = _given(
             preliminary=part.get("preliminary"), providerMetadata=part.get("resultProviderMetadata")
@@ -288,8 +289,9 @@ def _result_chunks(part: Part, common: Chunk) -> Iterator[Chunk]:
         yield {"type": "tool-output-denied", "toolCallId": id}
 
 
-def _call_chunks(part: Part, common: Chunk, is_begun: bool) -> Iterator[Chunk]:
-    state, arguments = part.get("state"), part.get("input", part.get("rawInput"))
+def _call_chunks(tool: ToolPart, common: Chunk, is_begun: bool) -> Iterator[Chunk]:
+    part, state = tool.json, tool.state
+    arguments = part.get("input", part.get("rawInput"))
     call = common | _given(
         toolName=part.get("toolName") or part["type"].removeprefix("tool-"),
         title=part.get("title"),
@@ -302,7 +304,7 @@ def _call_chunks(part: Part, common: Chunk, is_begun: bool) -> Iterator[Chunk]:
         # `tool-input-available` would run a tool of the browser again.
         yield {"type": "tool-input-start", **call}
         text = encode_json(arguments).decode()
-        yield {"type": "tool-input-delta", "toolCallId": part["toolCallId"], "inputTextDelta": text}
+        yield {"type": "tool-input-delta", "toolCallId": tool.id, "inputTextDelta": text}
     elif state == "output-error":
         error = part.get("errorText", "")
         yield {"type": "tool-input-error", **call, "input": arguments, "errorText": error}

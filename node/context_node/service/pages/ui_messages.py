@@ -1,21 +1,19 @@
 """Joins the stored messages of each answer into one UI message. This module is pure."""
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
-from context_node.service.answers import marks
-from context_node.service.answers.calls import OUTCOMES
+from context_node.service.answers import tool_parts
 from context_node.service.answers.responses import FINISH_REASON
-from context_node.service.pages.rows import AnswerKey, Part, Row
-from context_node.state.api.answers import ENDING, ERROR, LEASE, STORED, UNFINISHED
+from context_node.service.answers.tool_parts import ToolPart
+from context_node.service.pages.rows import Part, Row
+from context_node.state.api.marks import ENDING, ERROR, MARKS, STORED, UNFINISHED, AnswerKey
 from context_node.state.api.views import TurnView
 from context_windows.messages import parts as kinds
 
 UiMessage = dict[str, Any]
 Group = list[Row]
 """The stored messages that a page shows as one."""
-
-_INTERNAL: Final = frozenset({*marks.OF_TURN, LEASE, OUTCOMES, UNFINISHED, ENDING, ERROR})
 
 
 def grouped(rows: Sequence[Row]) -> list[Group]:
@@ -43,7 +41,7 @@ def grouped(rows: Sequence[Row]) -> list[Group]:
         group.append(row)
         if row.results and row.is_question:  # Claude takes results and a question in one message.
             new_group().append(row)
-        callers |= {part["toolCallId"]: group for part in row.parts if "toolCallId" in part}
+        callers |= {tool.id: group for tool in tool_parts.among(row.parts)}
     return groups
 
 
@@ -59,7 +57,7 @@ def _goes_on(group: Group, row: Row) -> bool:
 
 def _is_interim(parts: Sequence[Part]) -> bool:
     """Whether a model has more to say after these parts."""
-    said = [part for part in parts if part["type"] in ("text", "reasoning") or "toolCallId" in part]
+    said = [part for part in parts if part["type"] in ("text", "reasoning") or ToolPart.of(part)]
     return bool(said) and said[-1]["type"] != "text"
 
 
@@ -87,13 +85,12 @@ def ui_message(
 def _is_of(group: Group, turn: TurnView) -> bool:
     """Whether the group is the part of its answer that this turn is at."""
     last = group[-1]
-    is_same = last.key is not None and last.key[0] == turn.id
-    return is_same and last.seq >= turn.seq and ENDING not in last.metadata
+    return last.marks.turn == turn.id and last.seq >= turn.seq and last.marks.ending is None
 
 
 def _metadata(group: Group, turn: TurnView | None) -> dict[str, Any]:
     merged = {name: value for row in group for name, value in row.metadata.items()}
-    metadata = {name: value for name, value in merged.items() if name not in _INTERNAL}
+    metadata = {name: value for name, value in merged.items() if name not in MARKS}
     last = group[-1].metadata
     is_running = turn is not None and turn.state == "running" and _is_of(group, turn)
     if is_running or group[-1].is_unfinished:
@@ -170,11 +167,12 @@ class _AnswerParts:
         kind, index = part["type"], len(self.parts)
         if kind.startswith("data-") and isinstance(part.get("id"), str):
             index = self._data.setdefault((kind, part["id"]), index)  # A later one updates it.
-        if "toolCallId" in part and not str(part.get("state")).startswith("output-"):
-            self.waiting[part["toolCallId"]] = index
+        tool = ToolPart.of(part)
+        if tool is not None and not tool.has_result:
+            self.waiting[tool.id] = index
         if kind == kinds.STEP_START:
             self._has_output = False
-        elif kind == "text" or "toolCallId" in part:
+        elif kind == "text" or tool is not None:
             self._has_output = True
         self.parts[index : index + 1] = [part]
 

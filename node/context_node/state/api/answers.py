@@ -11,21 +11,6 @@ import msgspec
 
 from context_node.state.api.fields import Count, Seq
 
-UNFINISHED: Final = "unfinished"
-ENDING: Final = "ending"
-TURN: Final = "turn"
-"""The metadata field with the id of the first question that a message answers."""
-JOINED: Final = "joined"
-"""The metadata field with the id of the last question that it answers, if there are several."""
-REGENERATE: Final = "regenerate"
-"""The metadata field with the caller's name for a regenerated answer."""
-LEASE: Final = "lease"
-"""The metadata field in which an open message of a turn has its writer's token."""
-ERROR: Final = "error"
-"""The metadata field that tells a page's user why an answer has failed."""
-STORED: Final = "stored"
-"""The metadata field that tells a page where a message is in the history. It is never stored."""
-
 Ending = Literal["completed", "stopped", "length", "failed", "abandoned"]
 Interruption = Literal["stopped", "failed", "abandoned"]
 """The reasons why a streamed answer can end before the model has finished it."""

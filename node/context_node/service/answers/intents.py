@@ -1,0 +1,207 @@
+"""The kinds of request about a turn. This module is pure.
+
+Nodes send each other a `Begin` or a `Write`, whose fields serve all kinds. The shard's leader reads
+each once, into exactly one of these types.
+"""
+
+from collections.abc import Sequence
+from typing import Literal
+
+import msgspec
+
+from context_node.state.api.answers import Ending
+from context_node.state.api.requests import Append, MessageName
+from context_node.state.api.turns import Begin, Decision, Recovery, Write
+from context_windows.preparation.new_messages import NewMessage
+
+# --- requests to begin a turn ---------------------------------------------------------------------
+
+
+class Writer(msgspec.Struct, frozen=True):
+    """The worker that has sent a request, and how it writes the turn if it gets one."""
+
+    token: str
+    holds_calls: bool
+    """Whether it asks before it runs a call."""
+    recovery: Recovery | None
+    first_form: NewMessage | None
+    """The first form of the draft, or the next form of an open answer that is to go on."""
+    regenerate: str | None
+    """Its name for another answer to a question that has one."""
+    at_ms: int
+    """When its request came, in Unix milliseconds."""
+
+
+class Ask(msgspec.Struct, frozen=True):
+    """A question with its content. If that is stored already, this is an `AskAgain`."""
+
+    writer: Writer
+    append: Append
+    """The question as its only message."""
+    stops_running: bool
+    """Whether to stop a running turn, instead of waiting for its end."""
+    only_waits: bool
+
+    @property
+    def message(self) -> NewMessage:
+        return self.append.messages[0]
+
+    def again(self, question: MessageName) -> "AskAgain":
+        return AskAgain(self.writer, question, self.only_waits)
+
+
+class AskAgain(msgspec.Struct, frozen=True):
+    """A poll, a repeat, a retry or a regeneration."""
+
+    writer: Writer
+    question: MessageName
+    """A stored question, or one of the messages that answer it."""
+    only_waits: bool
+    """Whether a broken answer must stay as it is."""
+
+
+class Decide(msgspec.Struct, frozen=True):
+    """A person's decisions about the calls at which the newest turn is paused."""
+
+    writer: Writer
+    decisions: Sequence[Decision]
+
+
+class Continue(msgspec.Struct, frozen=True):
+    """The next form of the open UI message `seq`, with what a page has added to it."""
+
+    writer: Writer
+    seq: int
+    form: NewMessage
+    started_in_page: Sequence[str]
+    """The calls that the page runs unasked, now that they are approved."""
+
+
+class TakeOver(msgspec.Struct, frozen=True):
+    """A worker takes the turn that was offered to its app."""
+
+    writer: Writer
+    question: MessageName
+    app: str
+
+
+class PageTools(msgspec.Struct, frozen=True):
+    """The names of the tools that run on the server, and of those that run in a page."""
+
+    of_server: Sequence[str]
+    of_page: Sequence[str]
+
+
+class PostQuestion(msgspec.Struct, frozen=True):
+    """A page has posted a user's message."""
+
+    ask: Ask
+    action: Literal["ask", "edit", "regenerate"]
+    path: Sequence[str] | None
+    """The ids of the page's messages before the question, if they are to decide its place."""
+    names_message: bool
+    """With `regenerate`: whether the page has said which message. Its retry button does not."""
+
+
+class PostAnswer(msgspec.Struct, frozen=True):
+    """A page has posted its copy of the newest answer, to which it may have added something."""
+
+    writer: Writer
+    sent: NewMessage
+    """The last calls of that copy."""
+    tools: PageTools
+    bytes_max: int
+    """The limit on the size of a message."""
+
+
+Intent = Ask | AskAgain | Decide | Continue | TakeOver
+Post = PostQuestion | PostAnswer
+"""Only the stored messages tell which `Intent` a page has."""
+
+
+def read_begin(request: Begin, now_ms: int) -> Intent | Post:
+    """Return what a request asks for. Its HTTP handler has refused any mix of kinds."""
+    recovery, page, only_waits = request.recovery, request.page, request.retry is False
+    writer = Writer(
+        request.token, request.holds_calls, recovery, request.answer, request.regenerate, now_ms
+    )
+    if page is not None and page.answer is not None:
+        tools = PageTools(page.server_tools, page.page_tools)
+        return PostAnswer(writer, page.answer, tools, page.bytes_max)
+    if request.decisions:
+        return Decide(writer, request.decisions)
+    if request.question is None:
+        ask = Ask(writer, request.append, request.stops_running, only_waits)
+        return (
+            ask if page is None else PostQuestion(ask, page.action, page.path, page.names_message)
+        )
+    if request.is_takeover and recovery is not None:
+        return TakeOver(writer, request.question, recovery.app)
+    return AskAgain(writer, request.question, only_waits)
+
+
+# --- requests of a turn's writer ------------------------------------------------------------------
+
+
+class Output(msgspec.Struct, frozen=True):
+    """What a writer has got from its model and its tools since its last write."""
+
+    messages: Sequence[NewMessage] = ()
+    reasons: Sequence[str] = ()
+    """The provider's words for why the model has stopped. A gateway adds the original one."""
+    start: Sequence[str] = ()
+    """The calls that the writer is about to run."""
+
+
+class Store(msgspec.Struct, frozen=True):
+    """Stores messages. The turn ends if the last is a final answer."""
+
+    output: Output
+    has_more: bool = False
+    """Whether the answer may go on after these messages, even if the last looks final."""
+
+
+class Start(msgspec.Struct, frozen=True):
+    """Asks for the calls of `output`, which has no messages. Without calls, it is a heartbeat or a
+    request for the window."""
+
+    output: Output
+
+
+class Pause(msgspec.Struct, frozen=True):
+    """Stores any messages, and lets the turn wait for a person."""
+
+    output: Output
+    undecided: Sequence[str]
+    """The calls that need a decision. Empty if the writer has named none."""
+
+
+class End(msgspec.Struct, frozen=True):
+    """Stores any messages, and ends the turn."""
+
+    output: Output
+    ending: Ending
+    error: str | None = None
+    """With the ending `failed`: the reason, for the user."""
+
+
+class HandOver(msgspec.Struct, frozen=True):
+    """Leaves the turn to another worker of the app."""
+
+    output: Output = Output()
+
+
+Writing = Store | Start | Pause | End | HandOver
+
+
+def read_write(request: Write) -> Writing:
+    """Return what a write asks for. Its HTTP handler has refused any mix of kinds."""
+    reasons = [each for each in (request.finish_reason, *request.other_reasons) if each]
+    output = Output(request.append.messages, reasons, request.start)
+    if request.hands_over:
+        return HandOver()
+    if request.ending is not None:
+        return End(output, request.ending, request.error)
+    if request.pause:
+        return Pause(output, request.undecided)
+    return Store(output, request.has_more) if output.messages else Start(output)

@@ -1,0 +1,72 @@
+"""Works out what a write of the running turn means, by its kind. This module is pure."""
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from context_node.service.answers import calls
+from context_node.service.answers.intents import End, Pause, Store
+from context_node.service.answers.responses import Verdict, judge, stored_ids
+from context_node.service.answers.steps import Change
+from context_node.state.shard.turns import Turn
+from context_windows.preparation.new_messages import NewMessage
+
+
+def meaning_of(
+    writing: Store | Pause | End, turn: Turn, draft: NewMessage | None, reads_window: bool
+) -> tuple[Sequence[NewMessage], Change]:
+    """Return the messages to store, and what else the write does. `draft` is the text so far, which
+    stays if the write has no messages."""
+    sent, start = writing.output.messages, writing.output.start
+    given = writing.ending if type(writing) is End else None
+    undecided = writing.undecided if type(writing) is Pause else None
+    if sent:
+        verdict = _verdict(writing, turn)
+        start = stored_ids(start, sent, verdict)
+        undecided = undecided and stored_ids(undecided, sent, verdict)
+    elif draft is not None:
+        # Only a step can wait for a person. To pause in mid-answer gives the answer up.
+        verdict = Verdict([draft], given or "abandoned")
+    else:
+        verdict = Verdict([], given)
+    ending = verdict.ending
+    if ending is None and undecided is not None and turn.waiting:
+        ending = "stopped"  # The question that would stop the pause has come already.
+    change = Change(
+        ending,
+        is_rejected=verdict.is_rejected,
+        error=writing.error if type(writing) is End else None,
+        pause=None if verdict.ending else undecided,
+        start=start,
+        reads_window=reads_window,
+    )
+    return verdict.messages, change
+
+
+def _verdict(writing: Store | Pause | End, turn: Turn) -> Verdict:
+    """Return what a write's messages mean. An ending that the writer gives has priority, unless the
+    response says that it was worse."""
+    reasons = [*writing.output.reasons]
+    if type(writing) is End and writing.ending == "length":
+        reasons.append("length")
+    verdict = judge(writing.output.messages, reasons, turn.calls, turn.asked)
+    match writing:
+        case Store(has_more=True):
+            return _before_more(verdict, turn.calls)
+        case End(ending=ending) if not (ending == "completed" and verdict.is_rejected):
+            return Verdict(verdict.messages, ending, verdict.is_rejected)
+        case _:
+            return verdict
+
+
+def _before_more(verdict: Verdict, open_calls: Sequence[str]) -> Verdict:
+    """Take the ending from messages after which more may come. Only calls that must not run still
+    end the turn."""
+    parts = [part for message in verdict.messages for part in message.parts]
+    if verdict.ending is None or calls.open_calls((), parts):
+        return verdict
+    if calls.open_calls(open_calls, parts):
+        return Verdict(verdict.messages)
+    # Only the writer's next write shows whether the last message is the one that gets the ending.
+    *earlier, last = verdict.messages
+    return Verdict([*earlier, replace(last, open=True)])
