@@ -30,6 +30,7 @@ from contextstore import (
 )
 from contextstore.core import live
 from contextstore.core.chunks import BrokenStream
+from contextstore.core.heartbeats import Heartbeat
 from contextstore.core.turns import TurnCalls
 from support.machine.ports import free_port
 from support.machine.waiting import wait_until
@@ -486,7 +487,7 @@ def test_a_worker_that_wakes_up_after_a_takeover_has_no_answer_for_its_bot(
         answers.append(takeover.chat.respond(takeover, lambda _: "In Oslo.").result())
 
     answers: list[Answer] = []
-    monkeypatch.setattr(TurnCalls, "progress", lambda *_: None)  # No heartbeat leaves the worker.
+    monkeypatch.setattr(Heartbeat, "progress", lambda *_: None)  # No heartbeat leaves the worker.
     with Store(node.url, app=chat.id) as first, Store(node.url, app=chat.id) as second:
         answers.append(first.context(chat.id).respond(QUESTION, frozen_model).result())
 

@@ -152,7 +152,7 @@ class AsyncResponder:
         while self._claiming:
             self._claiming.pop().cancel()
         for turn in self._turns:
-            turn.is_leaving = True
+            turn.note_shutdown()
         for timeout_s in self._shutdown_s, LEAVE_S, LEAVE_S:
             if self._tasks:
                 for late in (await asyncio.wait(self._tasks, timeout=timeout_s))[1]:
@@ -171,13 +171,12 @@ class AsyncResponder:
             stored.set_result(None)
         task = asyncio.current_task()
         assert task is not None
-        turn.on_stall = task.cancel
         try:
-            if is_new := await run(turn.wait()):
-                await self._do_all(run, job)
+            with turn.heartbeat.stalling.calling(task.cancel):
+                if is_new := await run(turn.wait()):
+                    await self._do_all(run, job)
         except (Exception, asyncio.CancelledError, HandOver) as interruption:
-            error = _stalled(job) if turn.has_stalled else interruption
-        turn.on_stall = lambda: None
+            error = _stalled(job) if turn.heartbeat.has_stalled else interruption
         await run(turn.leave(error))
         return job.answer(is_new, error)
 
@@ -205,12 +204,12 @@ class AsyncResponder:
     async def _ask_until_stopped(self, run: _AsyncRun, job: Job, work: AskModel) -> Any:
         """A stop cancels only `ask`. A call of `run_tool` finishes, so that its result is known."""
         asking = asyncio.create_task(self._ask(run, job, work))
-        job.turn.on_stop = asking.cancel
         try:
-            job.turn.check_running()
-            return await asking
+            with job.turn.lease.stopping.calling(asking.cancel):
+                job.turn.lease.check_running()
+                return await asking
         except asyncio.CancelledError:
-            job.turn.check_running()
+            job.turn.lease.check_running()
             raise
         finally:
             asking.cancel()
@@ -294,11 +293,11 @@ class Responder:
         worker can take over are handed over after their present step."""
         self.is_closed = True
         for _, job in list(self._jobs.values()):
-            job.turn.is_leaving = True
+            job.turn.note_shutdown()
         self._join(self._shutdown_s)
         for run, job in list(self._jobs.values()):
             run(job.turn.leave(SystemExit(), LEAVE_S))
-            job.turn.on_stop()
+            job.turn.lease.stopping.send()
         self._join(LEAVE_S)
 
     def _join(self, timeout_s: float) -> None:
@@ -312,10 +311,15 @@ class Responder:
         error: BaseException | None = None
         # A thread cannot be cancelled, so another one ends the turn.
         giving_up = threading.Thread(target=self._give_up, args=(run, job, answer), daemon=True)
-        turn.on_stall = lambda: None if giving_up.ident else giving_up.start()
+
+        def give_up_once() -> None:
+            if not giving_up.ident:
+                giving_up.start()
+
         try:
-            if is_new := run(turn.wait()):
-                self._do_all(run, job)
+            with turn.heartbeat.stalling.calling(give_up_once):
+                if is_new := run(turn.wait()):
+                    self._do_all(run, job)
         except Exception as interruption:
             error = _cause(job, interruption)
         except HandOver as handover:
@@ -332,7 +336,7 @@ class Responder:
         error = _stalled(job)
         try:
             run(job.turn.leave(error))
-            job.turn.on_stop()
+            job.turn.lease.stopping.send()
         finally:
             with suppress(InvalidStateError):
                 answer.set_result(job.answer(True, error))
@@ -369,9 +373,8 @@ class Responder:
                 stack.callback(given.close)
             if not hasattr(given, "__next__"):
                 return _whole(given)
-            job.turn.on_stop = lambda: _hang_up(given)
-            stack.callback(setattr, job.turn, "on_stop", lambda: None)
-            job.turn.check_running()
+            stack.enter_context(job.turn.lease.stopping.calling(lambda: _hang_up(given)))
+            job.turn.lease.check_running()
             with _unless_cut(work.output):
                 for item in given:
                     run(work.output.add(item))
@@ -399,16 +402,17 @@ def _next_work(
 
 
 def _stalled(job: Job) -> TimeoutError:
+    answer_s = job.turn.heartbeat.answer_s
     return TimeoutError(
-        f"Neither the model nor a tool has made progress for {job.turn.answer_s:g} seconds. If they"
-        " may take that long, raise answer_s."
+        f"Neither the model nor a tool has made progress for {answer_s:g} seconds. If they may take"
+        " that long, raise answer_s."
     )
 
 
 def _cause(job: Job, error: Exception) -> Exception:
     """Return why an answer has ended. Ending the model's call from outside makes its SDK raise."""
     try:
-        job.turn.check_running()
+        job.turn.lease.check_running()
     except Exception as cause:
         return cause
     return error if job.turn.ending is None else Stopped("The answer has ended.")

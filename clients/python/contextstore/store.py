@@ -986,7 +986,7 @@ class Context:
         if owner is None or owner == "":  # A visitor who is not signed in owns no chat.
             raise no_such_chat()
         user = owner if isinstance(owner, str) else None
-        turn = TurnCalls(self._calls, answer_s, self._store._live)
+        turn = TurnCalls(self._calls, answer_s, self._store._live, is_patient=True)
         options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
         read = WindowRead(format, None, None, None)
         # Without `run_tool`, a framework may start each call as soon as the model has made it.
@@ -998,7 +998,6 @@ class Context:
             safe = [*safe_tools]
             fields["recovery"] = takeovers.recovery_of(app, self._calls, question, user, data, safe)
         job = Job(turn, question, fields, read, ask, run_tool, needs_approval, steps_max)
-        turn.is_patient = True
         reply = self._store._responder.start(
             self._store._run, job, lambda: self._relayed(ChunkRelay(self._calls, turn.position))
         )
@@ -1731,7 +1730,7 @@ class Turn:
     def __exit__(self, kind: object, error: object, traceback: object) -> bool | None:
         if isinstance(error, GeneratorExit):
             # The garbage collector may be closing a generator, in any thread and under any lock.
-            self._calls.drop()
+            self._calls.heartbeat.drop()
             return False
         try:
             if error is None:

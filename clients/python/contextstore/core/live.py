@@ -28,7 +28,7 @@ WAITING_BYTES_MAX = 256 << 20
 
 
 class Writer(Protocol):
-    """The side of `TurnCalls` that the channel uses."""
+    """What the channel needs of a turn's `Heartbeat`."""
 
     path: str
 

@@ -268,7 +268,9 @@ class Output:
     def _add_text(self, part: JsonObject, text: str) -> Steps[None]:
         turn, draft = self._turn, self._turn.draft
         part["text"] += text
-        is_live = draft.live is not None and draft.parts[draft.live] is part and bool(turn.seq)
+        is_live = (
+            draft.live is not None and draft.parts[draft.live] is part and bool(turn.lease.seq)
+        )
         if is_live and not self._saved_bytes:  # The node's own draft has only a text.
             is_live = part["type"] == "text"
         if text and not is_live:
