@@ -103,7 +103,7 @@ generate: setup console/node_modules/.installed clients/typescript/node_modules/
 	$(BIN)/python tools/monitoring_files.py
 	$(BIN)/python tools/runbook_page.py
 	$(BIN)/python tools/make_sync_client.py
-	$(BIN)/python tools/make_tool_definitions.py
+	$(BIN)/python tools/make_client_constants.py
 	@mkdir -p build
 	$(BIN)/python -c "from context_node.http import app, openapi; print(openapi.document(app.all_routes(), '').decode())" > build/openapi.json
 	$(WITH) node npm --prefix clients/typescript run --silent types < build/openapi.json > clients/typescript/src/api.ts

@@ -482,8 +482,8 @@ def test_the_synchronous_client_is_made_from_the_asynchronous_one() -> None:
         sync_client(source.replace("import anyio\n", ""))
 
 
-def test_the_clients_have_the_librarys_definitions_of_the_history_tools() -> None:
-    from make_tool_definitions import generated_files
+def test_the_clients_have_the_constants_of_the_library_and_the_node() -> None:
+    from make_client_constants import generated_files
 
     for path, content in generated_files().items():
         assert path.read_text("utf-8") == content, "run make generate"

@@ -16,12 +16,11 @@ from datetime import datetime
 from typing import Any, ClassVar
 
 from contextstore.core.endings import Ending
+from contextstore.core.marks import OF_STATE
 from contextstore.core.responses import TurnInfo, parse_response, parse_time
 
 DRAFTS_MAX = 64
 """Of how many unfinished answers a stream remembers the text."""
-
-_INTERNAL_FIELDS = "lease", "unfinished", "ending"
 
 
 @dataclass(frozen=True)
@@ -208,4 +207,4 @@ def _text_of(stored: Mapping[str, Any]) -> str:
 
 
 def _public(metadata: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in metadata.items() if name not in _INTERNAL_FIELDS}
+    return {name: value for name, value in metadata.items() if name not in OF_STATE}

@@ -4,21 +4,13 @@ import { useState } from "preact/hooks";
 
 import { call, type Message, pathOf } from "../api.ts";
 import { DialogButton, useAction } from "../dialog.tsx";
+import { ERROR, MARKS } from "../marks.ts";
 import { number } from "../words.ts";
 import { HidingButtons } from "./hiding.tsx";
 import { UsageTable } from "./usage.tsx";
 
-/** Fields that the clients write. */
-const OWN_FIELDS = [
-  "ending",
-  "incomplete",
-  "lease",
-  "unfinished",
-  "model",
-  "turn",
-  "joined",
-  "regenerate",
-];
+/** Fields that the node and the clients write. Only the reason for a failure is worth showing. */
+const OWN_FIELDS = [...MARKS.filter((name) => name !== ERROR), "incomplete", "model"];
 const FIELDS_MAX = 4;
 
 interface Props {

@@ -29,7 +29,8 @@ import type { Takeover } from "../takeovers.js";
 import { withoutUsedApprovals, withStepStarts } from "./bridges.js";
 import { withCall } from "./calls.js";
 import { KEEP_ALIVE_MS } from "./follow.js";
-import { ENDING, markOf, OF_NODE, storable, without } from "./forms.js";
+import { markOf, storable, without } from "./forms.js";
+import { ENDING, MARKS, OUTCOMES } from "./marks.js";
 import { toModelMessages, withOutputsOnce } from "./model-outputs.js";
 import { HANDED_OVER, type Position, relayChunks } from "./relay.js";
 import { type ChatRequest, pageRequest, recoveryOf } from "./requests.js";
@@ -368,7 +369,8 @@ async function begunAt(
   const { parts = [], metadata, usage } = step.draft ?? {};
   const shown = sent?.role === "assistant" ? sent : undefined;
   const draft = { id: shown?.id ?? id, role: "assistant", parts, metadata } as UIMessage;
-  const answer = without(draft, ...OF_NODE);
+  // The outcomes belong to the parts, which each save has again.
+  const answer = without(draft, ...MARKS.filter((name) => name !== OUTCOMES));
   const window = await windowOf(turn, step);
   // The window shows denied calls as finished. Undo that, because the browser is only told if the
   // SDK finishes them itself. The window also renames a call that has an earlier one's id, but the

@@ -1,17 +1,8 @@
-/** Helpers for storing `useChat` messages, and the metadata fields that track an answer's state. */
+/** Helpers for storing `useChat` messages. */
 
 import { isToolUIPart, type UIMessage } from "ai";
 
 type Part = UIMessage["parts"][number];
-
-/** The field in the metadata of a message that is still being written. */
-export const UNFINISHED = "unfinished";
-/** The field that says how an answer has ended. */
-export const ENDING = "ending";
-/** The metadata fields of a draft that only the node sets. */
-export const OF_NODE = [UNFINISHED, ENDING, "error", "lease", "turn", "joined", "regenerate"];
-/** The field with the seq and the siblings of a loaded message. It is never stored. */
-export const STORED = "stored";
 
 /** Add a query to a URL, which may have one already. */
 export function withQuery(url: string, query: string): string {

@@ -8,7 +8,8 @@
 
 import type { ChatStatus, UIMessage } from "ai";
 import { useCallback, useEffect, useMemo, useRef, useState } from "react";
-import { ENDING, markOf, STORED, UNFINISHED } from "./forms.js";
+import { markOf } from "./forms.js";
+import { ENDING, STORED, UNFINISHED } from "./marks.js";
 import type { ChatPage } from "./history.js";
 import { hasUnsentDecisions, Unsent } from "./unsent.js";
 import { type MessagesOptions, useMessages } from "./use-messages.js";

@@ -1,7 +1,8 @@
 /** Keeps on a page what its user has written, but the store does not have. */
 
 import type { UIMessage } from "ai";
-import { isWaiting, markOf, STORED } from "./forms.js";
+import { isWaiting, markOf } from "./forms.js";
+import { STORED } from "./marks.js";
 
 /** The questions of one page whose requests have failed. `useChat` itself forgets which they are. */
 export class Unsent {
