@@ -141,8 +141,6 @@ def rebuilt(chunks: Iterable[Json], message: Json | None = None) -> Json:
         kind, message["last"] = chunk["type"], chunk
         if kind.startswith(("text-", "reasoning-")):
             parts.text_part(chunk)["text"] += chunk.get("delta", "")
-        elif kind == "tool-input-delta":
-            parts.parts[-1]["input"] = json.loads(chunk["inputTextDelta"])
         elif kind.startswith("tool-"):
             parts.add_tool_chunk(chunk)
         elif kind == "start":

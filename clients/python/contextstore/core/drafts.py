@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from contextstore.core.items import is_by_model
 from contextstore.core.messages import JsonObject
+from contextstore.core.ui_parts import with_partial_input
 
 
 @dataclass
@@ -41,18 +42,20 @@ class Draft:
         return self.parts[-1]
 
     def add_part(self, part: JsonObject) -> None:
-        """Add a file, a source or data. Data replaces an earlier part with its type and id."""
+        """Add a file, a source or data. Data replaces an earlier part with its type and id, but
+        transient data never replaces what is to be kept."""
         is_update = part["type"].startswith("data-") and (part.get("id") or part.get("transient"))
         for index, old in enumerate(self.parts if is_update else ()):
-            if (old["type"], old.get("id")) == (part["type"], part.get("id")):
+            is_same = (old["type"], old.get("id")) == (part["type"], part.get("id"))
+            if is_same and (old.get("transient") or not part.get("transient")):
                 self.parts[index] = part
                 return
         self.parts.append(part)
 
     def message(self) -> JsonObject:
         """Return the draft as a finished message."""
-        parts = [part for part in self.parts if not part.get("transient")]
-        if not self.fields and all(part["type"] == "text" for part in parts):
+        parts = [with_partial_input(part) for part in self.parts if not part.get("transient")]
+        if not self.fields and all(_is_plain_text(part) for part in parts):
             return {"role": "assistant", "content": self.text}
         return {
             **self.fields,
@@ -92,3 +95,7 @@ class Bill:
 def _takes_usage(message: JsonObject) -> bool:
     has_usage = message.get("usage") or message.get("data", {}).get("usage_metadata")
     return is_by_model(message) and not has_usage
+
+
+def _is_plain_text(part: JsonObject) -> bool:
+    return part["type"] == "text" and part.keys() <= {"type", "text", "state"}

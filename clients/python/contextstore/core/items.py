@@ -43,6 +43,7 @@ class Usage:
 
 _UI_CHUNK = re.compile(
     r"start|finish|abort|(start|finish|reset)-step|message-metadata|file|custom|reasoning-file"
+    r"|steering-message"
     r"|(text|reasoning)-(start|delta|end)|(source|data)-.+|tool-(input|output|approval)-.+"
 )
 _SERVER_SENT = re.compile(r'data: ?(\{\s*"|\[DONE\])')

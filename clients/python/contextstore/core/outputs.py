@@ -25,7 +25,7 @@ from contextstore.core.items import (
 )
 from contextstore.core.messages import JsonObject, encode, extract_messages, json_value
 from contextstore.core.turns import TurnCalls
-from contextstore.core.ui_parts import STEP_START, UiParts, is_waiting
+from contextstore.core.ui_parts import STEP_START, UiParts, is_tool_part, is_waiting
 
 FREE_BYTES, BYTES_PER_S = 32 << 10, 2 << 10
 """Each save has the whole draft. So the saves that can wait may add up only to `FREE_BYTES`, or
@@ -180,8 +180,6 @@ class Output:
         elif kind == "start-step":
             self._marks_steps = True
             self._begin_step(ui)
-        elif kind == "finish-step":
-            ui.end_texts()
         elif kind == "reset-step":
             ui.reset_step()
             yield from self._save(is_urgent=True)
@@ -189,8 +187,8 @@ class Output:
             self._error = self._error or AnswerError(chunk["errorText"])
         elif kind == "abort":
             raise Stopped("The framework has aborted its run.")
-        elif kind in ("start", "finish", "message-metadata"):
-            _note_metadata(draft, chunk.get("messageMetadata"))
+        elif kind in ("start", "finish", "finish-step", "message-metadata"):
+            _note_metadata(draft, ui.merged_metadata(chunk.get("messageMetadata")))
             self._reasons = [chunk["finishReason"]] if "finishReason" in chunk else self._reasons
         else:
             yield from self._add_part(chunk)
@@ -206,12 +204,12 @@ class Output:
         draft.parts = [*earlier["parts"], *draft.parts]
         if "usage" in earlier:  # The message's next form replaces it.
             self._turn.unreported.add(earlier["usage"])
-        _note_metadata(draft, earlier.get("metadata"))
+        self._ui = UiParts(draft.parts)
+        _note_metadata(draft, self._ui.merged_metadata(earlier.get("metadata")))
         draft.live = None
         for part in draft.parts:
             if part.get("approval", {}).get("approved") is False:
                 part["state"] = "output-denied"
-        self._ui = UiParts(draft.parts)
         return self._ui
 
     def _begins_unmarked_step(self, chunk: JsonObject) -> bool:
@@ -222,20 +220,22 @@ class Output:
         speaks = chunk["type"] in ("text-start", "reasoning-start")
         # A framework that marks its steps may finish a call before the response has its next one.
         calls = chunk["type"] in ("tool-input-start", "tool-input-available")
-        if not (speaks or (calls and not self._marks_steps)):
+        if not (speaks or calls):
             return False
-        tools = [part for part in self._turn.draft.parts if "toolCallId" in part]
+        tools = [*filter(is_tool_part, self._turn.draft.parts)]
+        repeats_id = any(part["toolCallId"] == chunk.get("toolCallId") for part in tools)
+        if calls and self._marks_steps and not repeats_id:
+            return False
         # A provider runs its own tools in the middle of one response.
         has_own_tool = any(not part.get("providerExecuted") for part in tools)
         return has_own_tool and not any(map(is_waiting, tools))
 
     def _begin_step(self, ui: UiParts) -> None:
-        """Finish the draft, unless one of its calls still waits for a result."""
+        """Finish the draft, unless one of its calls or texts is still open."""
         draft = self._turn.draft
-        ui.end_texts()
         if not any(map(_is_output, draft.parts)):
             return
-        if any(map(is_waiting, draft.parts)):
+        if ui.has_open_text or any(map(is_waiting, draft.parts)):
             draft.parts.append(STEP_START)
             return
         self._turn.check_not_leaving()
@@ -303,9 +303,9 @@ class Output:
 
 
 def _is_output(part: JsonObject) -> bool:
-    return "toolCallId" in part or bool(part.get("text"))
+    return is_tool_part(part) or bool(part.get("text"))
 
 
-def _note_metadata(draft: Draft, metadata: Any) -> None:
-    if isinstance(metadata, dict) and metadata:
+def _note_metadata(draft: Draft, metadata: JsonObject) -> None:
+    if metadata:
         draft.fields["metadata"] = draft.fields.get("metadata", {}) | metadata

@@ -30,7 +30,7 @@ from contextstore.core.messages import JsonObject, encode, extract_messages
 from contextstore.core.pages import ChatRequest
 from contextstore.core.responses import Decision, ToolCall, Window, parse_response
 from contextstore.core.takeovers import Takeover
-from contextstore.core.ui_parts import awaits_approval
+from contextstore.core.ui_parts import awaits_approval, is_tool_part
 
 IfBusy = Literal["wait", "stop"]
 
@@ -171,7 +171,7 @@ class TurnCalls:
         """Store the draft, which stays open. Its last text then goes on with the heartbeats."""
         draft = self.draft
         body = {"messages": [*draft.held, draft.open_message()], "open": True}
-        if draft.held or any("toolCallId" in part for part in draft.parts):
+        if draft.held or any(map(is_tool_part, draft.parts)):
             yield from self._write(body, None, draft)
         elif not (yield from self._show(body, draft)):
             return
@@ -364,7 +364,7 @@ class TurnCalls:
         if role == "waiting":
             return
         try:
-            if role != "writing" and any("toolCallId" in part for part in draft.parts):
+            if role != "writing" and any(map(is_tool_part, draft.parts)):
                 yield from send(
                     body={"messages": [*draft.held, draft.open_message()], "open": True}
                 )

@@ -14,22 +14,25 @@ const DENIED = "Tool call execution denied.";
  */
 export function withStepStarts(chunks: ReadableStream<UIMessageChunk>): typeof chunks {
   const waiting = new Set<string>();
-  let hasResults = false;
+  /** The calls of the present step that have their results. */
+  const ended = new Set<string>();
   let marksSteps = false;
   const transform = (chunk: any, stream: TransformStreamDefaultController<UIMessageChunk>) => {
     const speaks = chunk.type === "text-start" || chunk.type === "reasoning-start";
     const calls = /^tool-input-(start|available)$/.test(chunk.type);
-    if ((speaks || (calls && !marksSteps)) && hasResults && !waiting.size) {
+    // The SDK's reader would overwrite the earlier call that has this id.
+    const mayBegin = speaks || (calls && (!marksSteps || ended.has(chunk.toolCallId)));
+    if (mayBegin && ended.size && !waiting.size) {
       stream.enqueue({ type: "finish-step" });
       stream.enqueue({ type: "start-step" });
-      hasResults = false;
+      ended.clear();
     }
-    if (chunk.type === "start-step") hasResults = false;
+    if (chunk.type === "start-step") ended.clear();
     marksSteps ||= chunk.type === "start-step";
     // A provider runs its own tools in the middle of one response.
     if (calls && !chunk.providerExecuted) waiting.add(chunk.toolCallId);
-    if (/^tool-(output-|input-error)/.test(chunk.type) && !chunk.preliminary)
-      hasResults = waiting.delete(chunk.toolCallId) || hasResults;
+    const isResult = /^tool-(output-|input-error)/.test(chunk.type) && !chunk.preliminary;
+    if (isResult && waiting.delete(chunk.toolCallId)) ended.add(chunk.toolCallId);
     stream.enqueue(chunk);
   };
   return chunks.pipeThrough(new TransformStream({ transform }));

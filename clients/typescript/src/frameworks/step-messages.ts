@@ -29,7 +29,7 @@ export class StepMessages {
     const end = isBetweenSteps ? parts.length : parts.findLastIndex(isStart);
     const finished = parts.slice(this.start, Math.max(0, end));
     const goesOn = isBetweenSteps || parts.slice(end).some(isOutput);
-    return goesOn && finished.some(isOutput) && !finished.some(isWaiting) ? end : 0;
+    return goesOn && finished.some(isOutput) && !finished.some(isOpen) ? end : 0;
   }
 
   /** Return what is not stored for good, up to the index `end`, as one message. */
@@ -68,4 +68,9 @@ function withParts(form: UIMessage, parts: Part[], id: string | undefined): UIMe
 
 function isOutput(part: Part): boolean {
   return "toolCallId" in part || ("text" in part && Boolean(part.text));
+}
+
+/** Whether later chunks may still change a part. */
+function isOpen(part: Part): boolean {
+  return isWaiting(part) || ("state" in part && part.state === "streaming");
 }
