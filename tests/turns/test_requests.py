@@ -73,3 +73,20 @@ async def test_a_request_is_of_one_kind(chat: Chat) -> None:
 
     assert found == [(400, field) for _, field in mixed]
     assert await chat.page() == ["A", "One."]
+
+
+@in_virtual_time
+async def test_h10_a_question_that_waits_on_one_branch_keeps_its_ending_on_another(
+    chat: Chat,
+) -> None:
+    for text in "ABC":
+        await chat.ask(text)
+    await chat.call("POST", "/stop", turn="C")
+    await chat.ask("D", replaces="C")
+    assert (await chat.ask("B"))["state"] == "waiting"
+    await chat.write("A", MODEL.answer("One."))
+    await chat.call("PUT", "/branch", through="C")
+
+    await chat.ask("E")
+
+    assert (await chat.call("GET", ""))["turn"]["id"] == "E"

@@ -102,13 +102,13 @@ class Questions:
         waiting, append, writer = list[Question](), ask.append, ask.writer
         if (turn := ref.newest) is not None:
             check_active(ref.context)
-            branch = ref.meta.tree.branch(_parent(ref, append))
+            branch = ref.meta.tree.branch(parent_seq := _parent(ref, append))
             # An edit, or a question on another branch, leaves the running turn behind.
             is_left = ask.stops_running or turn.last_seq not in branch
             if turn.state == "paused" or (turn.state == "running" and is_left):
                 await self.log.interrupt(ref, "stopped")
                 return await self._add_question(ref, ask)
-            waiting = [each for each in turn.waiting if each.seq in branch]
+            waiting = await self._still_waiting(ref, parent_seq)
             append = await self._with_late_results(ref, append)
 
         question = Question(ref.meta.last_seq + 1 if ref.exists else 1, str(ask.message.id))
@@ -119,6 +119,22 @@ class Questions:
         turn = new_turn(ref, waiting[0], question, writer)
         await self.log.start(ref, turn, append, writer.first_form)
         return begun(ref, question.seq)
+
+    async def _still_waiting(self, ref: ContextRef, parent_seq: int) -> list[Question]:
+        """Return the waiting questions that have no answer on the branch up to `parent_seq`."""
+        tree, turn = ref.meta.tree, ref.turn
+        branch = tree.branch(parent_seq)
+        waiting = [each for each in turn.waiting if each.seq in branch]
+        if turn.tip_seq in branch or parent_seq in tree.branch(turn.tip_seq):
+            return waiting
+        # They wait on another branch, and this one may have answered them long ago.
+        history, unanswered = StoredAnswers(self.histories, ref), []
+        with ref.unchanged():
+            for question in waiting:
+                answer = await history.answer(await history.message(question.seq), parent_seq)
+                if not answer.messages:
+                    unanswered.append(question)
+        return unanswered
 
     async def _with_late_results(self, ref: ContextRef, append: Append) -> Append:
         """Add to an edit the results that came after the question which it replaces. Without its
