@@ -11,8 +11,8 @@ from support.machine.missing import skip_outside_ci
 from support.nodes.processes import clean_environment
 
 ROOT = Path(__file__).resolve().parents[3]
-COMMITS = {"0.2": "802e0222", "0.3": "c4bf7215", "0.4": "bd5bd744"}
-PREVIOUS = "0.4"
+COMMITS = {"0.2": "802e0222", "0.3": "c4bf7215", "0.4": "bd5bd744", "0.5": "ef1784ac"}
+PREVIOUS = "0.5"
 
 
 def source_of(release: str) -> Path:
