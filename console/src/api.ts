@@ -114,7 +114,7 @@ export function parseSearch(search: string) {
     else if (/^attention:(over_budget|failing_summaries|poor_cache)$/.test(word))
       attention = word.split(":")[1];
     else if (
-      /^turn:(,?(waiting|running|paused|completed|length|stopped|failed|abandoned))+$/.test(word)
+      /^turn:(,?(waiting|running|paused|completed|length|step_limit|stopped|failed|abandoned))+$/.test(word)
     )
       turn = word.split(":")[1];
     else words.push(word);

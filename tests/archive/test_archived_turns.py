@@ -34,19 +34,24 @@ async def finish_both(api: Api) -> None:
     assert [each["parts"][0]["text"] for each in window] == ["Oslo", "Cold.", "Rome"]
 
 
-async def test_a_turn_goes_on_after_the_restore_of_a_backup(tmp_path: Path) -> None:
+async def test_h12_a_restored_turn_ends_and_its_waiting_question_is_answered(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     destination = in_memory()
-    async with running(tmp_path / "old") as old, running(tmp_path / "new", shards=3) as new:
-        async with http_api(old.service) as api:
-            assert [(await ask(api, at))["state"] for at in ("Oslo", "Rome")] == [
-                "running",
-                "waiting",
-            ]
+    async with running(tmp_path / "old") as old, http_api(old.service) as api:
+        assert [(await ask(api, at))["state"] for at in ("Oslo", "Rome")] == ["running", "waiting"]
+        backup = await back_up(old.service, destination)
 
-        await restore(new.service, destination, await back_up(old.service, destination))
+    monkeypatch.setattr(drafts, "TICK_S", 0.2)
+    async with running(tmp_path / "new", shards=3) as new, http_api(new.service) as api:
+        await restore(new.service, destination, backup)
 
-        async with http_api(new.service) as api:
-            await finish_both(api)
+        late = await api.call("POST", f"{CHAT}/turns/Oslo/messages", ANSWER)
+        assert late.json["error"] == "turn_ended"
+        wait = {"question": "Rome", "wait_s": 5, "window": {}}
+        window = (await api.call("POST", f"{CHAT}/turns", wait)).json["window"]["messages"]
+        assert [part["text"] for each in window for part in each["parts"]] == ["Oslo", "Rome"]
+        assert (await ask(api, "Oslo"))["state"] == "abandoned"
 
 
 @pytest.mark.slow

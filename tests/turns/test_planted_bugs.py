@@ -47,13 +47,13 @@ BUGS = {
     "an answer is placed after a question that its model has not read": Bug(
         "WINDOW",
         2,
-        "return min([*later, *[each.seq for each in turn.waiting]], default=0)",
-        "return 0",
+        "before_seq = next(iter(ref.unread_questions()), 0) if is_placed else 0",
+        "before_seq = 0",
     ),
     "a retry trusts the cancelled calls of an older turn": Bug(
         "TWICE",
         98,
-        'answer.calls_from(cut_seq, "cancelled") if _is_newest(ref, answer) else set()',
+        'answer.calls_from(cut_seq, "cancelled") if is_current else set()',
         'answer.calls_from(cut_seq, "cancelled")',
     ),
     "a start is not recorded": Bug(
@@ -101,7 +101,7 @@ BUGS = {
     "a regeneration copies nothing": Bug(
         "PAGE",
         22,
-        "added = await history.added_behind(answer)",
+        "added = await history.added_behind(answer, cut_seq) or []",
         "added = []",
     ),
 }

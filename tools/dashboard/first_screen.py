@@ -349,7 +349,8 @@ def _answers() -> list[timeseries.Panel]:
         ),
         graph(
             "Endings of answers",
-            "`length`: the model reached its output limit. `abandoned`: the writer disappeared.",
+            "`length`: the model reached its output limit. `step_limit`: the app's limit on steps"
+            " was reached. `abandoned`: the writer disappeared.",
             "ops",
             Line(rate("answers_total", "ending"), "{{ending}}"),
         ),

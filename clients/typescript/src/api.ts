@@ -473,6 +473,10 @@ export interface components {
             expires_at?: string;
             /** @description Clearing a context hides its earlier messages from the model. This is the seq up to which the context has been cleared. */
             cleared_seq?: number;
+            /** @description The tools whose calls wait for a person's decision, as far as a request has named them. */
+            needs_approval?: string[];
+            /** @description The tools whose calls your app judges one by one. */
+            may_need_approval?: string[];
             /** @description Messages up to this seq are never recalled in the user's other chats. This is set when a remembered fact about the user is deleted or corrected, so that recall cannot bring the old fact back. */
             withheld_seq?: number;
             turn?: components["schemas"]["TurnView"];
@@ -560,7 +564,7 @@ export interface components {
              * @description `waiting` for a worker, `running`, `paused` until a person has decided about a tool call, or how its answer has ended.
              * @enum {string}
              */
-            state: "abandoned" | "completed" | "failed" | "length" | "paused" | "running" | "stopped" | "waiting";
+            state: "abandoned" | "completed" | "failed" | "length" | "paused" | "running" | "step_limit" | "stopped" | "waiting";
             /** @description Its newest message. */
             seq: number;
             /**
@@ -929,11 +933,17 @@ export interface components {
          */
         TurnResponse: {
             /** @enum {string} */
-            state: "abandoned" | "completed" | "failed" | "length" | "paused" | "running" | "stopped" | "waiting";
+            state: "abandoned" | "completed" | "failed" | "length" | "paused" | "running" | "step_limit" | "stopped" | "waiting";
             /** @description The answer's finished messages: after a begin those so far (the newest 200), and after a write the new ones. Empty without the scope `read`. */
             messages: components["schemas"]["Message"][];
             /** @description For the writer: the tool calls to run before the model is asked again. */
             calls?: components["schemas"]["ToolCall"][];
+            /** @description The calls that wait for a person's decision, without the tool parts of a UI message. */
+            undecided?: components["schemas"]["ToolCall"][];
+            /** @description For the writer, after a begin: the tools of which it gets no call undecided. */
+            needs_approval?: string[];
+            /** @description The turn's writer has not been heard since your retry. Wait with the same `token`: if it is dead, you get the turn. */
+            silent?: boolean;
             /** @description Present while you are the turn's writer. */
             token?: string;
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -942,7 +952,7 @@ export interface components {
             seq?: number;
             /** @description The draft, if it has content that your next write must keep: after a begin, such as the calls that were approved, and after a write with `more`. */
             draft?: components["schemas"]["Message"];
-            /** @description After a retry with `request` and `answer`: the chunks of the earlier steps, which you send to the page before your own. */
+            /** @description After a retry for a page, with `answer`: the chunks of the earlier steps, which you send to the page before your own. */
             chunks?: Record<string, unknown>[];
             /** @description After a begin with `request`: what to pass to `POST /ui/chunks`. */
             position?: Record<string, unknown>;
@@ -967,6 +977,7 @@ export interface components {
             arguments: unknown;
             /** @default false */
             approved: boolean;
+            read_only?: boolean;
         };
         /**
          * LiveStatus
@@ -977,7 +988,7 @@ export interface components {
              * @description Stop the model's call if the turn has ended. With `unknown`, `error` has the reason.
              * @enum {string}
              */
-            state: "abandoned" | "completed" | "failed" | "length" | "paused" | "running" | "stopped" | "unknown" | "waiting";
+            state: "abandoned" | "completed" | "failed" | "length" | "paused" | "running" | "step_limit" | "stopped" | "unknown" | "waiting";
             /**
              * @description The draft, or 0 while tools run.
              * @default 0

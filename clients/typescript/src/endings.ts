@@ -1,7 +1,7 @@
 /** Finds in any SDK's response why the model has stopped. The node decides what that means. */
 
 /** The field `ending` in the metadata of a stored answer. */
-export type Ending = "completed" | "stopped" | "length" | "failed" | "abandoned";
+export type Ending = "completed" | "stopped" | "length" | "step_limit" | "failed" | "abandoned";
 
 /** The finish reasons of a response or a message. */
 export function reasonsIn(response: any): string[] {

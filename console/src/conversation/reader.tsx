@@ -369,14 +369,17 @@ function OneMessage({ id, message, onVersion }: MessageProps) {
   );
 }
 
+const CUT_ENDINGS: Record<string, string> = {
+  length: "cut at its length",
+  step_limit: "cut at its limit on steps",
+};
+
 /** Says that an answer is being written, or was not completed. */
 function EndingLabel({ message: { metadata } }: { message: Message }) {
   const ending = metadata.unfinished ? "being written" : metadata.ending;
   if (typeof ending !== "string" || ending === "completed") return null;
   const isBad = ending === "failed" || ending === "abandoned";
-  return (
-    <span class={isBad ? "unwell" : ""}>{ending === "length" ? "cut at its length" : ending}</span>
-  );
+  return <span class={isBad ? "unwell" : ""}>{CUT_ENDINGS[ending] ?? ending}</span>;
 }
 
 function policyOf(policy: { strategy?: string; ref?: string }): string {

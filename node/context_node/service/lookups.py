@@ -290,6 +290,8 @@ def context_view(
         retention=config.retention or UNSET,
         expires_at=UNSET if expires_at_ms is None else timestamp(expires_at_ms),
         cleared_seq=(meta.history.hiding and meta.history.hiding.cleared_seq) or UNSET,
+        needs_approval=meta.approvals.always or UNSET,
+        may_need_approval=meta.approvals.conditional or UNSET,
         withheld_seq=meta.sharing.withheld_seq or UNSET,
         turn=UNSET if meta.turn is None else meta.turn.view,
     )

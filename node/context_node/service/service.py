@@ -209,7 +209,7 @@ class Service:
             check_derived=self.erasures.check_derived,
         )
         turn_log = TurnLog(
-            self.appends, self.writes, histories, self.answers, common["write_locks"]
+            self.appends, self.writes, histories, self.answers, common["write_locks"], feature_level
         )
         self.takeovers = Takeovers(
             **common, log=turn_log, histories=histories, answers=self.answers
@@ -225,6 +225,7 @@ class Service:
             appends=self.appends,
             histories=histories,
             answers=self.answers,
+            feature_level=feature_level,
         )
         settings.before_override = self.takeovers.keep_preamble
         self.drafts = Drafts(
@@ -256,7 +257,7 @@ class Service:
         self.audit = Audit(**common)
         self.ledger = Ledger(**common)
         self.clock_resets = ClockResets(**common)
-        self.loads = Loads(**common)
+        self.loads = Loads(**common, feature_level=feature_level)
         self.backups = Backups(
             **common,
             loads=self.loads,

@@ -49,7 +49,8 @@ class Migration:
 
 
 MIGRATIONS: Final[Sequence[Migration]] = (
-    Migration(),  # The fields that records have gained since 0.4.
+    Migration(),  # The fields that records have gained in 0.5.
+    Migration(),  # Those of the release after it.
 )
 """The oldest first. These are all migrations of the on-disk data format, each of which raises its
 version by one. Never change a migration that has been released."""

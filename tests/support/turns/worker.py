@@ -56,6 +56,8 @@ class Worker:
         self._has_window = False
         self._ending = ""
         """How it was told that its turn has ended."""
+        self._is_retrying = False
+        """Whether its retry waits for the node to give a silent writer up."""
         self._draft_seq = 0
         self._writes: list[tuple[Json, str]] = []
 
@@ -73,9 +75,10 @@ class Worker:
             sent.regenerated += [self._regeneration] * is_new
         told = await self._send("/turns?create=true", body, refusals)
         chat.seen[f"begin: {told.get('state', 'refused')}"] += 1
+        self._is_retrying |= "silent" in told
         if "token" in told:
             writer = self._take_turn(told)
-            sent.polled += [writer] * only_waits
+            sent.polled += [writer] * (only_waits and not self._is_retrying)
             if "regenerate" not in body:
                 sent.retried += [self._question] * (not is_new)
             elif not is_new:

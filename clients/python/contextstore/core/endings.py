@@ -2,7 +2,7 @@
 
 from typing import Any, Literal
 
-Ending = Literal["completed", "stopped", "length", "failed", "abandoned"]
+Ending = Literal["completed", "stopped", "length", "step_limit", "failed", "abandoned"]
 
 TurnState = Literal["waiting", "running", "paused", Ending]
 """Whether a turn waits for a worker, runs, waits for a person, or how it has ended."""

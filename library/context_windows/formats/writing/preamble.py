@@ -21,6 +21,7 @@ import msgspec
 from context_windows.formats.omissions import Omissions, Reason
 from context_windows.formats.rules.request_rules import Rules, qualified_name, tool_name
 from context_windows.formats.turns import SYSTEM, GroupedTurns
+from context_windows.formats.writing.tool_flags import read_flags, without_flags
 from context_windows.messages.parts import TEXT
 from context_windows.messages.shapes import FormatError, Message, object_or_empty
 
@@ -136,6 +137,7 @@ def check_tools(tools: list[Json] | dict[str, Json]) -> None:
             if name in names:
                 raise FormatError(f"Two tools have the name {function.name!r}; rename one.")
             names.add(name)
+    read_flags(tools)
 
 
 def read_tools(tools: list[Json] | dict[str, Json]) -> list[Tool]:
@@ -144,8 +146,9 @@ def read_tools(tools: list[Json] | dict[str, Json]) -> list[Tool]:
     is_set = isinstance(tools, dict)
     read = []
     for key, given in tools.items() if isinstance(tools, dict) else enumerate(tools):
+        plain = without_flags(given)
         try:
-            read.append(_named(str(key), given) if is_set else _read(given))
+            read.append(_named(str(key), plain) if is_set else _read(plain))
         except FormatError as error:
             raise FormatError(f"tools[{key!r}] {error}") from None
     # A tool that is only a `type` is valid in both of OpenAI's APIs. Assume that it belongs to the
@@ -243,7 +246,7 @@ def write_tools(
         for tool in read
     ]
     if isinstance(tools, dict) and all(is_unchanged):
-        return {"tools": tools}
+        return {"tools": {name: tool.given for name, tool in zip(tools, read, strict=True)}}
     names = set(unchanged)
     written: list[Json] = []
     declared: list[Json] = []

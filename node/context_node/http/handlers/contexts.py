@@ -59,6 +59,7 @@ from context_node.state.api.requests import (
 )
 from context_node.state.api.searches import Recall
 from context_node.state.api.views import ContextView, TurnState
+from context_node.state.shard.approvals import TOOLS_LEVEL
 from context_windows.compaction.strategies import DEFAULT_NAME
 from context_windows.formats.writing.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.parts import encode_json
@@ -75,7 +76,9 @@ async def put_context(
 
     Omitted fields keep their values. A PUT without changes writes nothing. A PUT on a deleted
     context restores it."""
-    is_created, view = await call.service.writes.put_context(context_id, _put(call, body, key))
+    is_created, view = await call.service.writes.put_context(
+        context_id, await _put(call, body, key)
+    )
     if is_created:
         call.report_created(context_id)
     return shown_context(call, await _withheld(call, view, body))
@@ -140,7 +143,7 @@ async def create_context(call: Call, body: ContextBody, key: str | None) -> Cont
     """Create a context with a generated id."""
     # Generated ids sort by time. With an idempotency key, the id is derived from that key and the
     # caller, so a retry gets the same context.
-    identity, operation = call.identity, _put(call, body, key)
+    identity, operation = call.identity, await _put(call, body, key)
     context_id = call.service.writes.new_id(identity.prefix, identity.key_id, key)
     view = (await call.service.writes.put_context(context_id, operation)).view
     call.report_created(view.id)
@@ -212,9 +215,13 @@ async def _withheld(call: Call, view: ContextView, body: ContextBody) -> Context
     return await call.service.reads.get_context(view.id)
 
 
-def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:
+async def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:
     if body.metadata is not None:
         check_metadata(body.metadata, "metadata", call.limits.metadata_bytes_max)
+    if body.needs_approval is not None:
+        await call.service.feature_level.require(TOOLS_LEVEL, "Stored approvals")
+    elif body.may_need_approval:
+        raise InvalidRequest("Give needs_approval too, or an empty list.", field="needs_approval")
     if body.follow_policy and body.token_budget is not None:
         raise InvalidRequest("Give follow_policy or token_budget, not both.", field="follow_policy")
     return msgspec.structs.replace(
@@ -222,6 +229,8 @@ def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:
         token_budget=FOLLOW_POLICY if body.follow_policy else body.token_budget,
         metadata=body.metadata,
         recount=body.recount is True,
+        needs_approval=body.needs_approval,
+        may_need_approval=body.may_need_approval,
         key=key,
     )
 

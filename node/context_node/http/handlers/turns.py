@@ -31,7 +31,8 @@ from context_node.service.answers.turns import TurnStep
 from context_node.service.pages.answer_reads import FIRST_SEQ, chunks_so_far, position_after
 from context_node.state.api.errors import InvalidRequest, TooLarge, Unprocessable
 from context_node.state.api.requests import Append
-from context_node.state.api.turns import Begin, PageRequest, Write
+from context_node.state.api.turns import Begin, PageRequest, TurnResult, Write
+from context_node.state.shard.approvals import TOOLS_LEVEL
 from context_windows.messages.file_stubs import file_keys
 from context_windows.messages.parts import RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
@@ -65,6 +66,8 @@ async def begin_turn(call: Call, context_id: str, query: BeginQuery) -> TurnResp
     page = None
     if body.request is not None:
         body, page = await _read_page_request(call, context_id, body, body.request, upload)
+    if body.needs_approval or body.may_need_approval:  # A leader of 0.5 would ignore these.
+        await call.service.feature_level.require(TOOLS_LEVEL, "Stored approvals")
     request = replace(_begin(call, context_id, query, body, upload), page=page)
     read = None if body.window is None else window_read(call, body.window)
     turns, timeout_s = call.service.turns, call.limits.request_timeout_s / 2
@@ -74,18 +77,17 @@ async def begin_turn(call: Call, context_id: str, query: BeginQuery) -> TurnResp
     clock = asyncio.get_running_loop().time
     is_small = (call.request.content_length or 0) <= WAITING_BYTES_MAX
     until_s = clock() + min(body.wait_s, timeout_s / 2) * is_small
-    awaited = ("waiting",) if body.follow else ("waiting", "running")
     append = replace(request.append, messages=(), if_version=None)
     question = body.question or step.turn.question_seq
     again = replace(request, append=append, question=question, retry=False, decisions=(), page=None)
-    while step.turn.state in awaited and not step.turn.is_own and (left_s := until_s - clock()) > 0:
+    while _must_wait(step.turn, body.follow) and (left_s := until_s - clock()) > 0:
         async with call.idle(partial(turns.wait_for_turn, context_id, step.view, left_s)):
             if call.is_disconnected:
                 break  # Nobody would write the turn.
             step = await turns.begin_turn(context_id, again, read, timeout_s)
-    for_page = {}
-    if body.request is not None and call.may_read:
-        for_page = await _for_page(call, context_id, body, body.request, step)
+    if body.follow and step.turn.is_silent:  # There may be nothing to follow.
+        step = replace(step, turn=replace(step.turn, state="waiting", draft_seq=0))
+    for_page = await _for_page(call, context_id, body, step) if call.may_read else {}
     return await _respond(call, context_id, step, request.token, is_repaired, **for_page)
 
 
@@ -110,10 +112,16 @@ async def write_turn(
         messages[-1] = replace(messages[-1], open=True)
     if body.more and (body.ending or body.pause):
         raise InvalidRequest("With more, the turn can neither end nor pause.", field="more")
-    if body.hand_over and (messages or body.ending or body.pause or body.start):
+    if body.hand_over and (messages or body.ending or body.pause or body.start or body.running):
         raise InvalidRequest("Send hand_over alone.", field="hand_over")
     if body.error and body.ending != "failed":
         raise InvalidRequest("error needs the ending failed.", field="error")
+    if body.may_need_approval and not body.pause:
+        raise InvalidRequest("may_need_approval needs pause.", field="may_need_approval")
+    if body.running or body.may_need_approval:
+        await call.service.feature_level.require(TOOLS_LEVEL, "Stored approvals")
+    if body.ending == "step_limit":
+        await call.service.feature_level.require(TOOLS_LEVEL, "Endings at the limit on steps")
     if body.window_version is not None:
         version = body.window_version
         messages = [
@@ -194,16 +202,21 @@ def _last_calls(message: dict[str, Any], upload: Upload) -> NewMessage:
     return NewMessage("assistant", parts, id=message["id"], file_key=file_key)
 
 
-async def _for_page(
-    call: Call, context_id: str, body: TurnBody, posted: PageBody, step: TurnStep
-) -> dict[str, Any]:
-    """Return the fields of a response that tell what the page lacks of its answer."""
-    reads, turn = call.service.reads, step.turn
-    if posted.message.get("role") == "assistant":
+def _must_wait(turn: TurnResult, follows: bool) -> bool:
+    if turn.state != "running":
+        return turn.state == "waiting"
+    return not turn.is_own and (turn.is_silent or not follows)
+
+
+async def _for_page(call: Call, context_id: str, body: TurnBody, step: TurnStep) -> dict[str, Any]:
+    """Return the fields of a response that tell what a page lacks of its answer."""
+    reads, turn, posted = call.service.reads, step.turn, body.request
+    if posted is not None and posted.message.get("role") == "assistant":
         return {"position": await position_after(reads, context_id, posted.message)}
-    fields: dict[str, Any] = {"position": {FIRST_SEQ: turn.question_seq}}
+    fields: dict[str, Any] = {} if posted is None else {"position": {FIRST_SEQ: turn.question_seq}}
+    has_page = posted is not None or (body.follow and not body.takeover)
     is_retry = turn.is_own and bool(turn.messages or turn.draft)
-    if is_retry and step.view is not None and body.answer is not UNSET:
+    if has_page and is_retry and step.view is not None and body.answer is not UNSET:
         fields["chunks"] = await chunks_so_far(reads, context_id, step.view.seq)
     return fields
 
@@ -250,6 +263,8 @@ def _begin(call: Call, context_id: str, query: BeginQuery, body: TurnBody, uploa
         recovery=body.recovery,
         is_takeover=body.takeover,
         owner=body.owner or None,
+        needs_approval=body.needs_approval,
+        may_need_approval=body.may_need_approval,
     )
 
 
@@ -270,6 +285,8 @@ def _write(token: str, append: Append, body: WriteBody) -> Write:
         has_more=body.more,
         error=body.error,
         hands_over=body.hand_over,
+        running=body.running,
+        may_need_approval=body.may_need_approval,
     )
 
 
@@ -312,6 +329,9 @@ async def _respond(
         state=turn.state,
         messages=pre_encoded(messages),
         calls=turn.calls if turn.calls and call.may_read else UNSET,
+        undecided=turn.undecided if turn.undecided and call.may_read else UNSET,
+        needs_approval=turn.guarded or UNSET,
+        silent=turn.is_silent or UNSET,
         token=token if turn.is_own else UNSET,
         question_seq=turn.question_seq or UNSET,
         seq=turn.draft_seq or UNSET,

@@ -50,6 +50,12 @@ Time = Annotated[int, Meta(ge=0, le=2**45)]
 Total = Annotated[int, Meta(ge=0, le=2**53)]
 
 
+CallIds = Annotated[list[str], Meta(max_length=1_000)]
+ToolNames = Annotated[
+    list[Annotated[str, Meta(min_length=1, max_length=256)]], Meta(max_length=1_000)
+]
+
+
 class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The policy that decides what to leave out when a chat no longer fits in its window.
 
@@ -112,6 +118,11 @@ class ContextBody(SettingsBody, frozen=True):
     follow_policy: bool | None = None
     """Remove the context's own `token_budget`, `trigger_ratio` and `target_ratio`, so that its
     policy's values apply."""
+    needs_approval: ToolNames | None = None
+    """Replaces the tools that the context remembers as needing an approval. A definition or a
+    policy that still says so adds its tool again."""
+    may_need_approval: ToolNames = []
+    """With `needs_approval`: the tools whose calls your app judges one by one."""
     withheld_seq: Count | None = None
     """Keep this chat's messages up to this seq from being recalled in the user's other chats. This
     cannot be undone.
@@ -170,7 +181,6 @@ class AppendBody(CallBody, frozen=True):
 
 
 Reason = Annotated[str, Meta(max_length=100)]
-CallIds = Annotated[list[str], Meta(max_length=1_000)]
 
 
 class PageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -229,6 +239,12 @@ class TurnBody(CallBody, frozen=True):
     hold_calls: bool = False
     """Whether you will ask with `start` before you run a call. Otherwise each call counts as
     started once a response has listed it."""
+    needs_approval: ToolNames = []
+    """The tools whose calls wait for a person's decision. The context remembers them."""
+    may_need_approval: ToolNames | bool = False
+    """The tools whose calls you judge one by one, and pause at yourself. The context remembers
+    them, and a writer that does not name them gets none of their calls undecided. With `true` you
+    judge all tools, and name each in the write that pauses at it."""
     follow: bool = False
     """Whether to stop waiting as soon as another worker runs this question's turn, in order to
     follow its draft."""
@@ -273,6 +289,8 @@ class WriteBody(CallBody, frozen=True):
     start: CallIds = []
     """With `hold_calls`: the ids of the calls that you are about to run. Run them only if this
     request succeeds, and the turn is still `running`."""
+    running: CallIds = []
+    """The ids of the calls that a framework or a page runs without asking."""
     ending: Ending | None = None
     """Ends the turn. Not needed after a final answer."""
     error: Annotated[str, Meta(min_length=1, max_length=2_000)] | None = None
@@ -285,6 +303,8 @@ class WriteBody(CallBody, frozen=True):
     pause: CallIds | bool = False
     """The ids of the calls that need a person's decision. The turn is `paused` until all have one.
     `true` means all calls without a result, which then count as possibly started."""
+    may_need_approval: ToolNames = []
+    """With `pause`: as in the beginning of a turn."""
     window_version: Count | None = None
     """The `version` of the window that the model got, if it is not the turn's own."""
 

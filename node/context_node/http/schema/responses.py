@@ -126,6 +126,13 @@ class TurnResponse(msgspec.Struct, frozen=True):
     write the new ones. Empty without the scope `read`."""
     calls: list[ToolCall] | UnsetType = UNSET
     """For the writer: the tool calls to run before the model is asked again."""
+    undecided: list[ToolCall] | UnsetType = UNSET
+    """The calls that wait for a person's decision, without the tool parts of a UI message."""
+    needs_approval: tuple[str, ...] | UnsetType = UNSET
+    """For the writer, after a begin: the tools of which it gets no call undecided."""
+    silent: Literal[True] | UnsetType = UNSET
+    """The turn's writer has not been heard since your retry. Wait with the same `token`: if it is
+    dead, you get the turn."""
     token: str | UnsetType = UNSET
     """Present while you are the turn's writer."""
     question_seq: Seq | UnsetType = UNSET
@@ -135,7 +142,7 @@ class TurnResponse(msgspec.Struct, frozen=True):
     """The draft, if it has content that your next write must keep: after a begin, such as the calls
     that were approved, and after a write with `more`."""
     chunks: list[dict[str, Any]] | UnsetType = UNSET
-    """After a retry with `request` and `answer`: the chunks of the earlier steps, which you send to
+    """After a retry for a page, with `answer`: the chunks of the earlier steps, which you send to
     the page before your own."""
     position: dict[str, Any] | UnsetType = UNSET
     """After a begin with `request`: what to pass to `POST /ui/chunks`."""

@@ -34,6 +34,8 @@ class Approvals:
         check_active(ref.context)
         if (turn := ref.newest) is None:
             raise conflict(ref.context, "No call waits for a decision. Load the messages again.")
+        if await self.end_restored(ref):
+            return AskAgain(writer, ref.turn.last_seq, only_waits=True)
         question = await history.question(turn.last.seq)
         answer = await history.answer(question, turn.last_seq)
         awaited = turn.awaited_calls
@@ -63,6 +65,13 @@ class Approvals:
         undecided = [id for id in awaited if id not in decided]
         await self._resume(ref, writer, turn, denials, undecided)
         return begun(ref, question.seq, answer.steps)
+
+    async def end_restored(self, ref: ContextRef) -> bool:
+        """End a pause that comes from a backup, because its calls may have been approved and run
+        since. Returns whether the newest turn is such a copy."""
+        if ref.state == "paused" and ref.turn.is_copy:
+            await self.log.interrupt(ref, "abandoned")
+        return ref.state == "abandoned" and ref.turn.is_copy
 
     async def reopen(
         self,
@@ -100,6 +109,7 @@ class Approvals:
             # While the pause lasts, a page may still be running its own tools.
             started=paused.started if undecided else none_started(writer),
             caller=caller_of(ref, writer),
+            guarded=writer.guarded,
         )
         change = Change(pause=undecided or None)
         async with self.log.on_branch_of(ref, turn.tip_seq):

@@ -83,6 +83,31 @@ def decisions_in(sent: Sequence[Part], awaited: Collection[str]) -> list[Decisio
     return list(decisions.values())
 
 
+def check_arguments(sent: Sequence[Part], arguments: Mapping[str, Any]) -> None:
+    """Raise `InvalidRequest` if a page approves a call with other than its stored `arguments`."""
+    for tool in tool_parts.among(sent):
+        if tool.id not in arguments or "input" not in tool.json or not tool.is_approved:
+            continue
+        stored, shown = map(tool_parts.shown_input, (arguments[tool.id], tool.json["input"]))
+        if not _is_same_json(stored, shown):
+            raise _refusal(
+                "An approval cannot change the arguments of a call. Deny it, and say what to do"
+                " instead."
+            )
+
+
+def _is_same_json(stored: Any, sent: Any) -> bool:
+    """Whether a value is the same after its way through JavaScript, which has only floats."""
+    if isinstance(stored, dict) and isinstance(sent, dict):
+        has_same_keys = stored.keys() == sent.keys()
+        return has_same_keys and all(_is_same_json(stored[name], sent[name]) for name in sent)
+    if isinstance(stored, list) and isinstance(sent, list):
+        return len(stored) == len(sent) and all(map(_is_same_json, stored, sent))
+    if type(stored) in (int, float) and type(sent) in (int, float):
+        return float(stored) == float(sent)
+    return type(stored) is type(sent) and bool(stored == sent)
+
+
 def _decision(tool: ToolPart) -> Decision | None:
     if not isinstance(approved := tool.approval.get("approved"), bool):
         return None

@@ -7,9 +7,11 @@ from dataclasses import dataclass
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.messages import Stored
 from context_node.service.lookups import require_context
+from context_node.service.tool_rules import ToolRules, rules_of
 from context_node.state.api.errors import Stale
 from context_node.state.apply.checks import check_active, check_version, conflict
-from context_node.state.shard.context import Context, ContextMeta
+from context_node.state.shard.approvals import Approvals
+from context_node.state.shard.context import ACTIVE, Context, ContextMeta
 from context_node.state.shard.turns import Turn
 from context_node.state.window.stored_items import info_decoder
 
@@ -23,6 +25,8 @@ class ContextRef:
     id: str
     if_version: int | None = None
     """The caller's precondition, until the first write of its request has met it."""
+    approvals: Approvals | None = None
+    """What the context is to remember, with the next write of this request."""
 
     @contextmanager
     def next_write(self) -> Iterator[int]:
@@ -70,6 +74,28 @@ class ContextRef:
         """The state of the newest turn, or None if there is none."""
         turn = self.newest
         return None if turn is None else turn.state
+
+    @property
+    def is_left_unclosed(self) -> bool:
+        """Whether a clear, a hide or an erasure has stopped the newest turn, which still lacks its
+        ending. The state machine changes only the record."""
+        if self.state != "stopped" or self.meta.status != ACTIVE:
+            return False
+        if self.turn.calls:
+            return True
+        last = self.open_message(self.turn.last_seq)
+        return last is not None and last.role == "assistant" and last.marks.ending is None
+
+    def tool_rules(self) -> ToolRules:
+        return rules_of(self.context, self.replica.machine.policies) if self.exists else ToolRules()
+
+    def unread_questions(self) -> list[int]:
+        """Return the questions that the running turn's model must not read, in order: those that
+        wait, and those that were appended after its draft."""
+        meta, turn = self.meta, self.turn
+        asked = [seq for seq, _ in meta.history.questions if seq in meta.branch]
+        later = [seq for seq in asked if 0 < turn.draft_seq < seq]
+        return sorted({*later, *[each.seq for each in turn.waiting]})
 
     def is_run_by(self, token: str) -> bool:
         """Whether a turn is running, and was begun with this token."""

@@ -61,7 +61,7 @@ def decide(standing: Standing, only_waits: bool) -> Action:
         return "report"
 
     match standing.state:
-        case "failed" | "abandoned" if standing.ends_chat and not only_waits:
+        case "failed" | "abandoned" | "step_limit" if standing.ends_chat and not only_waits:
             return "retry"
         case None if standing.is_on_page and not (only_waits and standing.has_steps):
             return "wait" if standing.is_busy else "begin"

@@ -180,6 +180,8 @@ class Drafts(Operations):
             return None
         if left := [seq for seq, draft in live.stray_drafts.items() if _is_left(draft)]:
             return partial(self._seal, live, left, "abandoned")
+        if live.may_be_unclosed:
+            return partial(self._close_withdrawn, live)
         if self.takeovers.needs_review(live):
             return partial(self.takeovers.review, live)
         turn = live.turn
@@ -222,6 +224,10 @@ class Drafts(Operations):
         except Stale:
             return False
         return draft is not None
+
+    async def _close_withdrawn(self, live: LiveContext) -> None:
+        await self.log.close_withdrawn(ContextRef(live.replica, live.id))
+        live.may_be_unclosed = False
 
     async def _give_up(self, live: LiveContext) -> None:
         """Do what the app has left undone: end its turn, or close the draft of a stopped one."""

@@ -62,6 +62,7 @@ class EndedTurns:
 
     async def write(self, ref: ContextRef, token: str, writing: Writing) -> TurnResult:
         """Store what a turn that has ended still takes. Raises `TurnEnded` for all else."""
+        await self.log.close_withdrawn(ref)
         messages = writing.output.messages
         state = "stopped" if ref.newest is None else ref.turn.state_for(token)
         open_messages = _left_open(ref, token)
@@ -69,11 +70,12 @@ class EndedTurns:
         seq_by_call = {
             id: stored.seq for stored in open_messages for id in stored.marks.calls_with("unknown")
         }
-        history = StoredAnswers(self.histories, ref)
-        if messages and open_messages and await history.is_withdrawn(open_messages[-1].seq):
-            raise turn_ended(state)
+        takes_text = bool(stopped)
+        if stopped and messages:
+            # Its text may repeat what was withdrawn. A call that has run still gets its result.
+            takes_text = not await StoredAnswers(self.histories, ref).is_withdrawn(stopped[-1].seq)
 
-        match late_writes.classify(writing, seq_by_call, bool(stopped)):
+        match late_writes.classify(writing, seq_by_call, takes_text):
             case "nothing":
                 for stored in stopped:  # A tool that the writer has given up on may still return.
                     draft = replace(stored.as_new(), open=True)

@@ -30,6 +30,8 @@ class Writer(msgspec.Struct, frozen=True):
     """Its name for another answer to a question that has one."""
     at_ms: int
     """When its request came, in Unix milliseconds."""
+    guarded: tuple[str, ...]
+    """The tools of which it gets no call undecided."""
 
 
 class Ask(msgspec.Struct, frozen=True):
@@ -119,11 +121,17 @@ Post = PostQuestion | PostAnswer
 """Only the stored messages tell which `Intent` a page has."""
 
 
-def read_begin(request: Begin, now_ms: int) -> Intent | Post:
+def read_begin(request: Begin, now_ms: int, guarded: tuple[str, ...]) -> Intent | Post:
     """Return what a request asks for. Its HTTP handler has refused any mix of kinds."""
     recovery, page, only_waits = request.recovery, request.page, request.retry is False
     writer = Writer(
-        request.token, request.holds_calls, recovery, request.answer, request.regenerate, now_ms
+        request.token,
+        request.holds_calls,
+        recovery,
+        request.answer,
+        request.regenerate,
+        now_ms,
+        guarded,
     )
     if page is not None and page.answer is not None:
         tools = PageTools(page.server_tools, page.page_tools)
@@ -150,7 +158,13 @@ class Output(msgspec.Struct, frozen=True):
     reasons: Sequence[str] = ()
     """The provider's words for why the model has stopped. A gateway adds the original one."""
     start: Sequence[str] = ()
-    """The calls that the writer is about to run."""
+    """The calls that the writer is about to run, if it may."""
+    running: Sequence[str] = ()
+    """The calls that run without having asked."""
+
+    @property
+    def started(self) -> list[str]:
+        return [*self.start, *self.running]
 
 
 class Store(msgspec.Struct, frozen=True):
@@ -174,6 +188,8 @@ class Pause(msgspec.Struct, frozen=True):
     output: Output
     undecided: Sequence[str]
     """The calls that need a decision. Empty if the writer has named none."""
+    judged_tools: Sequence[str] = ()
+    """The tools for which the writer's own rule has asked for that."""
 
 
 class End(msgspec.Struct, frozen=True):
@@ -197,11 +213,11 @@ Writing = Store | Start | Pause | End | HandOver
 def read_write(request: Write) -> Writing:
     """Return what a write asks for. Its HTTP handler has refused any mix of kinds."""
     reasons = [each for each in (request.finish_reason, *request.other_reasons) if each]
-    output = Output(request.append.messages, reasons, request.start)
+    output = Output(request.append.messages, reasons, request.start, request.running)
     if request.hands_over:
         return HandOver()
     if request.ending is not None:
         return End(output, request.ending, request.error)
     if request.pause:
-        return Pause(output, request.undecided)
+        return Pause(output, request.undecided, request.may_need_approval)
     return Store(output, request.has_more) if output.messages else Start(output)

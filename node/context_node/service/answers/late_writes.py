@@ -29,7 +29,7 @@ def classify(
         has_stopped_draft: Whether a stop has left the draft open for it.
     """
     messages, ending = writing.output.messages, writing.ending if type(writing) is End else None
-    if type(writing) is Start or (writing.output.start and ending is None):
+    if type(writing) is Start or (writing.output.started and ending is None):
         return "refused"
     if not messages:
         return "nothing"

@@ -16,12 +16,12 @@ from prometheus_client import Histogram
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.orphans import Orphan, orphan_of
-from context_node.state.api.answers import Ending, Piece
+from context_node.state.api.answers import LEASE_S, Ending, Piece
 from context_node.state.api.marks import Marks
 from context_node.state.api.turns import TurnStatus
 from context_node.state.shard.context import ACTIVE, BodyRow, Context
 from context_node.state.shard.shard_state import Event
-from context_node.state.shard.turns import Turn
+from context_node.state.shard.turns import WAITING_MAX, Turn
 
 Spawn = Callable[[Coroutine[Any, Any, None], str], None]
 """A function that starts a coroutine as a named background task. The task is cancelled when the
@@ -68,6 +68,10 @@ class LiveContext:
         self.offer: Offer | None = None
         self.claims = self.reserved_ticks = 0
         """How often workers have claimed the orphan, and for how long the last one still has it."""
+        self.retriers: set[str] = set()
+        """The tokens of the retries that came since the turn's writer was last heard."""
+        self.may_be_unclosed = False
+        """Whether a clear, a hide or an erasure may have stopped the turn."""
         self.saved_bytes = 0
         """The total size of the saves of its drafts, which their writer pays for."""
         self.timed_token = ""
@@ -89,7 +93,8 @@ class LiveContext:
 
     @property
     def is_idle(self) -> bool:
-        return not (self.drafts or _is_tracked(self.turn))
+        awaits_retry = bool(self.retriers) and self.idle_ticks <= LEASE_S
+        return not (self.drafts or _is_tracked(self.turn) or self.may_be_unclosed or awaits_retry)
 
     def note_turn(self, turn: Turn | None) -> None:
         old, self.turn = self.turn, turn
@@ -99,6 +104,13 @@ class LiveContext:
             self.forget_claims()
         if old != turn:
             self.offer = None
+        if turn is None or (old is not None and turn.token not in ("", old.token)):
+            self.retriers.clear()
+
+    def note_retry(self, token: str) -> None:
+        """Note a retry that has found the turn running. Its writer may be dead already."""
+        if len(self.retriers) < WAITING_MAX:
+            self.retriers.add(token)
 
     def forget_claims(self) -> None:
         self.claims = self.reserved_ticks = 0
@@ -107,6 +119,9 @@ class LiveContext:
         """Note that the turn's writer is alive."""
         self.idle_ticks, self.offer = 0, None
         self.forget_claims()
+        if self.retriers:
+            self.retriers.clear()
+            self.notify()
 
     def is_run_by(self, token: str) -> bool:
         return self.turn is not None and (self.turn.token, self.turn.state) == (token, "running")
@@ -154,6 +169,7 @@ class LiveContext:
         leads = self.replica.leads
         self.idle_ticks = self.idle_ticks + 1 if leads else 0
         self.offer = self.offer if leads else None
+        self.may_be_unclosed &= leads
         self.reserved_ticks = max(0, self.reserved_ticks - 1)
         for draft in self.drafts.values():
             draft.unsaved_ticks = draft.unsaved_ticks + 1 if leads else 0
@@ -255,6 +271,7 @@ class LiveAnswers:
             return
         if _is_tracked(turn := context.meta.turn):
             self.of(replica, context.id).note_turn(turn)
+        self._note_stop(replica, context.id)
         opened = [context.recent_row(each.seq)[:2] for each in context.meta.opened]
         # The context lists its own streaming messages, but not those that a fork or an import has
         # copied into it.
@@ -280,6 +297,8 @@ class LiveAnswers:
         turn = context.meta.turn if context is not None and is_active else None
         if event.context_id in self.contexts or _is_tracked(turn):
             self.of(replica, event.context_id).note_turn(turn)
+        if event.kind != "message" and turn is not None:
+            self._note_stop(replica, event.context_id)
         if event.kind == "message" and context is not None:
             # Only the first body can replace an existing message. The others are the newest in the
             # history.
@@ -297,6 +316,10 @@ class LiveAnswers:
         elif event.kind in ("purged", "tombstoned"):
             live.drafts.clear()
         self._note_change(live)
+
+    def _note_stop(self, replica: Replica, context_id: str) -> None:
+        if replica.leads and ContextRef(replica, context_id).is_left_unclosed:
+            self.of(replica, context_id).may_be_unclosed = True
 
     def _note_message(self, replica: Replica, context_id: str, seq: int, body: bytes) -> None:
         # Search the bytes first, so that ordinary appends decode no JSON.

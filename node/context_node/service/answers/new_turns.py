@@ -20,6 +20,7 @@ def new_turn(ref: ContextRef, first: Question, last: Question, writer: Writer) -
         regenerate=writer.regenerate or "",
         started=none_started(writer),
         caller=caller_of(ref, writer),
+        guarded=writer.guarded,
     )
 
 
@@ -39,7 +40,7 @@ def caller_of(ref: ContextRef, writer: Writer) -> Caller | None:
     return Caller(
         recovery.app,
         encode_json(given),
-        tuple(recovery.safe_tools),
+        tuple(dict.fromkeys([*recovery.safe_tools, *sorted(ref.tool_rules().read_only)])),
         writer.at_ms,
         digest=ref.meta.window.preamble.digest if ref.exists else b"",
     )

@@ -106,6 +106,8 @@ class PostedQuestion:
         answer = await self.history.answer(question, question.seq)
         if answer.ending in ("failed", "abandoned"):
             return again
+        if answer.ending == "step_limit" and not self.post.names_message:
+            return again
         # A page learns of its server's death before the node does, and a user may click twice.
         is_running = answer.ending is None and self.history.ref.state == "running"
         if is_running and answer.has_calls and not self.post.names_message:
@@ -176,10 +178,14 @@ class PostedAnswer:
         only_follow = AskAgain(writer, last_seq, only_waits=True)
         if ref.newest and ref.turn.calls:
             decisions = browser.decisions_in(sent.parts, ref.turn.awaited_calls)
+            arguments = {call.id: call.arguments for call in await self.history.calls(ref.turn)}
+            browser.check_arguments(sent.parts, arguments)
             return Decide(writer, decisions) if decisions else only_follow
         stored = ref.open_message(last_seq)
         if stored is None or stored.marks.is_unfinished:
             return only_follow
+        asking = tool_parts.asking(stored.parts)
+        browser.check_arguments(sent.parts, {tool.id: tool.json.get("input") for tool in asking})
         parts = browser.continued(stored.parts, sent.parts, tools)
         if parts == stored.parts and not browser.asks_next_step(parts, sent.parts):
             return only_follow

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from context_node.cluster.replication.command_needs import id_rows
 from context_node.service.answers import calls, marks, orphans, tool_parts
+from context_node.service.answers.added import Added
 from context_node.service.answers.approvals import Approvals
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.decisions import Standing, decide
@@ -59,7 +60,7 @@ class Questions:
 
     async def begin(self, ref: ContextRef, intent: Intent | Post) -> TurnResult:
         """See `Turns.begin_turn`."""
-        await self.log.close_withdrawn_draft(ref)
+        await self.log.close_withdrawn(ref)
         return await self._begin(StoredAnswers(self.histories, ref), intent)
 
     async def _begin(self, history: StoredAnswers, intent: Intent | Post) -> TurnResult:
@@ -153,6 +154,8 @@ class Questions:
         ref, writer = history.ref, intent.writer
         question = await history.question(intent.question)
         seq = question.seq
+        if writer.first_form is not None and ref.newest and ref.turn.last.seq == seq:
+            await self.approvals.end_restored(ref)  # The form may have a decision.
         if ref.newest and any(seq == each.seq for each in ref.turn.waiting):
             return await self._end_wait(ref, writer, seq)
         answer = await history.answer(question, _named_seq(ref, intent.question, seq))
@@ -165,7 +168,15 @@ class Questions:
             answer = await history.answer(question, variant_seq)
 
         standing = self._standing(ref, writer, seq, answer, lacks_variant=variant_seq == 0)
-        match decide(standing, intent.only_waits):
+        is_running = standing.state == "running" and _is_newest(ref, answer)
+        live = self.answers.contexts.get(ref.id)
+        has_retried = live is not None and writer.token in live.retriers
+        only_waits = intent.only_waits and not (has_retried and standing.state == "abandoned")
+        match decide(standing, only_waits):
+            case "report" if is_running and (has_retried or not only_waits):
+                self.answers.discover(ref.replica, ref.context)
+                self.answers.of(ref.replica, ref.id).note_retry(writer.token)
+                return replace(_result(answer, seq, "running"), is_silent=True)
             case "report":
                 return _result(answer, seq, standing.reported_state)
             case "repeat":
@@ -253,8 +264,9 @@ class Questions:
         kept = answer.before(cut_seq)
         # Only the node's own word proves that a call never started. A fork, an import and release
         # 0.4 leave calls without one. After the newest turn, the word is out of date: a later turn
-        # may have run the call on another branch.
-        unstarted = answer.calls_from(cut_seq, "cancelled") if _is_newest(ref, answer) else set()
+        # may have run the call on another branch. So may the original of a restored turn.
+        is_current = _is_newest(ref, answer) and not ref.turn.is_copy
+        unstarted = answer.calls_from(cut_seq, "cancelled") if is_current else set()
         runnable = tuple(id for id in kept.calls if id in unstarted)
         unknown = [id for id in kept.calls if id not in unstarted]
         results = [replace(calls.result_for(id, "unknown"), open=False) for id in unknown]
@@ -278,25 +290,31 @@ class Questions:
         orphan = live.offer.orphan if live is not None and live.offer is not None else None
         is_offered = orphan is not None and orphan == self.answers.orphan(ref)
         is_own = orphan and (orphan.question_seq, orphan.caller.app) == (seq, intent.app)
-        answer = await history.answer(question, _named_seq(ref, intent.question, seq))
         if not (orphan and is_offered and is_own):
-            is_repeat = _is_newest(ref, answer) and ref.is_run_by(writer.token)
+            is_repeat = ref.is_run_by(writer.token) and ref.turn.last.seq == seq
+            through = ref.turn.last_seq if is_repeat else _named_seq(ref, intent.question, seq)
+            answer = await history.answer(question, through)
             return _result(answer, seq, self._state(ref, answer) or "waiting", is_repeat)
 
         old = ref.turn
+        with ref.unchanged():
+            answer = await history.answer(question, seq if orphan.is_waiting else old.last_seq)
         has_crashed = orphan.is_waiting or orphans.has_crashed(old)
         takeovers = old.takeovers + 1 if has_crashed else old.takeovers
         if orphan.is_waiting:
             result = await self._end_wait(ref, writer, seq)
         elif old.state == "running":
-            turn = old.with_writer(writer.token)
+            turn = replace(old.with_writer(writer.token), guarded=writer.guarded)
             caller, started = caller_of(ref, writer), none_started(writer)
             await self.log.take_over(
                 ref, replace(turn, caller=caller, started=started, takeovers=takeovers)
             )
             result = begun(ref, seq, answer.steps)
         else:
+            added = await Added.behind(history, answer, answer.retry_seq)
+            writer = replace(writer, regenerate=old.regenerate)
             result = await self._go_on(ref, writer, question, answer, answer.retry_seq, takeovers)
+            await added.copy(self.log, ref)
         self.answers.takeovers["after_crash" if has_crashed else "after_handover"] += 1
         return result
 
@@ -364,7 +382,12 @@ def _continues(ref: ContextRef, answer: Answer, form: NewMessage) -> bool:
     opened = ref.meta.open_message(_open_seq(ref, answer))
     if opened is None or opened.id != (form.id or "") or ref.state == "running":
         return False
-    return bool(answer.messages) and answer.ending != "stopped" and not answer.is_unfinished
+    if not answer.messages or answer.ending == "stopped" or answer.is_unfinished:
+        return False
+    # The original of a restored or imported answer may have gone on since.
+    if _is_newest(ref, answer):
+        return not ref.turn.is_copy
+    return answer.ending is not None or answer.newest.marks.turn is None
 
 
 def _result(

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from context_node.service.answers import calls, marks, tool_parts
-from context_node.service.answers.messages import stays_open
+from context_node.service.answers.messages import has_content, stays_open
 from context_node.state.api.answers import Ending
 from context_node.state.api.errors import Unprocessable
 from context_node.state.api.marks import ENDING, ERROR, LEASE, OUTCOMES, Marks, Outcome
@@ -20,10 +20,13 @@ from context_windows.preparation.new_messages import NewMessage
 ACTIONS: dict[Ending, Action] = {
     "completed": "complete",
     "length": "cut",
+    "step_limit": "limit",
     "failed": "fail",
     "stopped": "stop",
     "abandoned": "abandon",
 }
+
+RESTORED = "This chat was restored from a backup. The answer may have gone on after that was made."
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,15 +70,17 @@ def next_step(old: Turn, output: Sequence[NewMessage], change: Change) -> Step:
     if change.pause is not None:
         return Step(turn, messages)
 
-    is_save = bool(messages) and stays_open(messages[-1])
-    if is_save:
+    next_draft = marks.BLANK
+    if len(messages) > 1 and not turn.calls and _only_keeps_place(messages[-1]):
+        next_draft = replace(messages.pop(), window_version=None)
+    elif messages and stays_open(messages[-1]):
         messages[-1] = marks.as_draft(messages[-1], turn)
         return Step(turn, messages, keeps_draft=True)
     if turn.calls:
         return Step(turn, messages)
     if change.reads_window and turn.waiting:
         turn = replace(turn, last=turn.waiting[-1], waiting=())
-    return Step(turn, messages, new_draft=marks.as_draft(marks.BLANK, turn))
+    return Step(turn, messages, new_draft=marks.as_draft(next_draft, turn))
 
 
 def with_started(turn: Turn, start: Sequence[str], in_draft: Sequence[str]) -> Turn:
@@ -89,9 +94,11 @@ def with_started(turn: Turn, start: Sequence[str], in_draft: Sequence[str]) -> T
     return replace(turn, started=tuple(started))
 
 
-def closed(message: NewMessage, outcome_of: Callable[[str], Outcome]) -> NewMessage:
+def closed(
+    message: NewMessage, outcome_of: Callable[[str], Outcome], is_copy: bool = False
+) -> NewMessage:
     """Return a message of an answer that has ended, in which no part waits for anything."""
-    parts, outcomes = tool_parts.closed_parts(message.parts, outcome_of)
+    parts, outcomes = tool_parts.closed_parts(message.parts, outcome_of, is_copy)
     message = replace(message, parts=parts)
     if not outcomes:
         return message
@@ -115,6 +122,11 @@ def finished_part_of(draft: NewMessage, turn: Turn) -> NewMessage:
 def ending_alone(turn: Turn, ending: Ending) -> NewMessage:
     """Return the empty message that shows how a turn without an answer has ended."""
     return marks.with_marks(marks.BLANK, marks.marks_of(turn) | {ENDING: ending})
+
+
+def _only_keeps_place(message: NewMessage) -> bool:
+    """Whether it is the empty draft that the writer of UI messages sends after a finished step."""
+    return message.open and message.usage is None and not has_content(message.parts)
 
 
 def _action(change: Change) -> Action:
@@ -183,7 +195,7 @@ def _last_step(old: Turn, turn: Turn, messages: list[NewMessage], change: Change
         return "unknown" if turn.may_have_started(id) else "cancelled"
 
     own = marks.marks_of(turn)
-    messages = [closed(message, outcome_of) for message in messages]
+    messages = [closed(message, outcome_of, turn.is_copy) for message in messages]
     # The cancelled calls come last, so that a retry can leave them behind with the ending.
     for id in sorted(turn.calls, key=lambda id: outcome_of(id) == "cancelled"):
         result = calls.result_for(id, outcome_of(id))
@@ -197,8 +209,9 @@ def _last_step(old: Turn, turn: Turn, messages: list[NewMessage], change: Change
     awaits_result = bool(Marks.of(last.metadata).calls_with("unknown"))
     token = {LEASE: turn.token} if awaits_text or awaits_result else {}
     last = marks.with_marks(last, own | token | {ENDING: change.ending})
-    if change.error:
-        last = marks.with_fields(last, {ERROR: change.error})
+    error = RESTORED if turn.is_copy and change.ending == "abandoned" else change.error
+    if error:
+        last = marks.with_fields(last, {ERROR: error})
     last = replace(last, open=last.open or awaits_result)
     return Step(replace(turn, calls=()), [*messages, last], keeps_draft=awaits_text)
 

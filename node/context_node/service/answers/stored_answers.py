@@ -21,6 +21,7 @@ from context_node.service.answers.orphans import uncertain_tools
 from context_node.service.answers.responses import judge
 from context_node.service.history import HistoryReader, with_patches
 from context_node.service.lookups import COPY, find_copies, find_seq, next_copy_id, pause
+from context_node.service.tool_rules import is_among
 from context_node.state.api.answers import Ending
 from context_node.state.api.errors import IdempotencyConflict, MessageNotFound
 from context_node.state.api.marks import Outcome
@@ -32,6 +33,7 @@ from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import WAITING_MAX, Caller, Question, Turn
 from context_node.state.window.stored_items import recent_info
+from context_windows.formats.rules.request_rules import tool_name
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.window.ranges import Range
@@ -230,18 +232,21 @@ class StoredAnswers:
                     return await self.message(seq)
         return question
 
-    async def added_behind(self, answer: Answer) -> list[Stored]:
-        """Return the messages that were added to the active branch since `answer` began, if it is
-        the newest answer there. For an older one, all later messages belong to its branch."""
-        name, added = answer.newest.marks.turn, list[Stored]()
+    async def added_behind(self, answer: Answer, seq: int) -> list[Stored] | None:
+        """Return the messages that were added to the active branch since the message `seq` of
+        `answer`. None if that is not the newest answer there: all later messages belong to it."""
+        name, added, turn = answer.newest.marks.turn, list[Stored](), self.ref.newest
         if answer.newest.is_erased:  # It has lost its marks.
             name = answer.first.id
-        if name is None or answer.start_seq not in self.ref.meta.branch:
-            return []
-        has_waiting = bool(self.ref.newest and self.ref.turn.waiting)
-        async with aclosing(self._after(self.ref.meta.branch, answer.start_seq)) as messages:
+        if name is None or seq not in self.ref.meta.branch:
+            return None
+        has_waiting = bool(turn and (turn.waiting or turn.dropped))
+        skipped = [name]
+        if turn is not None and turn.dropped and turn.first.id == name:
+            skipped.append(turn.dropped[0].id)  # They wait again, so their ending stays behind.
+        async with aclosing(self._after(self.ref.meta.branch, seq)) as messages:
             async for message in messages:
-                if message.marks.turn == name or message.is_erased:
+                if message.marks.turn in skipped or message.is_erased:
                     continue
                 follows_question = any(each.is_question for each in added)
                 is_aside = bool(await self._aside_question(message))
@@ -249,7 +254,7 @@ class StoredAnswers:
                 # A question that was stopped before its first word must not hide one that waits.
                 is_passed = has_waiting and message.is_bare_stop
                 if not is_passed and (is_answer or message.marks.turn is not None):
-                    return []
+                    return None
                 added.append(message)
                 if len(added) > WAITING_MAX:
                     raise conflict(
@@ -290,7 +295,8 @@ class StoredAnswers:
         that the model would read is one of the caller's safe tools."""
         turn = self.ref.turn
         messages = await self._since_last_answer(turn.tip_seq)
-        return uncertain_tools(messages, turn) <= {*caller.safe_tools}
+        safe = {tool_name(name) for name in caller.safe_tools}
+        return all(is_among(name, safe) for name in uncertain_tools(messages, turn))
 
     async def _since_last_answer(self, seq: int) -> list[Stored]:
         """Return the messages up to `seq` that follow the last answer that has ended by itself or

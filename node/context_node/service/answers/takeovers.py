@@ -199,7 +199,7 @@ class Takeovers(Operations):
         The reasons are the labels of a metric, so they are few. `too_old` includes a chat that has
         gone on, and `declined` a request whose instructions or tools are lost.
         """
-        turn, meta, history = ref.turn, ref.meta, StoredAnswers(self.histories, ref)
+        turn, history = ref.turn, StoredAnswers(self.histories, ref)
         if self._is_too_old(offer):
             return "too_old"
         if (
@@ -208,7 +208,7 @@ class Takeovers(Operations):
         ):
             return "declined"
         if turn.state == "abandoned" and not orphan.is_waiting:
-            if turn.last_seq != meta.head_seq or await history.is_withdrawn(turn.last_seq):
+            if await _has_gone_on(history) or await history.is_withdrawn(turn.last_seq):
                 return "too_old"
             if orphans.has_crashed(turn) and turn.takeovers >= orphans.TAKEOVERS_MAX:
                 return "failed"
@@ -268,6 +268,20 @@ class Takeovers(Operations):
 
     def _is_too_old(self, offer: Offer) -> bool:
         return self.now_ms() - offer.left_at_ms > orphans.AGE_MAX_S * 1000
+
+
+async def _has_gone_on(history: StoredAnswers) -> bool:
+    """Whether the user has left the newest turn behind, which is abandoned."""
+    meta, turn = history.ref.meta, history.ref.turn
+    if turn.last_seq not in meta.branch:
+        # A regeneration that broke before its first word has left the earlier answer on display.
+        is_empty = (await history.message(turn.last_seq)).is_empty_answer
+        is_alone = turn.last_seq == meta.last_seq and turn.last.seq in meta.branch
+        return not (is_empty and is_alone)
+    if turn.waiting or turn.dropped:
+        answer = await history.answer(await history.message(turn.last.seq), turn.last_seq)
+        return not answer.messages or await history.added_behind(answer, answer.retry_seq) is None
+    return turn.last_seq != meta.head_seq
 
 
 def _is_ignored(live: LiveContext) -> bool:

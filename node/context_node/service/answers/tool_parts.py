@@ -7,9 +7,11 @@ Source: https://ai-sdk.dev/docs/reference/ai-sdk-core/ui-message
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
 from context_node.service.answers import calls
@@ -127,6 +129,19 @@ class ToolPart:
         return {name: value for name, value in self.json.items() if name not in names}
 
 
+def shown_input(arguments: Any) -> Any:
+    """Return a call's arguments as its tool part has them."""
+    return {} if arguments is None else parsed(arguments)
+
+
+def parsed(value: Any) -> Any:
+    """Most providers take a tool's JSON only as text, but a page needs its fields."""
+    if isinstance(value, str) and value.startswith(("{", "[")):
+        with suppress(msgspec.DecodeError, RecursionError):
+            return msgspec.json.decode(value)
+    return value
+
+
 def among(parts: Iterable[Part]) -> list[ToolPart]:
     return [tool for part in parts if (tool := ToolPart.of(part)) is not None]
 
@@ -142,16 +157,18 @@ def asking(parts: Iterable[Part]) -> list[ToolPart]:
 
 
 def closed_parts(
-    parts: Sequence[Part], outcome_of: Callable[[str], Outcome]
+    parts: Sequence[Part], outcome_of: Callable[[str], Outcome], is_copy: bool
 ) -> tuple[list[Part], dict[str, Outcome]]:
     """Return the parts of an answer that has ended, of which none still waits for anything. Also
-    returns the outcome of each tool part that had to be closed."""
+    returns the outcome of each tool part that had to be closed. The original of a copy may have got
+    its arguments and its approval since."""
     closed: list[Part] = []
     outcomes: dict[str, Outcome] = {}
     for part in parts:
         tool = ToolPart.of(part)
         if tool is not None and not tool.has_result:
-            outcome = outcome_of(tool.id) if tool.could_run else "cancelled"
+            could_run = tool.could_run or (is_copy and not kinds.is_refused(part))
+            outcome = outcome_of(tool.id) if could_run else "cancelled"
             outcomes[tool.id] = outcome
             closed.append(tool.with_result(calls.TEXTS[outcome], is_error=True))
         elif part.get("state") == "streaming":

@@ -20,6 +20,7 @@ from context_node.service.answers.steps import Change
 from context_node.service.answers.stored_answers import StoredAnswers
 from context_node.service.appends.appends import Appends
 from context_node.service.contexts.writes import Writes
+from context_node.service.feature_level import FeatureLevel
 from context_node.service.history import HistoryReader
 from context_node.service.write_locks import WriteLocks
 from context_node.state.api.answers import Interruption, Piece, with_piece
@@ -32,6 +33,7 @@ from context_node.state.api.errors import (
 from context_node.state.api.marks import ENDING, LEASE, UNFINISHED, Marks, Outcome
 from context_node.state.api.requests import Append, ChooseBranch, PatchMetadata
 from context_node.state.api.results import Appended
+from context_node.state.shard.approvals import TOOLS_LEVEL
 from context_node.state.shard.turns import WAITING_MAX, Caller, Question, Turn, TurnChange
 from context_windows.preparation.new_messages import NewMessage
 
@@ -47,6 +49,7 @@ class TurnLog:
     histories: HistoryReader
     answers: LiveAnswers
     write_locks: WriteLocks
+    feature_level: FeatureLevel
 
     async def start(
         self,
@@ -128,6 +131,9 @@ class TurnLog:
         draft = self.draft_so_far(ref)
         if not seen or draft is None or has_content(draft.parts):
             return
+        # After a takeover, the window may keep the draft's place before these questions.
+        if any(each.is_late for each in ref.meta.opened if each.seq == turn.draft_seq):
+            return
         turn = replace(turn, last=seen[-1], waiting=turn.waiting[len(seen) :])
         await self._propose(ref, turn, Append([as_draft(draft, turn)]), turn.draft_seq)
 
@@ -159,7 +165,9 @@ class TurnLog:
             new = replace(new, caller=replace(new.caller, at_ms=ref.meta.updated_at_ms))
 
         append = replace(append, messages=step.messages)
-        before_seq = _first_unseen(ref)
+        # An empty draft gets no place in the window yet, because its model may still read them.
+        is_placed = any(has_content(each.parts) for each in step.messages)
+        before_seq = next(iter(ref.unread_questions()), 0) if is_placed else 0
         appended = await self._propose(ref, new, append, replaces_seq, before_seq, step.new_draft)
         if change.ending is not None:
             self.answers.endings[change.ending] += 1
@@ -184,7 +192,7 @@ class TurnLog:
 
     async def drop_waiting(self, ref: ContextRef, ending: Interruption) -> None:
         """End the turn that the waiting questions would have got, with an empty answer."""
-        await self.close_withdrawn_draft(ref)
+        await self.close_withdrawn(ref)
         if not (waiting := ref.turn.waiting):
             return
         async with self.on_branch_of(ref, waiting[-1].seq):
@@ -194,6 +202,9 @@ class TurnLog:
             is_last = caller is not None and caller.seq == waiting[-1].seq
             turn = replace(turn.after(steps.ACTIONS[ending]), caller=caller if is_last else None)
             new = replace(old, waiting=()) if old.state == "running" else turn
+            is_offered = old.state == ending == "abandoned" and old.caller is not None
+            if is_offered and self.feature_level.reached() >= TOOLS_LEVEL:
+                new = replace(old, waiting=(), dropped=waiting)
             await self._propose(ref, new, Append([steps.ending_alone(turn, ending)]))
         self.answers.endings[ending] += 1
 
@@ -203,14 +214,21 @@ class TurnLog:
         if (draft := self.draft_so_far(ref)) is not None:
             await self.finalize_open_message(ref, ref.turn.draft_seq, replace(draft, open=True))
 
-    async def close_withdrawn_draft(self, ref: ContextRef) -> None:
-        """Give its ending to a draft whose turn a clear or an erasure has stopped. Call this before
-        another turn replaces the record, because nothing would name the draft afterwards."""
-        if ref.state in (None, "running"):
+    async def close_withdrawn(self, ref: ContextRef) -> None:
+        """Give its ending and its results to a turn that a clear, a hide or an erasure has stopped.
+        Call this before another turn replaces the record, because nothing names its calls then."""
+        if not ref.is_left_unclosed:
             return
-        left = ref.open_message(ref.turn.draft_seq)
-        if left is not None and left.marks.is_unfinished:
+        if ref.open_message(ref.turn.draft_seq) is not None:
             await self.close_draft(ref)
+            return
+        async with self.on_branch_of(ref, ref.turn.tip_seq):
+            with ref.unchanged():  # An erased call gets no result.
+                kept = await StoredAnswers(self.histories, ref).calls(ref.turn)
+            running = replace(ref.turn, state="running", calls=tuple(call.id for call in kept))
+            paused = paused_answer(ref)
+            messages = [] if paused is None else [paused.as_new()]
+            await self.write(ref, Append(messages), Change("stopped"), running)
 
     async def close_stray_draft(self, ref: ContextRef, seq: int, ending: Interruption) -> None:
         """Give an ending to a draft that belongs to no turn, such as the copy in a fork."""
@@ -356,6 +374,8 @@ class TurnLog:
         turn = orphans.with_needed_callers(turn).remembering(ref.newest)
         with ref.next_write() as version:
             change = TurnChange(version, ref.newest, turn, replaces_seq, before_seq)
+            if not (ref.exists and ref.meta.approvals == ref.approvals):
+                change = replace(change, approvals=ref.approvals)
             return await self.appends.append_to_turn(ref.replica, ref.id, append, change, draft)
 
 
@@ -369,7 +389,8 @@ def _replaced_seq(ref: ContextRef) -> int:
 def paused_answer(ref: ContextRef) -> Stored | None:
     """Return the open answer in which the turn has paused, as the AI SDK's does for an approval. A
     stop has to close its tool parts."""
-    stored = ref.open_message(ref.turn.last_seq) if ref.state == "paused" else None
+    is_paused = ref.state == "paused" or ref.is_left_unclosed
+    stored = ref.open_message(ref.turn.last_seq) if is_paused else None
     if stored is None or not tool_parts.waiting_ids(stored.parts):
         return None
     return stored
@@ -417,11 +438,3 @@ def _with_own_ids(ref: ContextRef, messages: Sequence[NewMessage]) -> list[NewMe
         own.append(replace(message, id=None) if message.id in taken else message)
         taken |= {message.id} if message.id is not None else set()
     return own
-
-
-def _first_unseen(ref: ContextRef) -> int:
-    """Return the first question that came after the model had got its window, or 0."""
-    meta, turn = ref.meta, ref.turn
-    asked = [seq for seq, _ in meta.history.questions if seq in meta.branch]
-    later = [seq for seq in asked if 0 < turn.draft_seq < seq]
-    return min([*later, *[each.seq for each in turn.waiting]], default=0)

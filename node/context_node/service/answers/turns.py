@@ -14,12 +14,13 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from context_node.service.answers import calls, owners, tool_parts
+from context_node.service.answers import calls, handouts, owners, tool_parts
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.ended_turns import EndedTurns
 from context_node.service.answers.intents import (
     End,
     HandOver,
+    Output,
     Pause,
     Start,
     Store,
@@ -35,6 +36,7 @@ from context_node.service.answers.takeovers import Takeovers
 from context_node.service.answers.turn_log import TurnLog
 from context_node.service.answers.writes import meaning_of
 from context_node.service.appends.appends import Appends, Stepped
+from context_node.service.feature_level import FeatureLevel
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_context, find_copies, find_seq
 from context_node.service.routing import On, Operations, read, write
@@ -47,9 +49,10 @@ from context_node.state.api.errors import (
 )
 from context_node.state.api.requests import Append, MessageName, ReadWindow
 from context_node.state.api.results import Appended
-from context_node.state.api.turns import Begin, TurnResult, Write
+from context_node.state.api.turns import Begin, ToolCall, TurnResult, Write
 from context_node.state.api.views import TurnView
 from context_node.state.apply.checks import check_active, check_version
+from context_node.state.shard.approvals import TOOLS_LEVEL, Approvals
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import turn_ended
 from context_windows.preparation.new_messages import NewMessage
@@ -77,6 +80,7 @@ class Turns(Operations):
     appends: Appends
     histories: HistoryReader
     answers: LiveAnswers
+    feature_level: FeatureLevel
     _begins: Counter[str] = field(default_factory=Counter)
     """For each context, how many requests to begin a turn have its lock or wait for it."""
 
@@ -114,8 +118,7 @@ class Turns(Operations):
                 incarnation = ref.meta.incarnation
                 append = replace(append, create=False)
             request = replace(request, append=replace(append, if_version=None))
-            begin = partial(self.questions.begin, ref, read_begin(request, self.now_ms()))
-            result = await self.write_locks.repeat(context_id, begin)
+            result = await self._begin(ref, request)
             if result.is_own and not ref.turn.calls:  # With open calls, a tool runs first.
                 self.answers.note_asked(self.answers.of(ref.replica, context_id), request.token)
             step = await self._step(ref, result, request.append, read, timeout_s)
@@ -155,7 +158,11 @@ class Turns(Operations):
         self.answers.discover(replica, context)
         live = self.answers.of(replica, context_id)
 
+        had_retriers = bool(live.retriers)
+
         def has_news() -> bool:
+            if had_retriers and not live.retriers:  # The writer is alive.
+                return True
             if live.turn is None or known is None or known.state != "running":
                 return not live.stray_drafts  # They end soon.
             return replace(live.turn.view, seq=known.seq) != known or not replica.leads
@@ -190,6 +197,57 @@ class Turns(Operations):
             if not self._begins[context_id]:
                 del self._begins[context_id]
 
+    async def _begin(self, ref: ContextRef, request: Begin) -> TurnResult:
+        is_new = not ref.exists
+        intent = read_begin(request, self.now_ms(), await self._guarded(ref, request))
+        result = await self.write_locks.repeat(ref.id, partial(self.questions.begin, ref, intent))
+        if not result.is_own:
+            return result
+
+        async def follow_policy() -> None:
+            guarded = await self._guarded(ref, request)
+            if ref.is_run_by(request.token) and guarded != ref.turn.guarded:
+                await self.log.change(ref, replace(ref.turn, guarded=guarded))
+
+        if is_new:  # Its policy is known only now.
+            await self.write_locks.repeat(ref.id, follow_policy)
+        await self._pause_if_due(ref, request.token)
+        if not ref.is_run_by(request.token):
+            return replace(result, state=ref.turn.state_for(request.token), is_own=False)
+        return replace(result, guarded=ref.turn.guarded)
+
+    async def _guarded(self, ref: ContextRef, request: Begin) -> tuple[str, ...]:
+        """Return the tools of which a request's writer gets no call undecided, and let the context
+        remember what the request says about them."""
+        judged = request.may_need_approval
+        named = () if isinstance(judged, bool) else judged
+        rules = ref.tool_rules().adding(request.needs_approval, named)
+        if rules.approvals != (ref.meta.approvals if ref.exists else Approvals()):
+            await self.feature_level.require(TOOLS_LEVEL, "Stored approvals")
+            ref.approvals = rules.approvals
+        return rules.guarded(judged)
+
+    async def _pause_if_due(self, ref: ContextRef, token: str) -> None:
+        """Pause the writer's turn if its next call lacks an approval."""
+
+        async def attempt() -> None:
+            open_calls = await self._calls_to_guard(ref) if ref.is_run_by(token) else []
+            if open_calls and handouts.must_pause(open_calls, ref.turn):
+                pause = Pause(Output(), [open_calls[0].id])
+                messages, change = meaning_of(pause, ref.turn, None, open_calls, reads_window=False)
+                async with self.log.on_branch_of(ref, ref.turn.tip_seq):
+                    await self.log.write(ref, Append(messages), change)
+
+        if ref.newest and ref.turn.guarded:
+            await self.write_locks.repeat(ref.id, attempt)
+
+    async def _calls_to_guard(self, ref: ContextRef) -> list[ToolCall]:
+        """Return the turn's open calls if it has guarded tools. Other turns need no such read."""
+        if not (ref.turn.guarded and ref.turn.calls):
+            return []
+        with ref.unchanged():
+            return await StoredAnswers(self.histories, ref).calls(ref.turn)
+
     async def _stop(self, context_id: str, name: MessageName | None) -> int:
         replica, context = await find_context(self.shards, context_id)
         check_active(context)
@@ -198,7 +256,7 @@ class Turns(Operations):
         ref = ContextRef(replica, context_id)
         names_newest, names_waiting = _named_turns(ref, name)
         could_go_on = turn.state == "abandoned" and (turn.token or turn.caller)
-        if names_newest and could_go_on:
+        if could_go_on and (names_newest or turn.dropped):
             await self.write_locks.repeat(ref.id, partial(self.log.forget_writer, ref))
         stops_running = names_newest and turn.state in ("running", "paused")
         await self.end(ref, "stopped", running=stops_running, waiting=names_waiting)
@@ -220,12 +278,11 @@ class Turns(Operations):
         if not ref.is_run_by(token):
             await find_context(self.shards, ref.id)
         if appended := self.appends.repeated(ref.replica, ref.context, append.key, token):
-            if output.start:  # The turn may have been lost together with the first response.
+            if output.started:  # The turn may have been lost together with the first response.
                 await self.resume_abandoned(ref, token)
                 if ref.turn.state_for(token) in ("abandoned", "stopped"):
                     raise turn_ended(ref.turn.state_for(token))
-            result = await self._written(ref, token, writing, appended)
-            return await self._step(ref, result, append, read, timeout_s)
+            return await self._after_write(ref, token, writing, appended, append, read, timeout_s)
         if _goes_on(writing) or read is not None:
             await self.resume_abandoned(ref, token)
         if not ref.is_run_by(token):
@@ -245,11 +302,28 @@ class Turns(Operations):
         tip_seq = 0 if read is None and _only_saves(ref, output.messages) else ref.turn.tip_seq
         async with self.log.on_branch_of(ref, tip_seq):
             appended = await self._store(ref, writing, append, reads_window=read is not None)
-            result = await self._written(ref, token, writing, appended)
-            step = await self._step(ref, result, append, read, timeout_s)
-        if result.state in ("stopped", "failed", "abandoned"):
+            step = await self._after_write(ref, token, writing, appended, append, read, timeout_s)
+        if step.turn.state in ("stopped", "failed", "abandoned"):
             await self.log.show_previous_answer(ref)
         return step
+
+    async def _after_write(
+        self,
+        ref: ContextRef,
+        token: str,
+        writing: Writing,
+        appended: Appended | None,
+        append: Append,
+        read: ReadWindow | None,
+        timeout_s: float,
+    ) -> TurnStep:
+        has_more = isinstance(writing, Store) and writing.has_more
+        if not has_more:  # Otherwise the response may have more calls.
+            await self._pause_if_due(ref, token)
+        result = await self._written(ref, token, appended, has_more)
+        # A framework that does not ask has all its calls already.
+        is_framework = has_more and ref.turn.started is None
+        return await self._step(ref, result, append, read, timeout_s, withholds=not is_framework)
 
     async def _hand_over(self, ref: ContextRef) -> TurnResult:
         """Take the turn from its writer. It stays `running` if another worker may take it over."""
@@ -269,9 +343,15 @@ class Turns(Operations):
     ) -> Appended | None:
         """Carry out a write of the running turn. Returns None if it had nothing to store."""
         output = writing.output
+        needs_calls = output.start or isinstance(writing, Pause)
+        open_calls = await self._calls_to_guard(ref) if needs_calls else []
         if isinstance(writing, Start):
-            if output.start:
-                await self.log.start_calls(ref, append, output.start)
+            if output.started:
+                saved = ref.open_message(ref.turn.draft_seq)
+                parts = () if saved is None else saved.parts
+                undecided = handouts.undecided_ids(open_calls, parts, ref.turn)
+                handouts.check_may_start(output.start, undecided)
+                await self.log.start_calls(ref, append, output.started)
             elif reads_window:
                 await self.log.join_waiting(ref)
             await ref.replica.read_barrier()
@@ -279,7 +359,9 @@ class Turns(Operations):
         if (save := self._save_of_results(ref, output.messages)) is not None:
             writing = replace(writing, output=replace(output, messages=[save]))
         draft = None if output.messages else self.log.draft_so_far(ref)
-        messages, change = meaning_of(writing, ref.turn, draft, reads_window)
+        messages, change = meaning_of(writing, ref.turn, draft, open_calls, reads_window)
+        if isinstance(writing, Pause) and writing.judged_tools:
+            ref.approvals = ref.tool_rules().adding((), writing.judged_tools).approvals
         return await self.log.write(ref, replace(append, messages=messages), change)
 
     def _save_of_results(
@@ -294,7 +376,7 @@ class Turns(Operations):
         return replace(tool_parts.with_results(draft, parts), open=True)
 
     async def _written(
-        self, ref: ContextRef, token: str, writing: Writing, appended: Appended | None
+        self, ref: ContextRef, token: str, appended: Appended | None, has_more: bool
     ) -> TurnResult:
         """Describe a turn after one of its writes, which may be a repeat of an old one."""
         history, steps = StoredAnswers(self.histories, ref), list[Stored]()
@@ -307,7 +389,6 @@ class Turns(Operations):
         if has_ended and steps and steps[0].seq > ref.turn.last.seq + 1:  # It has earlier steps.
             seq = steps[-1].seq
             said = (await history.answer(await history.question(seq), seq)).messages
-        has_more = isinstance(writing, Store) and writing.has_more
         return TurnResult(
             state,
             is_own=is_own,
@@ -325,11 +406,21 @@ class Turns(Operations):
         append: Append,
         read: ReadWindow | None,
         timeout_s: float,
+        withholds: bool = True,
     ) -> TurnStep:
         """Add what the writer needs next to a result: the calls to run, and the window."""
-        if result.is_own and ref.turn.calls:
-            calls = await StoredAnswers(self.histories, ref).calls(ref.turn)
-            result = replace(result, calls=calls)
+        is_paused = result.state == ref.state == "paused"
+        if (result.is_own or is_paused) and (turn := ref.turn).calls:
+            calls = await StoredAnswers(self.histories, ref).calls(turn)
+            if is_paused:
+                undecided = [call for call in calls if call.id in turn.awaited_calls]
+                result = replace(result, undecided=undecided)
+            elif withholds:
+                undecided = [call for call in calls if handouts.lacks_approval(call, turn)]
+                ready = handouts.ready(calls, turn, ref.tool_rules().read_only)
+                result = replace(result, calls=ready, undecided=undecided)
+            else:
+                result = replace(result, calls=calls)
         if result.question_seq and result.is_own:
             result = replace(result, draft=_draft_with_content(ref))
         view = None if ref.newest is None else ref.turn.view
@@ -348,6 +439,8 @@ class Turns(Operations):
         """Read the window of the newest turn. Raises `Stale` if another write has got into it, as a
         switch to another branch can."""
         meta, seq, draft = ref.meta, ref.turn.draft_seq, ref.open_message(draft_seq)
+        if unread := ref.unread_questions():
+            read = replace(read, without=tuple(unread), base=None)
         read_window = partial(self.appends.read_window, ref.replica, ref.id, append)
         is_followed = meta.last_seq > seq and seq in meta.branch
         if is_followed and draft is not None and not draft.has_content:
@@ -386,7 +479,7 @@ def _named_turns(ref: ContextRef, name: MessageName | None) -> tuple[bool, bool]
 def _goes_on(writing: Writing) -> bool:
     """Whether a write does more than give its turn up, so that a lost turn is worth resuming."""
     names_calls = isinstance(writing, Pause) and bool(writing.undecided)
-    return bool(writing.output.messages or writing.output.start) or names_calls
+    return bool(writing.output.messages or writing.output.started) or names_calls
 
 
 def _draft_with_content(ref: ContextRef) -> bytes | None:

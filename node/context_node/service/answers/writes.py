@@ -4,25 +4,37 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from context_node.service.answers import calls
+from context_node.service.answers import calls, handouts
 from context_node.service.answers.intents import End, Pause, Store
 from context_node.service.answers.responses import Verdict, judge, stored_ids
 from context_node.service.answers.steps import Change
+from context_node.state.api.turns import ToolCall
 from context_node.state.shard.turns import Turn
 from context_windows.preparation.new_messages import NewMessage
 
 
 def meaning_of(
-    writing: Store | Pause | End, turn: Turn, draft: NewMessage | None, reads_window: bool
+    writing: Store | Pause | End,
+    turn: Turn,
+    draft: NewMessage | None,
+    open_calls: Sequence[ToolCall],
+    reads_window: bool,
 ) -> tuple[Sequence[NewMessage], Change]:
-    """Return the messages to store, and what else the write does. `draft` is the text so far, which
-    stays if the write has no messages."""
-    sent, start = writing.output.messages, writing.output.start
+    """Return the messages to store, and what else the write does. Raises `Unprocessable` if it
+    would start a call that lacks its approval.
+
+    Args:
+        draft: The text so far, which stays if the write has no messages.
+        open_calls: The turn's, if it has guarded tools.
+    """
+    if type(writing) is Pause:
+        writing = _asking(writing, turn)
+    sent, start, running = writing.output.messages, writing.output.start, writing.output.running
     given = writing.ending if type(writing) is End else None
     undecided = writing.undecided if type(writing) is Pause else None
     if sent:
         verdict = _verdict(writing, turn)
-        start = stored_ids(start, sent, verdict)
+        start, running = stored_ids(start, sent, verdict), stored_ids(running, sent, verdict)
         undecided = undecided and stored_ids(undecided, sent, verdict)
     elif draft is not None:
         # Only a step can wait for a person. To pause in mid-answer gives the answer up.
@@ -30,6 +42,13 @@ def meaning_of(
     else:
         verdict = Verdict([], given)
     ending = verdict.ending
+    if turn.guarded and ending is None:
+        calls_after = _calls_after(open_calls, verdict.messages)
+        last_parts = verdict.messages[-1].parts if verdict.messages else ()
+        handouts.check_may_start(start, handouts.undecided_ids(calls_after, last_parts, turn))
+        if undecided:  # One decision must not let the turn go on with a call that lacks its own.
+            others = handouts.undecided_ids(calls_after, (), turn)
+            undecided = [*dict.fromkeys([*undecided, *others])]
     if ending is None and undecided is not None and turn.waiting:
         ending = "stopped"  # The question that would stop the pause has come already.
     change = Change(
@@ -37,10 +56,30 @@ def meaning_of(
         is_rejected=verdict.is_rejected,
         error=writing.error if type(writing) is End else None,
         pause=None if verdict.ending else undecided,
-        start=start,
+        start=[*start, *running],
         reads_window=reads_window,
     )
     return verdict.messages, change
+
+
+def _asking(pause: Pause, turn: Turn) -> Pause:
+    """Return a pause whose UI message asks about each call that is named, or that lacks the
+    approval of a guarded tool and cannot have started."""
+    if not (messages := pause.output.messages):
+        return pause
+    started = pause.output.started
+    guarded = handouts.undecided_ids((), messages[-1].parts, turn)
+    unstarted = [id for id in guarded if not (turn.may_have_started(id) or id in started)]
+    undecided = [*dict.fromkeys([*pause.undecided, *unstarted])]
+    messages = [*messages[:-1], handouts.asking_about(messages[-1], undecided)]
+    return replace(pause, output=replace(pause.output, messages=messages), undecided=undecided)
+
+
+def _calls_after(earlier: Sequence[ToolCall], messages: Sequence[NewMessage]) -> list[ToolCall]:
+    """Return the calls that are open once these messages are stored."""
+    parts = [part for message in messages for part in message.parts]
+    by_id = {call.id: call for call in (*earlier, *calls.tool_calls(parts))}
+    return [by_id[id] for id in calls.open_calls([call.id for call in earlier], parts)]
 
 
 def _verdict(writing: Store | Pause | End, turn: Turn) -> Verdict:

@@ -8,7 +8,7 @@ applies its settings and reads the window.
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import cast
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -23,6 +23,7 @@ from context_node.service.preparation import (
     preamble_change,
     tools_in_force,
 )
+from context_node.service.tool_rules import approvals_of
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.withdrawals import Withdrawals
 from context_node.service.write_locks import WriteLocks
@@ -62,7 +63,10 @@ from context_windows.window.window import Window
 
 NO_CHANGE = PutContext()
 
-_NON_WINDOW_FIELDS = dict.fromkeys(("metadata", "default_metadata", "retention", "key"))
+_NON_WINDOW_FIELDS: dict[str, Any] = {
+    **dict.fromkeys(("metadata", "default_metadata", "retention", "key", "needs_approval")),
+    "may_need_approval": (),
+}
 
 
 @dataclass(kw_only=True, eq=False)
@@ -111,6 +115,9 @@ class ContextSettings:
             default_metadata=encode_json(defaults) if defaults else None,
             retention=request.retention,
             sets_window=replace(request, **_NON_WINDOW_FIELDS) != NO_CHANGE,
+            approvals=None
+            if request.needs_approval is None
+            else approvals_of(request.needs_approval, request.may_need_approval),
         )
 
     async def put(self, replica: Replica, context_id: str, request: PutContext) -> bool:
@@ -433,6 +440,7 @@ def _changes_nothing(replica: Replica, command: PutConfig, request: PutContext) 
     return (
         command.settings_hash in ("", meta.settings_hash)
         and replace(new, sizes=old.sizes) == old
+        and command.approvals in (None, meta.approvals)
         and changed_metadata(meta.metadata, command) == meta.metadata
         and changed_configs(meta, command, replica.machine.policies)
         == (meta.config, meta.overridden)

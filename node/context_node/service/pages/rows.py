@@ -3,13 +3,11 @@
 Source of the shapes: https://ai-sdk.dev/docs/reference/ai-sdk-core/ui-message
 """
 
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-import msgspec
-
 from context_node.service.answers.messages import name_of
+from context_node.service.answers.tool_parts import parsed, shown_input
 from context_node.state.api.marks import AnswerKey, Marks, Outcome
 from context_windows.formats.writing.grouping import shown_pieces
 from context_windows.messages import parts as kinds
@@ -154,7 +152,7 @@ def _add_other(row: Row, part: Part) -> None:
 
 def _call(name: str, id: str, arguments: Any, is_hosted: bool) -> Part:
     part = {"type": f"tool-{name}", "toolCallId": id, "state": "input-available"}
-    part["input"] = {} if arguments is None else _parsed(arguments)
+    part["input"] = shown_input(arguments)
     return {**part, "providerExecuted": True} if is_hosted else part
 
 
@@ -169,18 +167,10 @@ def _result(piece: Piece, outcome: Outcome | None) -> Result:
         is_object = isinstance(piece.value, dict) and not media
         fields = {
             "state": "output-available",
-            "output": piece.value if is_object else _parsed(text),
+            "output": piece.value if is_object else parsed(text),
         }
     files = [_file(each.media) for each in media if each.media and each.media.data_url]
     return Result(piece.call_id, piece.name, fields, files)
-
-
-def _parsed(value: Any) -> Any:
-    """Most providers take a tool's JSON only as text, but a page needs its fields."""
-    if isinstance(value, str) and value.startswith(("{", "[")):
-        with suppress(msgspec.DecodeError, RecursionError):
-            return msgspec.json.decode(value)
-    return value
 
 
 def _without_secrets(value: Any) -> Any:

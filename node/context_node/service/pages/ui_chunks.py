@@ -96,6 +96,8 @@ class ChunkWriter:
             yield {"type": "finish", "finishReason": "interrupted"}
         elif ending == "length":
             yield {"type": "finish", "finishReason": "length"}
+        elif ending == "step_limit":
+            yield {"type": "finish", "finishReason": "tool-calls"}
         else:
             yield {"type": "finish"}
 

@@ -15,7 +15,7 @@ node can tell what the client has.
 from array import array as packed_array
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from hashlib import blake2b, sha256
 from itertools import accumulate
@@ -131,6 +131,10 @@ class Variant(NamedTuple):
         waiting = {"waits_for": step.waits_for, "waiting_calls": step.waiting_calls}
         ending = _encode({**waiting, "ends_with": step.ends_with})
         return ending[:-1] + b"," + _encode(metadata)[1:]
+
+
+MayRun = Callable[[Mapping[str, Any]], bool]
+"""Says whether a call without a result has any approval that it needs."""
 
 
 class JsonField(NamedTuple):
@@ -547,6 +551,7 @@ class RenderedWindow:
         preamble: Preamble,
         items: Sequence[Item],
         sealed_count: int,
+        may_run: MayRun | None = None,
     ) -> bool:
         """Render the window as JSON into `self.document`, and return whether that succeeded.
 
@@ -600,6 +605,10 @@ class RenderedWindow:
         rest = self._for_clients(rest)
         omitted = [*rest.omitted, *map(_encode, never_joined(metadata))]
         arrays = Array(self._elements, rest.elements), Array(self._omitted, omitted)
+        if step.waiting_calls and may_run is not None:
+            step = msgspec.structs.replace(
+                step, waiting_calls=[*filter(may_run, step.waiting_calls)]
+            )
         self._finish(arrays, rest._replace(omitted=omitted), self.variant.encode(metadata, step))
         return True
 

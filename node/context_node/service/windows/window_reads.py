@@ -7,7 +7,7 @@ gets a shortened copy. The stored window does not change.
 """
 
 import dataclasses
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -31,8 +31,9 @@ from context_node.service.lookups import (
 )
 from context_node.service.preparation import MessagePreparer, count_preamble, defaults_for
 from context_node.service.routing import On, Operations, read
+from context_node.service.tool_rules import may_run_now
 from context_node.service.windows.past_windows import PastWindows
-from context_node.service.windows.rendering import RenderedWindow, Variant
+from context_node.service.windows.rendering import MayRun, RenderedWindow, Variant
 from context_node.service.windows.window_cache import (
     Entry,
     Fitted,
@@ -73,9 +74,9 @@ from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compac
 from context_windows.messages.rewrites import Rewrite, is_overtaken
 from context_windows.models.catalog import model_profile
 from context_windows.preparation.tool_hints import with_hints
-from context_windows.window.items import FILE_WEIGHT_DIVISOR, Item
+from context_windows.window.items import FILE_WEIGHT_DIVISOR, Item, MessageItem
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
-from context_windows.window.synthetic_items import MarkerItem
+from context_windows.window.synthetic_items import MarkerItem, RecalledItem
 from context_windows.window.window import Window
 
 FITTED_HERE_MAX = 500
@@ -198,7 +199,7 @@ class WindowReads(Operations):
 
     def _cache_entry(self, replica: Replica, context_id: str, request: ReadWindow) -> Entry:
         """Return the cache entry for a window's JSON in the requested format. Past versions of a
-        window are not cached, so they get a temporary entry."""
+        window are not cached, nor is one without some questions, so they get a temporary entry."""
         variant = Variant(
             request.format,
             request.model,
@@ -208,7 +209,7 @@ class WindowReads(Operations):
             has_segments=request.has_segments,
             has_cache_marks=request.has_cache_marks,
         )
-        if request.at_version is not None:
+        if request.at_version is not None or request.without:
             return Entry(replica.shard, context_id, RenderedWindow(variant))
         return self.cache.entry(replica.shard, context_id, variant)
 
@@ -260,10 +261,14 @@ class WindowReads(Operations):
             metadata = await _metadata(replica, context, request, view)
             # Take the items now: the view may share the live window, which changes during awaits.
             items = view.window.items_from(entry.rendered.resume(view.epoch, metadata))
+            if request.without:
+                items = _without_questions(items, request.without)
+                view = replace(view, sealed_count=0)
+            may_run = partial(may_run_now, context, replica.machine.policies)
             must_check = may_overflow and not must_fit
             if must_check and not await _fits(entry.other_count, view, model, self.preparer):
                 counts_all = True
-            elif await self._render_items(entry.rendered, view, metadata, items):
+            elif await self._render_items(entry.rendered, view, metadata, items, may_run):
                 entry.stamp, entry.epoch = stamp, epoch
                 return view.version
 
@@ -273,6 +278,7 @@ class WindowReads(Operations):
         view: WindowView,
         metadata: WindowMetadata,
         items: Sequence[Item],
+        may_run: MayRun,
     ) -> bool:
         """Add new messages (`items`) to a window's cached JSON (`rendered`), and count the cache
         hit or miss.
@@ -283,7 +289,9 @@ class WindowReads(Operations):
         items = with_hints(items, view.preamble.tools)
         kept = await rendered.rewind(metadata, view.preamble, items, view.sealed_count)
         is_hit = rendered.is_begun
-        if not await rendered.render(metadata, view.preamble, items[kept:], view.sealed_count):
+        if not await rendered.render(
+            metadata, view.preamble, items[kept:], view.sealed_count, may_run
+        ):
             return False
         self.cache.counts.hits += is_hit
         self.cache.counts.writes_from_nothing += not is_hit
@@ -605,6 +613,12 @@ def _needs_items(entry: Entry, context: Context, request: ReadWindow) -> bool:
     """Predict whether a read must load the current window's messages, because the cached response
     in `entry` is not enough."""
     return request.at_version is None and (entry.epoch != context.epoch or request.explain)
+
+
+def _without_questions(items: Sequence[Item], seqs: Collection[int]) -> list[Item]:
+    """Leave out these questions, with what was recalled for them."""
+    own = MessageItem, RecalledItem
+    return [item for item in items if not (item.seq in seqs and type(item) in own)]
 
 
 def _is_slow_to_copy(view: WindowView, context: Context) -> bool:

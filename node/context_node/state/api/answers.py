@@ -11,7 +11,7 @@ import msgspec
 
 from context_node.state.api.fields import Count, Seq
 
-Ending = Literal["completed", "stopped", "length", "failed", "abandoned"]
+Ending = Literal["completed", "stopped", "length", "step_limit", "failed", "abandoned"]
 Interruption = Literal["stopped", "failed", "abandoned"]
 """The reasons why a streamed answer can end before the model has finished it."""
 

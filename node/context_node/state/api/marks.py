@@ -90,7 +90,7 @@ class Marks(msgspec.Struct, frozen=True, gc=False):
     @property
     def is_broken(self) -> bool:
         """Whether the message has an ending that a retry may replace."""
-        return self.ending in ("failed", "abandoned")
+        return self.ending in ("failed", "abandoned", "step_limit")
 
     def is_left_open_for(self, token: str) -> bool:
         """Whether the end of a turn has left the message open for what its writer still has."""

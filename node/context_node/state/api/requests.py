@@ -115,6 +115,8 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     """Whether files are returned as URL paths instead of inline content."""
     has_segments: bool = True
     has_cache_marks: bool = True
+    without: tuple[int, ...] = ()
+    """The questions to leave out, because a later turn answers them."""
 
 
 class PolicyChoice(msgspec.Struct, frozen=True):
@@ -156,6 +158,9 @@ class PutContext(msgspec.Struct, frozen=True):
     retention: str | None = None
     """How long the context is kept after its last write, such as `30d`. An empty string removes the
     setting."""
+    needs_approval: Sequence[str] | None = None
+    """Replaces the tools that need an approval, together with `may_need_approval`."""
+    may_need_approval: Sequence[str] = ()
 
 
 class CallSettings(msgspec.Struct, frozen=True):

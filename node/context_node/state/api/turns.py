@@ -108,6 +108,8 @@ class Begin(msgspec.Struct, frozen=True):
     """Whether to begin only if the question's turn is offered to the app of `recovery`."""
     owner: str | None = None
     """The user whose context this has to be."""
+    needs_approval: Sequence[str] = ()
+    may_need_approval: Sequence[str] | bool = False
 
 
 class Write(msgspec.Struct, frozen=True):
@@ -132,6 +134,9 @@ class Write(msgspec.Struct, frozen=True):
     """With the ending `failed`: the reason, for the user."""
     hands_over: bool = False
     """Whether the writer leaves the turn to another worker of its app."""
+    running: Sequence[str] = ()
+    """The calls that run without having asked."""
+    may_need_approval: Sequence[str] = ()
 
 
 class Progress(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -168,6 +173,8 @@ class ToolCall(msgspec.Struct, frozen=True):
     arguments: Any
     approved: bool = False
     """Whether a person has approved it."""
+    read_only: Literal[True] | msgspec.UnsetType = msgspec.UNSET
+    """Its tool only reads, so it may run together with others that do."""
 
 
 class TurnResult(msgspec.Struct, frozen=True):
@@ -186,3 +193,9 @@ class TurnResult(msgspec.Struct, frozen=True):
     calls: list[ToolCall] = []
     draft: bytes | None = None
     """For the writer: the draft as JSON, if it has content that the writer has to send again."""
+    undecided: list[ToolCall] = []
+    guarded: tuple[str, ...] = ()
+    """For the writer: the tools of which it gets no call undecided."""
+    is_silent: bool = False
+    """Whether the caller may retry once the running turn is abandoned, because its writer has not
+    been heard since the caller first asked."""

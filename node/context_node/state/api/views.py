@@ -29,7 +29,15 @@ from context_windows.messages.rewrites import Rewrite
 from context_windows.preparation.fields import JsonObject
 
 TurnState = Literal[
-    "waiting", "running", "paused", "completed", "length", "stopped", "failed", "abandoned"
+    "waiting",
+    "running",
+    "paused",
+    "completed",
+    "length",
+    "step_limit",
+    "stopped",
+    "failed",
+    "abandoned",
 ]
 
 
@@ -149,6 +157,10 @@ class ContextView(msgspec.Struct, frozen=True):
     cleared_seq: Count | UnsetType = UNSET
     """Clearing a context hides its earlier messages from the model. This is the seq up to which the
     context has been cleared."""
+    needs_approval: tuple[str, ...] | UnsetType = UNSET
+    """The tools whose calls wait for a person's decision, as far as a request has named them."""
+    may_need_approval: tuple[str, ...] | UnsetType = UNSET
+    """The tools whose calls your app judges one by one."""
     withheld_seq: Count | UnsetType = UNSET
     """Messages up to this seq are never recalled in the user's other chats. This is set when a
     remembered fact about the user is deleted or corrected, so that recall cannot bring the old fact

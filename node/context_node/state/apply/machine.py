@@ -331,6 +331,7 @@ class Machine(ShardState):
         is_changed = is_configured or metadata != meta.metadata
         settings_hash = command.settings_hash or ("" if is_changed else meta.settings_hash)
         is_changed |= settings_hash != meta.settings_hash or meta.status != ACTIVE
+        is_changed |= command.approvals not in (None, meta.approvals)
         if not (is_changed or command.recounts or refilled):
             return None
         old, before = meta.config, messages_budget(meta)
@@ -338,6 +339,7 @@ class Machine(ShardState):
         reconfigure(meta, config, preamble, is_recounted)
         meta.overridden, meta.settings_hash, meta.metadata = overridden, settings_hash, metadata
         meta.status, meta.tombstoned_at_ms = ACTIVE, None
+        meta.approvals = command.approvals or meta.approvals
         self.follow(config.tokenizer, old.policy.ref, config.policy.ref)
         self.set_preamble(context, own)
         context.plan = None
@@ -359,6 +361,7 @@ class Machine(ShardState):
         metadata = changed_metadata(b"{}", command)
         context = self.create(index, command.context_id, config, own)
         context.meta.metadata, context.meta.settings_hash = metadata, command.settings_hash
+        context.meta.approvals = command.approvals or context.meta.approvals
         self.touch(context)
         result = Put(True, context.meta.version, context.meta.revision)
         self.remember(context, command.key, command.rules, result)

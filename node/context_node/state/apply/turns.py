@@ -39,6 +39,7 @@ def append_to_turn(
     if change.draft is not None:
         event = _joined(event, append_draft(state, context, command, change.draft)[1])
     context.meta.turn = change.new
+    context.meta.approvals = change.approvals or context.meta.approvals
     # The leader may have checked the question just before it was hidden or erased.
     stop_withdrawn_turn(context.meta)
     if event is None:

@@ -19,6 +19,7 @@ import msgspec
 from context_node.state.api.searches import Coverage, Recall, Skipped
 from context_node.state.api.usage import Payer
 from context_node.state.records import record_encoder
+from context_node.state.shard.approvals import Approvals
 from context_node.state.shard.audit import Actor, NoteCall, RestoreEvents
 from context_node.state.shard.cluster_state import ClusterCommand
 from context_node.state.shard.file_state import FileCommand
@@ -370,6 +371,7 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     sets_window: bool = True
     """Whether the command changes a window setting, such as the token budget. Such a change also
     ends any temporary override of the context's settings."""
+    approvals: Approvals | None = None
 
 
 class PatchMetadataCommand(ContextWrite, frozen=True, tag="patch/1"):
@@ -782,6 +784,10 @@ They omit those fields when they are unused, so that a command has the bytes tha
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
+_ADDED_FIELDS: Final[Mapping[type, str]] = {AppendMessages: "turn", PutConfig: "approvals"}
+"""The last field of each command that has got one since it was released."""
+
+
 def encode_command(command: Command) -> bytes:
     """Encode a command for the Raft log. Newer fields are omitted if they have their default
     values."""
@@ -789,7 +795,8 @@ def encode_command(command: Command) -> bytes:
         name, encode = grown
         raw = msgspec.Raw(encode(getattr(command, name)))
         command = msgspec.structs.replace(command, **{name: raw})
-    if type(command) is AppendMessages and command.turn is None:
+    last = _ADDED_FIELDS.get(type(command))
+    if last is not None and getattr(command, last) is None:
         return _encode([command.__struct_config__.tag, *msgspec.structs.astuple(command)[:-1]])
     return _encode(command)
 

@@ -19,6 +19,7 @@ from context_node.state.api.requests import Attention
 from context_node.state.api.results import CommandResult
 from context_node.state.api.usage import Sums
 from context_node.state.records import record_encoder
+from context_node.state.shard.approvals import Approvals
 from context_node.state.shard.branches import Branch, Tree
 from context_node.state.shard.commands import PolicySpec
 from context_node.state.shard.compactor_runs import Run, rewritten
@@ -346,6 +347,7 @@ class ContextMeta(msgspec.Struct, array_like=True):
     only this hash instead of repeating the settings."""
 
     turn: Turn | None = None
+    approvals: Approvals = Approvals()
 
     def copy(self) -> "ContextMeta":
         """Return a copy that shares no mutable state with the original."""

@@ -12,9 +12,10 @@ from msgspec.structs import replace
 
 from context_node.state.api.errors import TurnEnded
 from context_node.state.api.views import TurnState, TurnView
+from context_node.state.shard.approvals import Approvals
 from context_windows.preparation.prepared_messages import PreparedMessage
 
-Action = Literal["write", "pause", "resume", "complete", "cut", "fail", "stop", "abandon"]
+Action = Literal["write", "pause", "resume", "complete", "cut", "limit", "fail", "stop", "abandon"]
 
 TRANSITIONS: Final[dict[tuple[TurnState, Action], TurnState]] = {
     ("waiting", "resume"): "running",
@@ -24,11 +25,14 @@ TRANSITIONS: Final[dict[tuple[TurnState, Action], TurnState]] = {
     ("running", "pause"): "paused",
     ("running", "complete"): "completed",
     ("running", "cut"): "length",
+    ("running", "limit"): "step_limit",
     ("running", "fail"): "failed",
     ("running", "stop"): "stopped",
     ("running", "abandon"): "abandoned",
     ("paused", "resume"): "running",
     ("paused", "stop"): "stopped",
+    ("paused", "abandon"): "abandoned",
+    ("step_limit", "resume"): "running",
     ("failed", "resume"): "running",
     ("abandoned", "resume"): "running",
 }
@@ -104,6 +108,15 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     asked: tuple[str, ...] = ()
     """The ids of the newest calls that have waited for a decision, in this turn or an earlier one.
     No new call gets one of them, so that a late or repeated decision cannot approve it."""
+    guarded: tuple[str, ...] = ()
+    """The tools of which its writer gets no call undecided. They are fixed when the writer gets the
+    turn, so a call that was handed out is never asked about. This and the next fields are set from
+    feature level 6 on."""
+    dropped: tuple[Question, ...] = ()
+    """The questions that were abandoned while they waited for this abandoned turn. They wait again
+    if it is taken over."""
+    is_copy: bool = False
+    """Whether it comes from a backup. Its original may have run any of its calls since."""
 
     def after(self, action: Action) -> "Turn":
         """Return the turn in its next state. Raises `TurnEnded` if the table forbids the action."""
@@ -117,6 +130,13 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     def with_writer(self, token: str) -> "Turn":
         """Return a running turn that its present writer has lost."""
         return replace(self.after("abandon").after("resume"), token=token)
+
+    def as_copy(self) -> "Turn":
+        """Return the record for a restored context. No worker goes on with it unasked."""
+        if self.state in ("completed", "length", "stopped"):
+            return replace(self, next_caller=None)
+        unattended = replace(self, token="", caller=None, next_caller=None, dropped=())
+        return replace(unattended, started=None, approved=(), is_copy=True)
 
     def remembering(self, old: "Turn | None") -> "Turn":
         """Return this record with the `asked` calls of the one that it replaces, and its own."""
@@ -182,6 +202,8 @@ class TurnChange(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The first question that the model has not seen, or 0. The answer belongs before it."""
     draft: PreparedMessage | None = None
     """An empty answer to append last. It keeps the place for the model's next output."""
+    approvals: Approvals | None = None
+    """The context's, if the request has changed them."""
 
 
 def turn_ended(state: TurnState) -> TurnEnded:

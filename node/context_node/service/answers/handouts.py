@@ -1,0 +1,62 @@
+"""Decides which open calls a writer gets, and which wait for a person. This module is pure.
+
+Invariant: no call of a turn's `guarded` tools is handed out without an approval (H11).
+"""
+
+from collections.abc import Collection, Sequence
+from itertools import takewhile
+
+from msgspec.structs import replace
+
+from context_node.service.answers import tool_parts
+from context_node.service.answers.tool_parts import ToolPart
+from context_node.service.tool_rules import is_among
+from context_node.state.api.errors import Unprocessable
+from context_node.state.api.turns import ToolCall
+from context_node.state.shard.turns import Turn
+from context_windows.preparation.new_messages import NewMessage, Part
+
+
+def lacks_approval(call: ToolCall, turn: Turn) -> bool:
+    return not call.approved and is_among(call.name, turn.guarded)
+
+
+def ready(calls: Sequence[ToolCall], turn: Turn, read_only: Collection[str]) -> list[ToolCall]:
+    """Return the calls before the first that lacks its approval. A later one may rely on that."""
+    first = takewhile(lambda call: not lacks_approval(call, turn), calls)
+    return [replace(at, read_only=True) if is_among(at.name, read_only) else at for at in first]
+
+
+def must_pause(calls: Sequence[ToolCall], turn: Turn) -> bool:
+    """Whether nothing is left to do before a person has decided."""
+    is_running = any(id in turn.calls for id in turn.started or ())
+    return bool(calls) and lacks_approval(calls[0], turn) and not is_running
+
+
+def undecided_ids(calls: Sequence[ToolCall], parts: Sequence[Part], turn: Turn) -> list[str]:
+    """Return those of the open calls, and of the tool parts of a draft, that lack an approval."""
+    tools = [at for at in tool_parts.among(parts) if at.is_waiting and not at.is_approved]
+    in_draft = [at.id for at in tools if is_among(at.name, turn.guarded) and not at.is_hosted]
+    return [*[call.id for call in calls if lacks_approval(call, turn)], *in_draft]
+
+
+def check_may_start(start: Sequence[str], undecided: Collection[str]) -> None:
+    for id in start:
+        if id in undecided:
+            raise Unprocessable(
+                f"The call {id!r} needs a person's approval, so nothing was stored. Start only the"
+                " `calls` of the last response.",
+                field="start",
+            )
+
+
+def asking_about(message: NewMessage, ids: Collection[str]) -> NewMessage:
+    """Return a UI message whose tool parts with these ids ask for an approval. Only then does a
+    decision reach them."""
+    parts = []
+    for part in message.parts:
+        tool = ToolPart.of(part)
+        if tool is not None and tool.id in ids and tool.state == "input-available":
+            part = {**part, "state": "approval-requested", "approval": {"id": tool.id}}
+        parts.append(part)
+    return message if parts == [*message.parts] else replace(message, parts=parts)
