@@ -24,9 +24,7 @@ def ask(window):
 
 
 async def answer(chat, question):
-    await chat.respond(
-        question, ask, run_tool=run_tool, needs_approval=["refund"], safe_tools=["track"]
-    )
+    await chat.respond(question, ask, run_tool=run_tool)
 
 
 @asynccontextmanager

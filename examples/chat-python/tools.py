@@ -3,10 +3,9 @@
 from contextstore import ToolCall, ToolError
 
 ORDER = {"type": "object", "properties": {"order": {"type": "string"}}, "required": ["order"]}
-TOOLS = [
-    {"name": "track", "description": "Say where an order is.", "parameters": ORDER},
-    {"name": "refund", "description": "Pay an order back.", "parameters": ORDER},
-]
+TRACK = {"name": "track", "description": "Say where an order is.", "parameters": ORDER}
+REFUND = {"name": "refund", "description": "Pay an order back.", "parameters": ORDER}
+TOOLS = [{**TRACK, "read_only": True}, {**REFUND, "needs_approval": True}]
 
 
 async def run_tool(call: ToolCall) -> str:

@@ -195,18 +195,18 @@ def test_another_worker_sends_all_that_the_framework_would_in_the_second_turn(
     assert sum(each["input_tokens"] for each in chat.info().usage.values()) == 400
 
 
-def test_a_stop_cancels_the_tool_and_the_chat_goes_on(app: App, chat: Context) -> None:
+def test_a_stop_lets_the_tool_finish_and_the_chat_goes_on(app: App, chat: Context) -> None:
     with ThreadPoolExecutor(1) as pool:
         answer = pool.submit(app.respond, chat, 0, calling("slow"), question=asking("Where?"))
         wait_until(lambda: app.tool_runs() or answer.done(), "the tool to start", 120)
         wait_until(lambda: "tool-track input-available" in shown(chat), "the call to show", 60)
         chat.stop()
         assert answer.result(60)["ending"] == "stopped"
-    wait_until(lambda: "cancelled" in app.tool_runs(), "the tool to be cancelled", 60)
+    assert len(app.requests) == 1
 
     assert app.respond(chat, 1, DONE, question=asking("Well?"))["ending"] == "completed"
-    assert app.tool_runs() == ["cancelled", "track slow"]
-    assert app.times_sent("outcome of this call is unknown") == 1
+    assert app.tool_runs() == ["track slow"]
+    assert app.times_sent("slow is in Oslo.") == 1
 
 
 def test_a_retry_goes_on_after_the_finished_step(app: App, chat: Context) -> None:

@@ -92,8 +92,8 @@ def post(
     """Send what `useChat` would, and return the answer as it then shows it. `runs_tools` says that
     `ask` yields the results of its calls itself."""
     request = ChatRequest({"id": chat.id, "messages": [*messages], **more}, branches)
-    run_tool = None if runs_tools else lambda _: "Oslo"
-    reply = chat.respond(request, ask, run_tool=run_tool, needs_approval=["track"])
+    tools = {} if runs_tools else {"run_tool": lambda _: "Oslo", "needs_approval": ["track"]}
+    reply = chat.respond(request, ask, **tools)
     shown = messages[-1] if messages[-1]["role"] == "assistant" else None
     message = rebuilt(chunks_in(reply.sse()), shown)
     reply.result()

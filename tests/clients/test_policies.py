@@ -109,7 +109,7 @@ def test_typescript_has_the_strategies_and_configs_of_the_server(tmp_path: Path)
         skip_outside_ci(missing)
     pairs = {
         'Extract<Policy, { strategy: string }>["strategy"]': " | ".join(
-            f'"{each}"' for each in strategies.STRATEGY_NAMES
+            f'"{each}"' for each in strategies.STRATEGY_NAMES if each != "agent"
         ),
     }
     for name in CONFIGS:

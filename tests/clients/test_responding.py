@@ -237,10 +237,13 @@ def test_an_event_with_the_output_of_openais_shell_is_no_response(chat: Context)
     assert answer == Answer("Here.", "completed", is_new=True)
 
 
-def test_a_model_that_never_ends_its_turn_fails(chat: Context) -> None:
-    answer = chat.respond(QUESTION, model, run_tool=lambda call: "here.", steps_max=1).result()
+def test_the_limit_on_steps_is_an_ending_from_which_the_user_can_go_on(chat: Context) -> None:
+    def respond() -> Answer:
+        return chat.respond(QUESTION, model, run_tool=lambda call: "here.", steps_max=1).result()
 
-    assert answer.ending == "failed" and "steps_max" in str(answer.error)
+    assert respond() == Answer("", "step_limit", is_new=True)
+    assert last_answer(chat) == ("", "step_limit")
+    assert respond() == Answer("It is here.", "completed", is_new=True)
 
 
 def test_the_sync_client_refuses_an_async_model(chat: Context) -> None:

@@ -83,9 +83,9 @@ def test_a_turn_waits_for_a_person_without_holding_up_the_chat(chat: Context) ->
 def test_a_turn_whose_worker_hangs_is_given_up_and_can_be_retried(chat: Context) -> None:
     dead = chat.turn(QUESTION, answer_s=0.5)
     dead.append(CALL)
-    assert chat.turn(QUESTION).ending == "abandoned"  # A worker that has waited does not retry.
+    wait_until(lambda: dead._calls.heartbeat.has_stalled, "the last heartbeat")
 
-    second = chat.turn(QUESTION)
+    second = chat.turn(QUESTION)  # It waits until the node has noticed.
     assert (second.answer, second.calls) == (None, [])
     with pytest.raises(contextstore.TurnTaken):
         dead.append(RESULT)

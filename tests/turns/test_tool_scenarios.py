@@ -14,7 +14,7 @@ import httpx
 import pytest
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 
-from context_node.state.api.answers import LEASE_S
+from context_node.service.answers.orphans import patience_s
 from support.machine.waiting import wait_until
 from support.nodes.in_process import Served, served
 from support.turns.apps import APPS, App
@@ -41,20 +41,30 @@ class Site:
     def cut_off(self, chat: Chat) -> None:
         """Let the node hear nothing of the gated app, until it has given the chat's turn up."""
         self.portal.call(self.gate.is_open.clear)
+        self.let_pass(chat, lambda: "[abandoned]" in chat.page())
 
-        def is_abandoned() -> bool:
-            self.portal.call(self._skip_wait, chat.id)
-            return "[abandoned]" in chat.page()
+    def kill(self, chat: Chat) -> None:
+        """Cut the gated app off, and end its requests too. Its results no longer count."""
+        self.portal.call(self.gate.is_open.clear)
+        self.portal.call(self.gate.hang_up)
+        chat.sent.clear()
 
-        wait_until(is_abandoned, "the node to give the turn up", every_s=0.02)
+    def let_pass(self, chat: Chat, is_over: Callable[[], bool], states: str = "running") -> None:
+        """Skip the node's wait for a silent worker, while the chat's turn is in these states."""
+
+        def has_passed() -> bool:
+            self.portal.call(self._skip_wait, chat.id, states)
+            return is_over()
+
+        wait_until(has_passed, "the node to give the worker up", every_s=0.02)
 
     def reconnect(self) -> None:
         self.portal.call(self.gate.is_open.set)
 
-    def _skip_wait(self, id: str) -> None:
+    def _skip_wait(self, id: str, states: str) -> None:
         live = self.node.node.service.answers.contexts.get(id)
-        if live is not None and live.turn is not None and live.turn.state == "running":
-            live.idle_ticks = LEASE_S
+        if live is not None and live.turn is not None and live.turn.state in states:
+            live.idle_ticks = max(live.idle_ticks, patience_s(live.turn, live.offer is not None))
 
 
 @pytest.fixture(scope="module", params=WAYS)

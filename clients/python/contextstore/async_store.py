@@ -963,8 +963,9 @@ class AsyncContext:
         messages in any format, which are stored as they come. Or it yields the AI SDK's UI chunks.
         The answer ends when the stream does, and pauses if a call has no result.
 
-        A stop cancels `ask`. If it raises, the error is logged, and the answer is `failed`. Sending
-        the question again then goes on after the last finished step.
+        A stop cancels `ask` once its running calls have returned, or after 30 seconds. If it
+        raises, the error is logged, and the answer is `failed`. Sending the question again then
+        goes on after the last finished step.
 
         `run_tool` never gets a call twice. If its worker dies, the model reads that the outcome is
         unknown, and may then make a new call for the same thing.
@@ -978,21 +979,24 @@ class AsyncContext:
                 request as the question.
             format: The format of the window that `ask` gets.
             run_tool: Runs one of the model's tool calls, and returns its output as text or JSON.
-                Calls run one after the other. If it raises, the model reads that the call has
-                failed, or the text of a `ToolError`. Leave it out if `ask` runs the tools.
+                Calls run one after the other, and those of tools that are `read_only` together. If
+                it raises, the model reads that the call has failed, or the text of a `ToolError`.
+                Leave it out if `ask` runs the tools.
             needs_approval: The names of the tools that a person has to approve, or a plain function
-                that says so for a call. The turn pauses there, until you pass a `Decision`.
+                that says so for a call. The turn pauses there, until you pass a `Decision`. A
+                tool's definition can say this too, and the chat remembers it. It needs `run_tool`.
             safe_tools: The names of the tools that the model may safely call again, such as a
                 search. Another worker takes the answer over even if such a call has an unknown
                 outcome. The call itself is never started again.
             data: A small JSON value for that worker, such as where a bot has to send the answer.
-            steps_max: How often the model may be called for one answer.
+            steps_max: How often the model may be called before the answer ends as `step_limit`.
             answer_s: The answer fails if a tool, or the model's next chunk, takes longer than this.
 
         Raises:
             Conflict: The id was used for another message, the question is erased or hidden, or the
                 call does not wait for a decision.
             NotFound: No message has this seq or id, or the chat is not that of `owner`.
+            TypeError: `needs_approval` is given without `run_tool`.
         """
         if owner is None or owner == "":  # A visitor who is not signed in owns no chat.
             raise no_such_chat()
@@ -1326,6 +1330,7 @@ class AsyncContext:
         instructions: Instructions | EllipsisType | None = ...,
         tools: Tools | EllipsisType | None = ...,
         retention: str | EllipsisType | None = ...,
+        needs_approval: Sequence[str] | None = None,
     ) -> ContextInfo:
         """Change the settings or the metadata (`PUT /contexts/{id}`). Without `metadata`, this also
         creates a context that does not exist yet.
@@ -1333,7 +1338,8 @@ class AsyncContext:
             await chat.update(budget=50_000, metadata={"agent": "Billing"})
 
         See `AsyncStore.context` for the arguments. The new values are stored with the context, and
-        also replace this handle's settings. In `metadata`, None removes a field.
+        also replace this handle's settings. In `metadata`, None removes a field. `needs_approval`
+        replaces the tools that the chat remembers as needing an approval.
 
         Raises:
             Deleted: The context is deleted.
@@ -1354,6 +1360,8 @@ class AsyncContext:
             tools=tools,
             retention=retention,
         )
+        if needs_approval is not None:
+            settings["needs_approval"] = needs_approval
         return await self._store._run(self._calls.update(settings))
 
     async def compact(
@@ -1588,8 +1596,8 @@ class AsyncTurn:
 
     @property
     def ending(self) -> Ending | None:
-        """How the answer ended: `completed`, `stopped`, `length`, `failed` or `abandoned`, or None
-        while it is in progress. The value is also stored in the answer's metadata."""
+        """How the answer ended, such as `completed` or `stopped`, or None while it is in progress.
+        The value is also stored in the answer's metadata."""
         return self._calls.ending
 
     @property
@@ -1602,6 +1610,12 @@ class AsyncTurn:
         """The model's tool calls that have no result yet. Run them before you ask it again.
         They are handed to this worker only, and never again after it has died."""
         return self._calls.calls
+
+    @property
+    def undecided(self) -> tuple[ToolCall, ...]:
+        """The calls that wait for a person's `Decision`. The turn pauses by itself at a call whose
+        tool needs an approval."""
+        return self._calls.undecided
 
     @property
     def messages(self) -> list[dict[str, Any]]:
@@ -1718,7 +1732,7 @@ class AsyncTurn:
 
         Raises the errors of `append`.
         """
-        await self._store._run(self._calls.pause(calls or self.calls))
+        await self._store._run(self._calls.pause(calls or self._calls.open_calls))
 
     async def leave(self) -> None:
         """Give up answering the user's message. Text that was streamed stays in the history,

@@ -20,26 +20,29 @@ from collections.abc import (
     Generator,
     Iterable,
     Iterator,
+    Sequence,
 )
 from concurrent.futures import Future, InvalidStateError
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from typing import Any, Protocol, TypeVar
 
-from contextstore.core.answering import Answer, AskModel, Job, RunTool, Work, take_steps
+from contextstore.core.answering import Answer, AskModel, Job, Returned, RunTools, Work, take_steps
+from contextstore.core.background import Background
+from contextstore.core.cancelling import cancel_run
 from contextstore.core.chunks import STREAM_ADVICE
 from contextstore.core.contexts import current_answer
 from contextstore.core.errors import Stopped
 from contextstore.core.exchange import Steps, logger
+from contextstore.core.leases import current_lease, when_parent_stops
 from contextstore.core.outputs import Output
 from contextstore.core.responses import ToolCall
+from contextstore.core.running_calls import RETURN_S
 from contextstore.core.turns import HandOver, TurnCalls
 
 T = TypeVar("T")
 
 LEAVE_S = 2.0
 """How long a client that closes waits for the store to mark the answers that it gives up."""
-
-CANCELLED_ITEMS_MAX = 10_000
 
 NOT_TAKEN_OVER = "The function that takes over an answer has raised an error."
 
@@ -54,10 +57,11 @@ class AsyncReply:
         question_seq: int,
         task: "asyncio.Task[Answer]",
         sse: Callable[[], AsyncIterator[bytes]],
+        stop: Callable[[], None],
     ) -> None:
         self.question_seq = question_seq
         """The seq of the stored question."""
-        self._task, self._sse = task, sse
+        self._task, self._sse, self._stop = task, sse, stop
 
     def sse(self) -> AsyncIterator[bytes]:
         """Return the answer as the body of a response to the AI SDK's `useChat`, whichever worker
@@ -68,19 +72,25 @@ class AsyncReply:
         return self._sse()
 
     async def result(self) -> Answer:
-        """Wait until the answer has ended. Cancelling this wait does not stop the answer."""
-        return await asyncio.shield(self._task)
+        """Wait until the answer has ended. Cancelling this wait does not stop the answer. But if a
+        tool of another answer waits here, a stop of that answer stops this one too."""
+        with when_parent_stops(self._stop):
+            return await asyncio.shield(self._task)
 
 
 class Reply:
     """An answer that is being written in the background. You need not keep it or wait for it."""
 
     def __init__(
-        self, question_seq: int, answer: "Future[Answer]", sse: Callable[[], Iterator[bytes]]
+        self,
+        question_seq: int,
+        answer: "Future[Answer]",
+        sse: Callable[[], Iterator[bytes]],
+        stop: Callable[[], None],
     ) -> None:
         self.question_seq = question_seq
         """The seq of the stored question."""
-        self._answer, self._sse = answer, sse
+        self._answer, self._sse, self._stop = answer, sse, stop
 
     def sse(self) -> Iterator[bytes]:
         """Return the answer as the body of a response to the AI SDK's `useChat`, whichever worker
@@ -91,8 +101,10 @@ class Reply:
         return self._sse()
 
     def result(self) -> Answer:
-        """Wait until the answer has ended."""
-        return self._answer.result()
+        """Wait until the answer has ended. If a tool of another answer waits here, a stop of that
+        answer stops this one too."""
+        with when_parent_stops(self._stop):
+            return self._answer.result()
 
 
 class _AsyncRun(Protocol):
@@ -124,7 +136,11 @@ class AsyncResponder:
         task = self._spawn(self._answer(run, job, stored))
         task.add_done_callback(lambda _: stored.cancel())
         await stored
-        return AsyncReply(job.turn.question_seq, task, sse)
+
+        def stop() -> None:
+            self._spawn(run(job.turn.stop()))
+
+        return AsyncReply(job.turn.question_seq, task, sse, stop)
 
     def keep_claiming(self, claim: Callable[[], Awaitable[object]]) -> None:
         """Call `claim` again and again, until this is closed."""
@@ -161,7 +177,7 @@ class AsyncResponder:
     async def _answer(self, run: _AsyncRun, job: Job, stored: "asyncio.Future[None]") -> Answer:
         turn, is_new, error = job.turn, False, None
         try:
-            await run(turn.ask(job.question, job.read, job.options))
+            await run(turn.ask(job.question, job.read, job.begin_fields))
         except Exception as refusal:
             if stored.done():  # The request is gone, so only the log can tell.
                 return job.answer(False, refusal)
@@ -181,6 +197,7 @@ class AsyncResponder:
         return job.answer(is_new, error)
 
     async def _do_all(self, run: _AsyncRun, job: Job) -> None:
+        current_lease.set(job.turn.lease)
         steps = take_steps(job)
         work = _next_work(steps)
         while work is not None:
@@ -195,17 +212,24 @@ class AsyncResponder:
         match work:
             case AskModel():
                 return await self._ask_until_stopped(run, job, work)
-            case RunTool(call):
-                assert job.run_tool is not None
-                return await _awaited(await _started(job.run_tool, call))
+            case RunTools([call]):
+                return [await _run_async(job, call)]
+            case RunTools(calls):
+                return await asyncio.gather(*[_run_async(job, call) for call in calls])
             case _:
                 return await run(work)
 
     async def _ask_until_stopped(self, run: _AsyncRun, job: Job, work: AskModel) -> Any:
         """A stop cancels only `ask`. A call of `run_tool` finishes, so that its result is known."""
         asking = asyncio.create_task(self._ask(run, job, work))
+
+        def cancel() -> None:
+            delay_s = RETURN_S if work.output.waits_for_calls else 0
+            timer = asyncio.get_running_loop().call_later(delay_s, asking.cancel)
+            asking.add_done_callback(lambda _: timer.cancel())
+
         try:
-            with job.turn.lease.stopping.calling(asking.cancel):
+            with job.turn.lease.stopping.calling(cancel):
                 job.turn.lease.check_running()
                 return await asking
         except asyncio.CancelledError:
@@ -231,7 +255,7 @@ class AsyncResponder:
                     try:
                         await run(work.output.add(item))
                     except BaseException:
-                        await _cancel(items)
+                        await cancel_run(items)
                         raise
             return None
 
@@ -250,7 +274,7 @@ class Responder:
         """Return when the question is stored. Raises what the store has said against it."""
         if self.is_closed:
             raise RuntimeError(CLOSED)
-        run(job.turn.ask(job.question, job.read, job.options))
+        run(job.turn.ask(job.question, job.read, job.begin_fields))
         answer: Future[Answer] = Future()
         arguments = self._answer, run, job, answer
         # A daemon, because a model that never responds must not keep the process alive.
@@ -259,7 +283,11 @@ class Responder:
         )
         self._jobs[thread] = run, job
         thread.start()
-        return Reply(job.turn.question_seq, answer, sse)
+
+        def stop() -> None:
+            Background().start(lambda: run(job.turn.stop()))
+
+        return Reply(job.turn.question_seq, answer, sse, stop)
 
     def keep_claiming(self, claim: Callable[[], object]) -> None:
         """Call `claim` again and again, until this is closed."""
@@ -342,6 +370,7 @@ class Responder:
                 answer.set_result(job.answer(True, error))
 
     def _do_all(self, run: _Run, job: Job) -> None:
+        current_lease.set(job.turn.lease)
         steps = take_steps(job)
         work = _next_work(steps)
         while work is not None:
@@ -356,9 +385,8 @@ class Responder:
         match work:
             case AskModel():
                 return contextvars.copy_context().run(self._ask, run, job, work)
-            case RunTool(call):
-                assert job.run_tool is not None
-                return _plain(job.run_tool(call))
+            case RunTools(calls):
+                return _run_together(job, calls)
             case _:
                 return run(work)
 
@@ -436,28 +464,38 @@ async def _logged(work: Callable[[], Awaitable[None]]) -> None:
         logger.exception(NOT_TAKEN_OVER)
 
 
-async def _cancel(items: AsyncIterator[Any]) -> None:
-    """End a framework's run while it waits at a `yield`.
-
-    Frameworks stop their tools when the task that reads them is cancelled. If their generator is
-    only closed, OpenAI's Agents SDK finishes its whole run. So this reads on, and cancels that.
-    """
-    task = asyncio.current_task()
-    if task is None or not inspect.isasyncgen(items):
-        return
-    task.cancel()
-    with suppress(Exception, asyncio.CancelledError):
-        for _ in range(CANCELLED_ITEMS_MAX):  # Some may be ready without a wait.
-            await anext(items)
-    with suppress(asyncio.CancelledError):
-        await asyncio.sleep(0)  # This takes the cancellation, if the generator has not.
-
-
-async def _started(run_tool: Callable[[ToolCall], Any], call: ToolCall) -> Any:
+async def _run_async(job: Job, call: ToolCall) -> Returned:
     """A plain function gets a thread, as in FastAPI, because it would block all other answers."""
-    if inspect.iscoroutinefunction(run_tool):
-        return run_tool(call)
-    return await asyncio.to_thread(run_tool, call)
+    assert job.run_tool is not None
+    try:
+        if inspect.iscoroutinefunction(job.run_tool):
+            return Returned(await job.run_tool(call))
+        return Returned(await _awaited(await asyncio.to_thread(job.run_tool, call)))
+    except Exception as error:
+        return Returned(error=error)
+
+
+def _run_together(job: Job, calls: Sequence[ToolCall]) -> list[Returned]:
+    """The first runs in this thread. The threads of a pool would hold up the process's exit."""
+    returned = [Returned(error=RuntimeError("The tool has ended its thread."))] * len(calls)
+
+    def run(index: int) -> None:
+        assert job.run_tool is not None
+        try:
+            returned[index] = Returned(_plain(job.run_tool(calls[index])))
+        except Exception as error:
+            returned[index] = Returned(error=error)
+
+    threads = [
+        threading.Thread(target=contextvars.copy_context().run, args=(run, index), daemon=True)
+        for index in range(1, len(calls))
+    ]
+    for thread in threads:
+        thread.start()
+    run(0)
+    for thread in threads:
+        thread.join()
+    return returned
 
 
 async def _awaited(result: Any) -> Any:

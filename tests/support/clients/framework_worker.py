@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from contextstore import AsyncStore, Decision, Store
+from contextstore.core.leases import when_parent_stops
 
 INSTRUCTIONS = "You help people with their orders."
 STEP_BUDGET = 4_000
@@ -28,10 +29,10 @@ async def track(order: str) -> str:
     """Say where an order is."""
     note(f"track {order}")
     if order == "slow":
-        try:
-            await asyncio.Event().wait()
-        finally:
-            note("cancelled")
+        stopped = asyncio.Event()
+        with when_parent_stops(stopped.set):
+            await stopped.wait()
+        await asyncio.sleep(0.1)  # A cancellation would arrive here.
     return f"{order} is in Oslo." + " It rains there." * 300 * order.startswith("long")
 
 

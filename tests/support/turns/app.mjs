@@ -3,6 +3,7 @@
 
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
+import { setTimeout } from "node:timers/promises";
 
 const client = new URL("../../../clients/typescript", import.meta.url);
 const { Conflict, Store } = await import(`${client}/dist/esm/index.js`);
@@ -28,6 +29,9 @@ async function withTurn(chat, request, headers) {
   const { completions } = new OpenAI({ baseURL, apiKey, maxRetries: 0 }).chat;
   const options = { format: "openai", replaces, regenerate, ifBusy };
   const decision = request.decision && { ...request.decision, callId: request.decision.call_id };
+  const tools = [{ name: "pay", parameters: { type: "object" }, needsApproval: true }];
+  if (request.approval === "stated") chat = store.context(chat.id, { tools });
+  const judged = request.approval ? "" : "pay";
   const turn = await chat.turn(decision ?? question ?? message, options);
   const ask = async () => {
     const body = { model, ...(await turn.window("openai")).request };
@@ -38,7 +42,7 @@ async function withTurn(chat, request, headers) {
   try {
     while (turn.answer === undefined && !turn.isPaused) {
       const [call] = turn.calls;
-      const undecided = turn.calls.filter(({ name, approved }) => name === "pay" && !approved);
+      const undecided = turn.calls.filter(({ name, approved }) => name === judged && !approved);
       if (!call) await ask();
       else if (undecided.includes(call)) await turn.pause(undecided);
       else {
@@ -54,7 +58,7 @@ async function withTurn(chat, request, headers) {
 }
 
 /** Sends what `useChat` would send, and reads the response as it does. It always streams. */
-async function withRespond(chat, request, headers) {
+async function withRespond(chat, request, headers, takeover) {
   const { message: given, replaces, regenerate, if_busy: ifBusy } = request;
   const parts = [{ type: "text", text: given.content }];
   const message = { id: replaces ?? given.id, role: "user", parts, metadata: given.metadata };
@@ -63,13 +67,19 @@ async function withRespond(chat, request, headers) {
   const inputSchema = ai.jsonSchema({ type: "object" });
   const execute = (input) => work(input, headers);
   const tools = {
-    work: { inputSchema, execute },
-    pay: { inputSchema, execute, needsApproval: true },
+    work: { inputSchema, execute, ...(request.reads && { readOnly: true }) },
+    pay: { inputSchema, execute, ...(request.approval !== "forgotten" && { needsApproval: true }) },
   };
-  const options = { headers, maxRetries: 0, stopWhen: ai.isStepCount(9), onError() {} };
+  const stopWhen = ai.isStepCount(request.steps_max ?? 9);
+  const options = { headers, maxRetries: 0, stopWhen, onError() {} };
   const chatModel = createOpenAI({ baseURL, apiKey }).chat(model);
   const ask = (window) => ai.streamText({ model: chatModel, ...options, ...window });
   const answerMs = request.answer_s && 1000 * request.answer_s;
+  if (takeover) {
+    const { promise, resolve: onAnswer } = Promise.withResolvers();
+    await respond(chat, takeover, ask, { tools, onAnswer });
+    return promise.then(({ ending, text }) => ({ ending, answer: text }));
+  }
   const response = await respond(chat, body, ask, { tools, ifBusy, answerMs });
   if (!response.ok) return { status: response.status };
 
@@ -95,11 +105,26 @@ async function decided(chat, { call_id, approved, reason }) {
   return answer;
 }
 
+async function withTakeover(named, request, headers) {
+  let result;
+  const resume = async (takeover) => {
+    result = await withRespond(takeover.chat, request, headers, takeover);
+  };
+  while (!(await named.takeOver(resume))) await setTimeout(20);
+  return result;
+}
+
+function answer(request) {
+  const headers = { "X-Chat": request.chat };
+  const own = request.worker ? new Store({ baseUrl: storeUrl, app: request.worker }) : store;
+  if (request.takes_over) return withTakeover(own, request, headers);
+  return (way === "respond" ? withRespond : withTurn)(own.context(request.chat), request, headers);
+}
+
 const server = createServer(async (incoming, outgoing) => {
   const request = await json(incoming);
-  const run = way === "respond" ? withRespond : withTurn;
-  const result = await run(store.context(request.chat), request, { "X-Chat": request.chat }).catch(
-    (error) => (error instanceof Conflict ? { status: error.status } : { error: error.stack }),
+  const result = await answer(request).catch((error) =>
+    error instanceof Conflict ? { status: error.status } : { error: error.stack },
   );
   outgoing.end(JSON.stringify(result));
 }).listen(0, "127.0.0.1", () => console.log(server.address().port));

@@ -5,7 +5,13 @@ options `question`, `replaces`, `regenerate` and `if_busy`. It asks the puppet's
 tools, and returns `{"ending": …, "answer": …}`, or `{"status": 409}` if the store refuses.
 
 The tool `pay` needs an approval. The ending is None while the turn waits for that, and a request
-with `"decision": {"call_id": …, "approved": …}` gives it.
+with `"decision": {"call_id": …, "approved": …}` gives it. These fields choose another route:
+
+- `"approval": "stated"` leaves the pause to the node, and `"forgotten"` knows of no approval.
+- `"reads": true` says that the tool `work` only reads.
+- `steps_max` limits the calls of the model, except in an app that uses a `Turn`.
+- `worker` names the app for takeovers, with the same exception. With `"takes_over": true`, it
+  waits for an offer, and answers that in place of the message.
 """
 
 import json
@@ -23,7 +29,7 @@ from contextstore import Conflict, Store
 from support.clients.typescript_client import build_client
 from support.machine.missing import skip_outside_ci
 from support.turns.puppet import Json
-from support.turns.respond_app import asked_in, respond_app
+from support.turns.respond_app import PAY, READING_WORK, asked_in, respond_app
 
 App = Callable[[Json], Json]
 OPTIONS = "replaces", "regenerate", "if_busy"
@@ -65,7 +71,9 @@ class Model:
 @contextmanager
 def python_app(store_url: str, model_url: str) -> Iterator[App]:
     def answer(request: Json) -> Json:
-        chat, model = store.context(request["chat"]), Model(http, model_url, request)
+        tools: Json = {"tools": [PAY]} if request.get("approval") == "stated" else {}
+        chat, model = store.context(request["chat"], **tools), Model(http, model_url, request)
+        judged = () if "approval" in request else ("pay",)
         options = {name: request[name] for name in OPTIONS if name in request}
         try:
             turn = chat.turn(asked_in(request), **options)
@@ -73,7 +81,7 @@ def python_app(store_url: str, model_url: str) -> Iterator[App]:
             return {"status": error.status}
         with suppress(httpx.HTTPError, Conflict), turn:
             while turn.answer is None and not turn.is_paused:
-                undecided = [at for at in turn.calls if at.name == "pay" and not at.approved]
+                undecided = [at for at in turn.calls if at.name in judged and not at.approved]
                 if not turn.calls:
                     turn.append(model.ask(turn.window("openai").messages, turn.write))
                 elif turn.calls[0] in undecided:
@@ -97,6 +105,16 @@ def http_app(store_url: str, model_url: str) -> Iterator[App]:
         if "decision" in request:
             body = {"decisions": [request["decision"]]}
         always = {"token": uuid4().hex, "hold_calls": True, "window": {"format": "openai"}}
+        if request.get("approval") == "stated":
+            always["needs_approval"] = ["pay"]
+        if request.get("reads"):
+            always["settings"] = {"tools": [READING_WORK]}
+        if "worker" in request:
+            always["recovery"] = {"app": request["worker"]}
+        if request.get("takes_over"):
+            claim = {"app": request["worker"], "wait_s": 20}
+            (offer,) = http.post(f"{store_url}/v1/takeovers", json=claim).json()["takeovers"]
+            body = {"question": offer["question_seq"], "takeover": True}
         body |= {"retry": True}
         turn: Json = {"state": "waiting"}
         while "token" not in turn and turn["state"] in ("waiting", "running"):
@@ -106,12 +124,14 @@ def http_app(store_url: str, model_url: str) -> Iterator[App]:
             turn = response.json()
             body = {"question": turn["question_seq"], "wait_s": 5}
         if "token" in turn:
-            turn = write(request["chat"], turn, Model(http, model_url, request))
+            turn = write(request, turn, Model(http, model_url, request))
         has_answer = turn["state"] not in ("failed", "abandoned") or "token" not in turn
         ending = None if turn["state"] == "paused" else turn["state"]
         return {"ending": ending, "answer": turn.get("answer", "") * has_answer}
 
-    def write(chat: str, turn: Json, model: Model) -> Json:
+    def write(request: Json, turn: Json, model: Model) -> Json:
+        chat, steps_left = request["chat"], request.get("steps_max", 9)
+        judged = () if "approval" in request else ("pay",)
         url = f"{store_url}/v1/contexts/{chat}/turns/{turn['token']}"
         shown: list[str] = []
 
@@ -132,8 +152,13 @@ def http_app(store_url: str, model_url: str) -> Iterator[App]:
         try:
             while turn["state"] == "running":
                 calls = turn.get("calls", [])
-                undecided = [at["id"] for at in calls if at["name"] == "pay" and not at["approved"]]
-                if not calls:
+                undecided = [
+                    at["id"] for at in calls if at["name"] in judged and not at["approved"]
+                ]
+                if not (calls or steps_left):
+                    turn = send(ending="step_limit")
+                elif not calls:
+                    steps_left -= 1
                     (choice,) = model.ask(turn["window"]["messages"], show)["choices"]
                     turn = send(messages=[choice["message"]], finish_reason=choice["finish_reason"])
                 elif calls[0]["id"] in undecided:

@@ -12,6 +12,12 @@ class Gate:
         self.url = ""
         self.is_open = asyncio.Event()
         self.is_open.set()
+        self.connections: set[asyncio.Task[None]] = set()
+
+    async def hang_up(self) -> None:
+        for task in self.connections:
+            task.cancel()
+        await asyncio.gather(*self.connections, return_exceptions=True)
 
     async def forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(ConnectionError):
@@ -23,7 +29,7 @@ class Gate:
 
 @asynccontextmanager
 async def running_gate(server_url: str) -> AsyncIterator[Gate]:
-    gate, server, tasks = Gate(), httpx.URL(server_url), set[asyncio.Task[None]]()
+    gate, server = Gate(), httpx.URL(server_url)
 
     async def connect(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         back, forth = await asyncio.open_connection(server.host, server.port)
@@ -34,13 +40,11 @@ async def running_gate(server_url: str) -> AsyncIterator[Gate]:
             writer.close()
 
     listener = await asyncio.start_server(
-        lambda *ends: tasks.add(asyncio.create_task(connect(*ends))), "127.0.0.1", 0
+        lambda *ends: gate.connections.add(asyncio.create_task(connect(*ends))), "127.0.0.1", 0
     )
     gate.url = f"http://127.0.0.1:{listener.sockets[0].getsockname()[1]}"
     try:
         yield gate
     finally:
         listener.close()
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await gate.hang_up()

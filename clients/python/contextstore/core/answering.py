@@ -7,6 +7,7 @@ import inspect
 import json
 from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Any
 
 from contextstore.core.contexts import WindowRead
@@ -20,6 +21,14 @@ from contextstore.core.turns import TurnCalls
 
 TOOL_FAILED = "The call has failed with an error."
 """What the model reads if a tool raises. An exception's own text may have secrets."""
+
+TOGETHER_MAX = 16
+"""How many calls of tools that only read may run at once."""
+
+UNGUARDED = (
+    "`respond` cannot hold a call back for an approval unless `run_tool` runs it. Pass `run_tool`,"
+    " or use your framework's own approvals."
+)
 
 
 @dataclass(frozen=True)
@@ -36,7 +45,7 @@ class Answer:
     error: Exception | None = None
     """Why the answer has failed in this call. It is logged too."""
     undecided: tuple[ToolCall, ...] = ()
-    """If this call has paused the turn: the tool calls that wait for a `Decision`."""
+    """If the turn is paused: the tool calls that wait for a `Decision`."""
 
 
 @dataclass(frozen=True)
@@ -56,20 +65,33 @@ class Job:
         # A string is a collection too, and a coroutine is always true.
         if isinstance(self.needs_approval, str) or inspect.iscoroutinefunction(self.needs_approval):
             raise TypeError("needs_approval takes a list of tool names, or a plain function.")
+        if self.needs_approval and self.run_tool is None:
+            raise TypeError(UNGUARDED)
 
-    def must_wait(self, calls: Sequence[ToolCall]) -> bool:
-        """Whether the turn has to pause before these calls. A framework gets them all at once."""
-        return any(map(self.lacks_approval, calls if self.run_tool is None else calls[:1]))
+    @property
+    def begin_fields(self) -> JsonObject:
+        """The options of the request that begins the turn."""
+        if callable(self.needs_approval):
+            return {**self.options, "may_need_approval": True}
+        return {**self.options, "needs_approval": [*self.needs_approval] or None}
 
     def lacks_approval(self, call: ToolCall) -> bool:
-        """Whether a person has to decide before this call may run."""
+        """Whether a person has to decide about a call that the node has handed out."""
         if call.approved:
             return False
         if self.run_tool is None:
             return True
-        if callable(self.needs_approval):
-            return bool(self.needs_approval(call))
-        return call.name in self.needs_approval
+        return callable(self.needs_approval) and bool(self.needs_approval(call))
+
+    def next_calls(self) -> list[ToolCall]:
+        """Return the calls to run now: the first, or the leading ones that only read."""
+        calls = self.turn.calls[:TOGETHER_MAX]
+        if self.lacks_approval(calls[0]):
+            return []
+        if not calls[0].read_only:
+            return calls[:1]
+        others = takewhile(lambda call: call.read_only and not self.lacks_approval(call), calls[1:])
+        return [calls[0], *others]
 
     def answer(self, is_new: bool, error: BaseException | None) -> Answer:
         """Describe the answer once its turn was left. `error` has interrupted it, or is None."""
@@ -80,7 +102,8 @@ class Job:
             logger.warning("An answer was given up. %s", error.message)
             return Answer(turn.text, "abandoned", False, error)
         if isinstance(error, Stopped) or not isinstance(error, Exception):
-            return Answer(turn.answer or turn.text, turn.ending, is_new, None, turn.undecided)
+            undecided = turn.undecided if turn.state == "paused" else ()
+            return Answer(turn.answer or turn.text, turn.ending, is_new, None, undecided)
         logger.error("An answer has failed.", exc_info=error)
         return Answer(turn.text, turn.ending or "failed", is_new, error)
 
@@ -95,13 +118,19 @@ class AskModel:
 
 
 @dataclass(frozen=True)
-class RunTool:
-    """Run a call. Send back its output, or throw its exception in."""
+class RunTools:
+    """Run calls together. Send back the output or the exception of each, as `Returned`."""
 
-    call: ToolCall
+    calls: Sequence[ToolCall]
 
 
-Work = AskModel | RunTool | Steps[Any]
+@dataclass(frozen=True)
+class Returned:
+    output: Any = None
+    error: Exception | None = None
+
+
+Work = AskModel | RunTools | Steps[Any]
 """The next thing to do. For `Steps`, make their requests to the store, and send back the result."""
 
 
@@ -109,36 +138,64 @@ def take_steps(job: Job) -> Generator[Work, Any, None]:
     """Answer until the turn has ended or is paused."""
     turn, asked = job.turn, 0
     while turn.state == "running":
-        if job.run_tool is None and turn.calls and asked:
-            yield turn.pause(turn.calls)  # The framework has left them without results.
-        elif turn.calls and job.must_wait(turn.calls):
-            yield turn.pause([call for call in turn.calls if job.lacks_approval(call)])
-        elif turn.calls and job.run_tool is not None:
-            turn.check_not_leaving()
-            yield from _run_call(turn, turn.calls[0])
+        if job.run_tool is None and turn.open_calls and asked:
+            yield turn.pause(turn.open_calls)  # The framework has left them without results.
+        elif job.run_tool is None and any(map(job.lacks_approval, turn.open_calls)):
+            yield turn.pause([*filter(job.lacks_approval, turn.open_calls)])
+        elif job.run_tool is not None and turn.open_calls:
+            yield from _run_or_pause(job)
         elif asked == job.steps_max:
-            raise RuntimeError(f"The model was called {asked} times in one turn; raise steps_max.")
+            yield turn.end([], [], "step_limit")
         else:
             turn.check_not_leaving()
             asked += 1
-            window = yield turn.window(job.read)
-            is_resuming = bool(window.waiting_calls)
-            output = Output(turn, runs_tools=job.run_tool is not None, is_resuming=is_resuming)
-            whole = yield AskModel(window, output)
-            yield output.finish(whole)
+            yield from _ask_model(job)
 
 
-def _run_call(turn: TurnCalls, call: ToolCall) -> Generator[Work, Any, None]:
-    # The node stores that the call has started, and so never hands it out again.
-    yield turn.start(call)
+def _ask_model(job: Job) -> Generator[Work, Any, None]:
+    turn, runs_tools = job.turn, job.run_tool is not None
+    window = yield turn.window(job.read)
+    if turn.guarded and not runs_tools and window.body.keys() & {"tools", "toolConfig"}:
+        raise TypeError(f"These tools need an approval: {', '.join(turn.guarded)}. {UNGUARDED}")
+    output = Output(turn, runs_tools, is_resuming=bool(window.waiting_calls))
     try:
-        result = _result(call, (yield RunTool(call)))
+        whole = yield AskModel(window, output)
+        yield output.finish(whole)
+    except Exception:
+        yield output.hand_in_results()
+        raise
+
+
+def _run_or_pause(job: Job) -> Generator[Work, Any, None]:
+    turn = job.turn
+    if not (calls := turn.calls and job.next_calls()):
+        own = [*filter(job.lacks_approval, turn.calls)]
+        yield turn.pause([*own, *turn.undecided], judged=[call.name for call in own])
+        return
+    turn.check_not_leaving()
+    # The node stores that the calls have started, and so never hands them out again.
+    yield turn.start(calls)
+    returned = yield RunTools(calls)
+    results = [*map(_message, calls, returned)]
+    try:
+        while results:
+            yield turn.append([results.pop(0)])
+    except Stopped:
+        for result in results:
+            yield turn.hand_in(result)
+        raise
+
+
+def _message(call: ToolCall, returned: Returned) -> JsonObject:
+    try:
+        if returned.error is not None:
+            raise returned.error
+        return _result(call, returned.output)
     except ToolError as error:
-        result = _error_result(call, str(error) or TOOL_FAILED)
+        return _error_result(call, str(error) or TOOL_FAILED)
     except Exception:
         logger.exception("The tool %s has raised an error.", call.name)
-        result = _error_result(call, TOOL_FAILED)
-    yield turn.append([result])
+        return _error_result(call, TOOL_FAILED)
 
 
 def _result(call: ToolCall, output: Any) -> JsonObject:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Literal
 
 from contextstore.core.contexts import new_key
@@ -84,3 +85,19 @@ class Lease:
             raise TurnTaken("This worker was silent for too long, and the chat has gone on.")
         if self.error is not None:
             raise self.error
+
+
+current_lease: ContextVar[Lease | None] = ContextVar("current_lease", default=None)
+"""While `respond` runs an app's `ask` or one of its tools: the lease of that answer."""
+
+
+@contextmanager
+def when_parent_stops(stop: Callable[[], object]) -> Iterator[None]:
+    """If the block runs inside another answer, call `stop` once that must not go on."""
+    if (parent := current_lease.get()) is None:
+        yield
+        return
+    with parent.stopping.calling(stop):
+        if parent.ending:
+            stop()
+        yield

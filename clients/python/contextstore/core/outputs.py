@@ -24,6 +24,8 @@ from contextstore.core.items import (
     ui_chunks_in,
 )
 from contextstore.core.messages import JsonObject, encode, extract_messages, json_value
+from contextstore.core.responses import ToolCall
+from contextstore.core.running_calls import RunningCalls, running_ids
 from contextstore.core.turns import TurnCalls
 from contextstore.core.ui_parts import STEP_START, UiParts, is_tool_part, is_waiting
 
@@ -54,9 +56,44 @@ class Output:
         self._has_news = False
         """Whether the draft has changes that only a save can tell the node."""
         self._saved_bytes, self._began_at = 0, self._clock()
+        self._running: RunningCalls | None = None
+        """After a stop: the calls that `ask` has to finish."""
+
+    @property
+    def waits_for_calls(self) -> bool:
+        """Whether the turn is stopped, while `ask` may be running a tool."""
+        return bool(self._running or self._stopped_calls(self._turn.calls))
 
     def add(self, item: Any) -> Steps[None]:
-        """Raises `TypeError` for an item of an unknown kind, and `Stopped` after a stop."""
+        """Raises `TypeError` for an item of an unknown kind. After a stop it raises `Stopped`, once
+        the running calls have returned."""
+        if self._running is None:
+            calls = self._turn.calls
+            try:
+                yield from self._add(item)
+                return
+            except Stopped:
+                if not (ids := self._stopped_calls(calls)):
+                    raise
+            self._running = RunningCalls(ids, self._ui, self._clock)
+        self._running.add(item)
+        if self._running.are_over:
+            raise Stopped("The answer was stopped.")
+
+    def hand_in_results(self) -> Steps[None]:
+        """Store the results that have come after a stop. Cancel `ask` first, because a framework
+        calls its model again while it waits for this."""
+        for result in self._running.results if self._running else ():
+            yield from self._turn.hand_in(result)
+
+    def _stopped_calls(self, calls: list[ToolCall]) -> list[str]:
+        if self._turn.state != "stopped" or self._runs_tools:
+            return []
+        draft = self._turn.draft
+        parts = [*[part for held in draft.held for part in held.get("parts", ())], *draft.parts]
+        return [*[call.id for call in calls], *running_ids(parts)]
+
+    def _add(self, item: Any) -> Steps[None]:
         yield from self._turn.note_progress()
         if item is None:
             return
@@ -75,7 +112,7 @@ class Output:
             yield from self._add_text(self._turn.draft.last_text("reasoning"), item.text)
         elif is_candidate(item):
             for each in items_in(item):
-                yield from self.add(each)
+                yield from self._add(each)
         elif is_message(item):
             yield from self._add_messages(item)
         else:
@@ -89,6 +126,8 @@ class Output:
     def finish(self, whole: Any = None) -> Steps[None]:
         """Store the rest, or the `whole` response of an `ask` that does not stream. Afterwards the
         turn has ended, is paused, has calls without results, or needs another call of the model."""
+        if self._running is not None:
+            raise Stopped("The answer was stopped.")
         if self._error is not None:
             raise self._error
         if whole is None and self._is_empty:
@@ -124,10 +163,10 @@ class Output:
         is_result = not is_by_model(extract_messages([item])[-1])
         if self._has_sdk_chunks and self._chunks is not None and is_result:
             yield from self._store(self._chunks.response(), has_more=True)
-        waiting = {call.id for call in self._turn.calls}
+        waiting = {call.id for call in self._turn.open_calls}
         yield from self._store(item, has_more=True)
         # With `run_tool`, a call counts as not started until we start it, so a retry would run it.
-        if self._runs_tools and waiting - {call.id for call in self._turn.calls}:
+        if self._runs_tools and waiting - {call.id for call in self._turn.open_calls}:
             raise TypeError("`ask` has run a tool itself, so leave `run_tool` out.")
 
     def _store(self, whole: Any, has_more: bool) -> Steps[None]:
@@ -146,7 +185,7 @@ class Output:
         self._begin_draft()
         # A provider may end a response in order to be called again, as Claude does in a search.
         self._asks_again = not turn.draft.held and turn.messages[-1]["role"] == "assistant"
-        if has_more and not (turn.calls or turn.draft.held):  # A framework is between two steps.
+        if has_more and not (turn.open_calls or turn.draft.held):  # It is between two steps.
             turn.check_not_leaving()
 
     def _finish_messages(self) -> Steps[None]:
@@ -156,7 +195,7 @@ class Output:
             return
         # The results of approved calls are no answer yet, so the model has to read them.
         has_only_results = self._is_resuming and self._has_stored and not draft.text
-        if turn.calls or has_only_results or (self._asks_again and not messages):
+        if turn.open_calls or has_only_results or (self._asks_again and not messages):
             if messages := turn.unreported.attached_to(messages):
                 yield from turn.add_step(messages, [])
             return

@@ -123,6 +123,10 @@ class ContextInfo:
     """The time at which the context will be purged, unless it is written to before then."""
     cleared_seq: int = 0
     """The seq up to which `Context.clear` has hidden the messages from the model, or 0."""
+    needs_approval: list[str] = dataclasses.field(default_factory=list)
+    """The tools that the chat remembers as needing a person's approval."""
+    may_need_approval: list[str] = dataclasses.field(default_factory=list)
+    """The tools for which a function given as `needs_approval` has asked for one."""
     withheld_seq: int = 0
     """Messages up to this seq are not recalled in the user's other chats.
 
@@ -160,6 +164,8 @@ class ToolCall:
     """A dict. Only a custom tool of OpenAI gets free text instead."""
     approved: bool = False
     """Whether a person has approved this call."""
+    read_only: bool = False
+    """Whether its tool's definition says that it has no effect."""
 
 
 @dataclass(frozen=True)

@@ -6,6 +6,7 @@ The node has all the rules (docs/api/turns.md). This module only begins a turn a
 
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Literal, TypeVar
 
@@ -45,7 +46,7 @@ WAITING_TURN_BYTES = 64 << 10
 
 T = TypeVar("T")
 
-_POLL_FIELDS = "token", "regenerate", "hold_calls", "recovery", "owner"
+_POLL_FIELDS = "token", "regenerate", "hold_calls", "may_need_approval", "recovery", "owner"
 
 
 class HandOver(BaseException):
@@ -69,7 +70,9 @@ class TurnCalls:
         self.messages: list[dict[str, Any]] = []
         self.calls: list[ToolCall] = []
         self.undecided: tuple[ToolCall, ...] = ()
-        """The calls at which this worker has paused the turn."""
+        """The calls that wait for a person's decision."""
+        self.guarded: list[str] = []
+        """The tools of which the node hands out no call undecided."""
         self.question_seq = 0
         self.draft = Draft()
         self.position: JsonObject = {}
@@ -78,7 +81,7 @@ class TurnCalls:
         self.is_handed_over = False
         self.path, self.clock = context.path, context.exchange.nodes.clock
         self._context, self._live, self._is_patient = context, live, is_patient
-        self._is_leaving = self._can_hand_over = False
+        self._is_leaving = self._can_hand_over = self._is_writer_silent = False
         self._skips_saves_until = 0.0
         self._window: tuple[WindowRead, Window] | None = None
         """The window that came with the beginning, until the app takes it."""
@@ -93,6 +96,11 @@ class TurnCalls:
     @property
     def ending(self) -> Ending | None:
         return self.lease.ending
+
+    @property
+    def open_calls(self) -> list[ToolCall]:
+        """The calls without a result, also those that may not run yet."""
+        return [*self.calls, *self.undecided]
 
     @property
     def text(self) -> str:
@@ -115,6 +123,9 @@ class TurnCalls:
         poll = {name: body[name] for name in _POLL_FIELDS if name in body}
         named = body.get("question", self.question_seq)
         self._repeat = {**poll, "question": named, "retry": False, "wait_s": WAIT_S}, read
+        # A page that followed a dead writer's answer would only be told to try again.
+        while self._is_writer_silent and isinstance(question, ChatRequest):
+            yield from self._begin({**self._repeat[0], "follow": True}, read)
 
     def wait(self) -> Steps[bool]:
         """Wait while other workers are busy. Returns whether this worker is to answer."""
@@ -136,6 +147,8 @@ class TurnCalls:
         self.messages = []
         self._note(response)
         self.question_seq = response["question_seq"]
+        self.guarded = response.get("needs_approval", [])
+        self._is_writer_silent = "silent" in response
         self._context.incarnation = response.get("incarnation", self._context.incarnation)
         self.position = self.position or response.get("position", {"seq": self.question_seq})
         if "draft" in response:  # It has steps that must not be lost, such as an approved call.
@@ -143,6 +156,13 @@ class TurnCalls:
         if "token" in response:
             self.lease.take_role("streaming")
         self._window = (read, window) if read and window else None
+
+    def stop(self) -> Steps[None]:
+        """Stop the turn that answers this question, whichever worker writes it."""
+        try:
+            yield from self._context.send("POST", "/stop", body={"seq": self.question_seq})
+        except ContextStoreError as failure:
+            logger.warning("A sub-agent's answer was not stopped: %s", failure.message)
 
     def note_shutdown(self) -> None:
         """Note that this worker is shutting down."""
@@ -246,15 +266,22 @@ class TurnCalls:
                 body["window_version"] = seen.version
         return (yield from self._write(body, read))
 
-    def start(self, call: ToolCall) -> Steps[None]:
-        """Get the right to run a call. This raises if the call must not run."""
+    def start(self, calls: Sequence[ToolCall]) -> Steps[None]:
+        """Get the right to run calls. This raises if they must not run."""
         self.lease.check_running()
-        yield from self._write({"start": [call.id]}, None)
+        yield from self._write({"start": [call.id for call in calls]}, None)
 
-    def pause(self, calls: Sequence[ToolCall]) -> Steps[None]:
-        """Leave the turn until a person has decided about these calls, none of which has run."""
-        yield from self._write({"pause": [call.id for call in calls]}, None)
-        self.lease.role, self.undecided = "left", tuple(calls)
+    def pause(self, calls: Sequence[ToolCall], judged: Sequence[str] = ()) -> Steps[None]:
+        """Leave the turn until a person has decided about these calls, none of which has run.
+        `judged` are the tools for which the app's own rule has asked for that."""
+        body = {"pause": [call.id for call in calls], "may_need_approval": [*judged] or None}
+        yield from self._write(body, None)
+        self.lease.role = "left"
+
+    def hand_in(self, result: JsonObject) -> Steps[None]:
+        """Store the result of a tool that was running when the turn was stopped."""
+        with suppress(Stopped):
+            yield from self._write({"messages": [result]}, None)
 
     def _write(
         self,
@@ -399,6 +426,9 @@ class TurnCalls:
         self.lease.state, self.lease.seq = response["state"], response.get("seq", 0)
         self.messages += response["messages"]
         self.calls = [parse_response(ToolCall, each) for each in response.get("calls", ())]
+        self.undecided = tuple(parse_response(ToolCall, at) for at in response.get("undecided", ()))
+        if self.state == "paused":  # The node pauses by itself at a call that lacks its approval.
+            self.lease.role = "left"
         self.answer = response.get("answer", "") if self.ending else None
 
 

@@ -1,0 +1,247 @@
+"""How Python's `respond` treats approvals, a stop during a framework's tool, and sub-agents."""
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
+
+import pytest
+
+from contextstore import (
+    AsyncStore,
+    ChatRequest,
+    Context,
+    Decision,
+    InvalidRequest,
+    ToolCall,
+    Window,
+    responding,
+)
+from contextstore.core.leases import when_parent_stops
+from support.machine.manual import block_with
+from support.machine.waiting import wait_until
+from support.nodes.processes import RunningNode
+from support.pages.tabs import read_page
+from support.turns.outputs import ModelCall, OpenAi
+from support.turns.puppet import lines_of
+
+Json = dict[str, Any]
+QUESTION = {"id": "q", "role": "user", "content": "Pay."}
+PAY = {"name": "pay", "parameters": {"type": "object"}, "needs_approval": True}
+MODEL = OpenAi("answer")
+
+
+def calling(*names: str, amount: int = 900) -> list[Json]:
+    arguments = f'{{"amount": {amount}}}'
+    return MODEL.tool_step("", [ModelCall(f"{name}-1", name, arguments) for name in names])
+
+
+def paying(amount: int) -> Any:
+    def ask(window: Window[Any]) -> Any:
+        is_done = window.messages[-1]["role"] == "tool"
+        return "Done." if is_done else calling("pay", amount=amount)
+
+    return ask
+
+
+def never(_: object) -> str:
+    raise AssertionError("It must not run.")
+
+
+def test_the_option_is_refused_at_once_if_a_framework_runs_the_tools(chat: Context) -> None:
+    with pytest.raises(TypeError, match="run_tool"):
+        chat.respond(QUESTION, never, needs_approval=["pay"])
+
+    assert not [*chat.history()]
+
+
+def test_a_framework_is_not_given_tools_that_need_an_approval(chat: Context) -> None:
+    chat.update(tools=[PAY])
+
+    answer = chat.respond(QUESTION, never).result()
+
+    assert answer.ending == "failed" and "These tools need an approval: pay." in str(answer.error)
+
+
+def test_a_route_without_the_function_asks_about_the_tools_that_it_has_paused_at(
+    chat: Context,
+) -> None:
+    def is_large(call: ToolCall) -> bool:
+        return bool(call.arguments["amount"] > 100)
+
+    def respond(name: str, amount: int, **options: Any) -> Any:
+        ask = paying(amount)
+        return chat.respond(QUESTION, ask, regenerate=name, run_tool=lambda _: "Paid", **options)
+
+    first = chat.respond(QUESTION, paying(900), run_tool=never, needs_approval=is_large).result()
+    assert [call.name for call in first.undecided] == chat.info().may_need_approval == ["pay"]
+
+    assert respond("small", 5, needs_approval=is_large).result().ending == "completed"
+    assert respond("careless", 5).result().undecided
+    chat.update(needs_approval=[])
+    assert respond("lifted", 900).result().ending == "completed"
+
+
+def test_a_stream_of_whole_messages_pauses_at_a_stored_need(chat: Context) -> None:
+    def ask(window: Window[Any]) -> Iterator[Any]:
+        yield paying(900)(window)
+
+    chat.update(tools=[PAY])
+    (call,) = chat.respond(QUESTION, ask, run_tool=never).result().undecided
+
+    approved = chat.respond(Decision(call.id, True), ask, run_tool=lambda _: "Paid")
+    assert approved.result().text == "Done."
+
+
+def test_a_page_cannot_approve_other_arguments(chat: Context) -> None:
+    chat.respond(QUESTION, paying(900), run_tool=never, needs_approval=["pay"]).result()
+    shown = read_page(chat)["messages"][-1]
+    part = shown["parts"][-1]
+    part |= {"state": "approval-responded", "input": {"amount": 90}}
+    part["approval"]["approved"] = True
+
+    with pytest.raises(InvalidRequest, match="cannot change the arguments"):
+        chat.respond(ChatRequest({"id": chat.id, "messages": [shown]}), never, run_tool=never)
+
+    assert read_page(chat)["messages"][-1]["parts"][-1]["state"] == "approval-requested"
+
+
+def test_the_sync_client_runs_tools_that_only_read_together(chat: Context) -> None:
+    chat.update(tools=[{"name": name, "parameters": {}, "read_only": True} for name in "abc"])
+    together, answers = threading.Barrier(3, timeout=30), iter([calling(*"abc", "d"), "Done."])
+
+    def run_tool(call: ToolCall) -> str:
+        if call.read_only:
+            together.wait()
+        return call.name
+
+    chat.respond(QUESTION, lambda _: next(answers), run_tool=run_tool).result()
+
+    assert [each["content"] for each in chat.history("openai")][2:] == [*"abcd", "Done."]
+
+
+def steps_of(form: str) -> tuple[list[Any], list[Any]]:
+    """Return what a framework yields before and after it has run the calls `a` and `b`."""
+    if form == "messages":
+        return [calling("a", "b")], MODEL.results({"a-1": "Debited", "b-1": "Credited"})
+    call, result = {"type": "tool-input-available", "input": {}}, {"type": "tool-output-available"}
+    return [{**call, "toolCallId": f"{name}-1", "toolName": name} for name in "ab"], [
+        {**result, "toolCallId": "a-1", "output": "Debited"},
+        {**result, "toolCallId": "b-1", "output": "Half", "preliminary": True},
+        {**result, "toolCallId": "b-1", "output": "Credited"},
+    ]
+
+
+@pytest.mark.parametrize("form", ["messages", "chunks"])
+@pytest.mark.parametrize("is_noticed", [True, False], ids=["heartbeat", "write"])
+async def test_a_stop_cancels_a_framework_once_its_calls_have_returned(
+    node: RunningNode, chat: Context, form: str, is_noticed: bool
+) -> None:
+    calls, results = steps_of(form)
+    events = []
+
+    async def agent(window: Window[Any]) -> AsyncIterator[Any]:
+        for item in calls:
+            yield item
+        stopped = asyncio.Event()
+        await store.context(chat.id).stop()
+        with when_parent_stops(stopped.set):
+            await (stopped.wait() if is_noticed else asyncio.sleep(0))
+        for item in results:
+            await asyncio.sleep(0.01)
+            events.append("returned")
+            yield item
+        await asyncio.sleep(0)
+        events.append("asked the model")
+
+    async with AsyncStore(node.url) as store:
+        answer = await (await store.context(chat.id).respond(QUESTION, agent)).result()
+
+    assert (answer.ending, answer.error, events) == ("stopped", None, ["returned"] * len(results))
+    assert lines_of(chat.window("openai").messages)[-2:] == ["tool: Debited", "tool: Credited"]
+
+
+@pytest.mark.parametrize("form", ["messages", "chunks"])
+def test_the_sync_client_keeps_those_results_too(chat: Context, form: str) -> None:
+    calls, results = steps_of(form)
+
+    def agent(window: Window[Any]) -> Iterator[Any]:
+        yield from calls
+        chat.stop()
+        yield from results
+        raise AssertionError("It has asked its model again.")
+
+    answer = chat.respond(QUESTION, agent).result()
+
+    assert (answer.ending, answer.error) == ("stopped", None)
+    assert lines_of(chat.window("openai").messages)[-2:] == ["tool: Debited", "tool: Credited"]
+
+
+async def test_a_stop_cancels_a_framework_whose_call_never_returns(
+    node: RunningNode, chat: Context, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(responding, "RETURN_S", 0.05)
+
+    async def agent(window: Window[Any]) -> AsyncIterator[Any]:
+        yield calling("a")
+        await store.context(chat.id).stop()
+        await asyncio.Event().wait()
+
+    async with AsyncStore(node.url) as store:
+        answer = await (await store.context(chat.id).respond(QUESTION, agent)).result()
+
+    assert answer.ending == "stopped"
+    assert "is unknown" in chat.window("openai").messages[-1]["content"]
+
+
+@pytest.mark.parametrize("ending", ["stop", "purge"])
+async def test_the_sub_agent_of_the_manual_ends_with_its_parent_and_leaves_no_chat(
+    node: RunningNode, chat: Context, ending: str
+) -> None:
+    is_asked, is_cancelled = asyncio.Event(), asyncio.Event()
+
+    async def ask(window: Window[Any]) -> None:
+        is_asked.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            is_cancelled.set()
+
+    async with AsyncStore(node.url) as store:
+        names: Json = {
+            "store": store,
+            "MODEL": "gpt-5.2",
+            "TOOLS": [],
+            "ask": ask,
+            "run_tool": never,
+        }
+        exec(block_with("async def research", "docs/clients/python-agents.md", "python"), names)
+        parent = store.context(chat.id)
+        reply = await parent.respond(
+            QUESTION, lambda _: calling("research"), run_tool=lambda _: names["research"]("Look.")
+        )
+        await is_asked.wait()
+        assert len((await store.list_page(prefix="research-")).contexts) == 1
+
+        await (parent.stop() if ending == "stop" else parent.delete(purge=True))
+
+        assert (await asyncio.wait_for(reply.result(), 30)).ending == "stopped"
+        assert is_cancelled.is_set() and not (await store.list_page(prefix="research-")).contexts
+
+
+def test_a_sub_agent_in_a_thread_ends_with_its_parent(chat: Context) -> None:
+    inner, endings = chat._store.context(f"{chat.id}-inner"), []
+
+    def talk_on(window: Window[Any]) -> Iterator[str]:
+        chat.stop()
+        while True:
+            yield ""
+            threading.Event().wait(0.01)
+
+    def research(call: ToolCall) -> None:
+        endings.append(inner.respond(QUESTION, talk_on).result().ending)
+
+    chat.respond(QUESTION, lambda _: calling("research"), run_tool=research)
+
+    wait_until(lambda: endings, "the sub-agent's end")
+    assert endings == ["stopped"]

@@ -1,0 +1,105 @@
+"""What a tool needs is stored with its chat (H11). Each scenario runs through every kind of app."""
+
+from uuid import uuid4
+
+import pytest
+
+from support.turns.chats import Chat
+from support.turns.respond_app import PAY
+from turns.test_tool_scenarios import PAUSED, Site, chat, ended, site
+
+__all__ = ["chat", "site"]
+
+FORGETS = {"approval": "forgotten"}
+
+
+def pauses(chat: Chat, text: str = "Pay the bill", **options: object) -> str:
+    sent = chat.send(text, **options)
+    call_id = chat.model().call_tool("pay")
+    assert sent.result(60) == PAUSED and chat.ask("GET")["turn"]["state"] == "paused"
+    return call_id
+
+
+def pays_once_approved(chat: Chat, call_id: str) -> None:
+    approved = chat.decide(call_id, True, **FORGETS)
+    chat.tool().finish("Paid")
+    (call := chat.model()).finish("Done.")
+    assert approved.result(60) == ended("completed", "Done.")
+    assert call.window[-2:] == ["call", "tool: Paid"]
+
+
+@pytest.mark.parametrize(
+    "route",
+    [{"regenerate": "r-1"}, {"id": "edited", "replaces": "Pay the bill"}, {"id": "next"}],
+    ids=["regeneration", "edit", "question"],
+)
+def test_h11_a_route_that_forgets_the_approval_does_not_pay(chat: Chat, route: dict):
+    pauses(chat, approval="stated")
+
+    pays_once_approved(chat, pauses(chat, **route, **FORGETS))
+
+
+def test_h11_a_policy_sets_the_need_for_an_app_that_knows_of_none(chat: Chat):
+    name = f"pay-{uuid4().hex[:8]}"
+    policy = {"strategy": "auto", "tools": [PAY]}
+    chat.http.put(
+        str(chat.http.base_url.join(f"../policies/{name}")), json=policy
+    ).raise_for_status()
+    chat.ask("PUT", policy={"ref": name})
+
+    pays_once_approved(chat, pauses(chat, **FORGETS))
+
+
+def test_h11_only_an_explicit_change_lifts_the_need(chat: Chat):
+    pauses(chat, approval="stated")
+    assert chat.ask("GET")["needs_approval"] == ["pay"]
+
+    chat.ask("PUT", needs_approval=[], tools=None)
+    sent = chat.send("Just pay", **FORGETS)
+    chat.model().call_tool("pay")
+    chat.tool().finish("Paid")
+    chat.model().finish("Done.")
+
+    assert sent.result(60) == ended("completed", "Done.")
+
+
+def test_h11_a_call_before_the_payment_runs_and_the_payment_waits(chat: Chat):
+    chat.talk("Hello", "Hi.", approval="stated")
+    sent, call = chat.send("Look, and pay", **FORGETS), chat.model()
+    call.add_call("work")
+    call_id = call.call_tool("pay")
+
+    chat.tool().finish("Found")
+
+    assert sent.result(60) == PAUSED
+    approved = chat.decide(call_id, True, **FORGETS)
+    chat.tool().finish("Paid")
+    (call := chat.model()).finish("Done.")
+    assert call.window[-2:] == ["tool: Found", "tool: Paid"]
+    assert approved.result(60) == ended("completed", "Done.")
+
+
+def test_h11_a_fork_keeps_the_need(chat: Chat, site: Site):
+    chat.talk("Hello", "Hi.", approval="stated")
+    fork = site.new_chat()
+    fork.id = chat.ask("POST", "/fork", prefix="fork-")["id"]
+
+    pays_once_approved(fork, pauses(fork, **FORGETS))
+
+
+@pytest.mark.parametrize(
+    "site", ["python-respond", pytest.param("respond", marks=pytest.mark.slow)], indirect=True
+)
+def test_tools_that_only_read_run_together(chat: Chat):
+    sent, call = chat.send("Search", reads=True), chat.model()
+    for number in range(5):
+        call.add_call(arguments=f'{{"number": {number}}}')
+    call.finish(reason="tool_calls")
+
+    running = [chat.tool() for _ in range(5)]
+    for tool in reversed(running):
+        tool.finish(f"Found {tool.body['number']}")
+    (call := chat.model()).finish("Done.")
+
+    assert call.window[-5:] == [f"tool: Found {number}" for number in range(5)]
+    assert sent.result(60) == ended("completed", "Done.")
