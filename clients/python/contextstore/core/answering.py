@@ -4,7 +4,6 @@
 """
 
 import inspect
-import json
 from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
@@ -14,9 +13,10 @@ from contextstore.core.contexts import WindowRead
 from contextstore.core.endings import Ending
 from contextstore.core.errors import Stopped, ToolError, TurnTaken
 from contextstore.core.exchange import Steps, logger
-from contextstore.core.messages import JsonObject, json_value
+from contextstore.core.messages import JsonObject
 from contextstore.core.outputs import Output
 from contextstore.core.responses import ToolCall, Window
+from contextstore.core.results import error_message, result_message
 from contextstore.core.turns import TurnCalls
 
 TOOL_FAILED = "The call has failed with an error."
@@ -190,32 +190,9 @@ def _message(call: ToolCall, returned: Returned) -> JsonObject:
     try:
         if returned.error is not None:
             raise returned.error
-        return _result(call, returned.output)
+        return result_message(call, returned.output)
     except ToolError as error:
-        return _error_result(call, str(error) or TOOL_FAILED)
+        return error_message(call, str(error) or TOOL_FAILED)
     except Exception:
         logger.exception("The tool %s has raised an error.", call.name)
-        return _error_result(call, TOOL_FAILED)
-
-
-def _result(call: ToolCall, output: Any) -> JsonObject:
-    """The tool has run, so a value that JSON lacks, such as a `Decimal`, must not fail the turn."""
-
-    def as_json(value: Any) -> Any:
-        try:
-            return json_value(value)
-        except TypeError:
-            return str(value)
-
-    text = output
-    if not isinstance(output, str):
-        try:
-            text = json.dumps(output, default=as_json, ensure_ascii=False, separators=(",", ":"))
-        except (TypeError, ValueError):  # It has a cycle, or keys that are no strings.
-            text = str(output)
-    return {"role": "tool", "tool_call_id": call.id, "content": text}
-
-
-def _error_result(call: ToolCall, text: str) -> JsonObject:
-    part = {"type": "tool_result", "tool_call_id": call.id, "output": text, "is_error": True}
-    return {"role": "tool", "parts": [part]}
+        return error_message(call, TOOL_FAILED)
