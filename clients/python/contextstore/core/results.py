@@ -1,13 +1,47 @@
-"""Turns what `run_tool` returns or raises into the message with its result."""
+"""Turns what `run_tool` returns or raises into the message with its result.
+
+Source of MCP's shapes: https://modelcontextprotocol.io/specification/2025-11-25/server/tools
+"""
 
 import json
+import reprlib
+from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from contextstore.core.messages import JsonObject, json_value
 from contextstore.core.responses import ToolCall
 
+_ONLY_OF_MCP = frozenset({"isError", "structuredContent", "structured_content", "_meta"})
+_ALSO_OF_MCP = frozenset({"content", "is_error", "resultType"})
+_BLOCK_FIELDS = {
+    "text": "text",
+    "image": "data",
+    "audio": "data",
+    "resource": "resource",
+    "resource_link": "uri",
+}
+"""By the type of each of MCP's content blocks, a field that it must have."""
+_FOR_THE_APP = "_meta", "meta", "annotations", "icons"
+
 
 def result_message(call: ToolCall, output: Any) -> JsonObject:
+    """Return the message for a tool's output. Of an MCP result, the model gets only the content."""
+    is_error = False
+    if (mcp := _mcp_result(output)) is not None:
+        output, is_error = _mcp_content(mcp), bool(mcp.get("isError") or mcp.get("is_error"))
+    else:
+        output = as_text(output)
+    if is_error or not isinstance(output, str):
+        return _message(call, output, is_error)
+    return {"role": "tool", "tool_call_id": call.id, "content": output}
+
+
+def error_message(call: ToolCall, text: str) -> JsonObject:
+    return _message(call, text, is_error=True)
+
+
+def as_text(output: Any) -> str:
     """The tool has run, so a value that JSON lacks, such as a `Decimal`, must not fail the turn."""
 
     def as_json(value: Any) -> Any:
@@ -16,15 +50,69 @@ def result_message(call: ToolCall, output: Any) -> JsonObject:
         except TypeError:
             return str(value)
 
-    text = output
-    if not isinstance(output, str):
-        try:
-            text = json.dumps(output, default=as_json, ensure_ascii=False, separators=(",", ":"))
-        except (TypeError, ValueError):  # It has a cycle, or keys that are no strings.
-            text = str(output)
-    return {"role": "tool", "tool_call_id": call.id, "content": text}
+    if isinstance(output, str):
+        return output
+    # It may have a cycle, or keys that are no strings.
+    with suppress(TypeError, ValueError, RecursionError):
+        return json.dumps(output, default=as_json, ensure_ascii=False, separators=(",", ":"))
+    with suppress(RecursionError):
+        return str(output)
+    return reprlib.repr(output)  # It has "..." for the deeper levels.
 
 
-def error_message(call: ToolCall, text: str) -> JsonObject:
-    part = {"type": "tool_result", "tool_call_id": call.id, "output": text, "is_error": True}
-    return {"role": "tool", "parts": [part]}
+def _message(call: ToolCall, output: Any, is_error: bool) -> JsonObject:
+    part = {"type": "tool_result", "tool_call_id": call.id, "output": output}
+    return {"role": "tool", "parts": [{**part, "is_error": True} if is_error else part]}
+
+
+def _mcp_result(output: Any) -> JsonObject | None:
+    """Return the fields of a `CallToolResult` of `mcp` or `fastmcp`, or of the same as a dict.
+    Returns None for any other value, because an app's own data must lose no field."""
+    fields = _fields(output)
+    if not isinstance(fields.get("content"), list):
+        return None
+    blocks = [*map(_fields, fields["content"])]
+    if fields.keys() & _ONLY_OF_MCP:
+        is_mcp = all(isinstance(block.get("type"), str) for block in blocks)
+    else:  # A server may leave out all fields but the content.
+        is_mcp = bool(blocks) and fields.keys() <= _ALSO_OF_MCP and all(map(_is_block, blocks))
+    return {**fields, "content": blocks} if is_mcp else None
+
+
+def _is_block(block: JsonObject) -> bool:
+    return _BLOCK_FIELDS.get(str(block.get("type"))) in block
+
+
+def _mcp_content(result: JsonObject) -> str | list[JsonObject]:
+    """Return a text, or blocks if there are media. `structuredContent` repeats the content."""
+    blocks = [block for block in map(_mcp_block, result["content"]) if block.get("text") != ""]
+    structured = result.get("structuredContent", result.get("structured_content"))
+    if not blocks and structured is not None:
+        return as_text(structured)
+    if all(block["type"] == "text" for block in blocks):
+        return "\n".join(block["text"] for block in blocks)
+    return blocks
+
+
+def _mcp_block(block: JsonObject) -> JsonObject:
+    kind, resource = block["type"], _fields(block.get("resource"))
+    file = resource or block
+    data, media_type = file.get("blob") or file.get("data"), _media_type(file)
+    if kind == "text":
+        text = as_text(block.get("text", ""))
+    elif kind in ("image", "audio", "resource") and isinstance(data, str):
+        return {"type": "file", "mediaType": media_type, "data": data}
+    elif "text" in resource:
+        text = f"{resource.get('uri')}\n{resource['text']}"
+    else:
+        shown = {name: value for name, value in block.items() if name not in _FOR_THE_APP}
+        text = as_text({name: value for name, value in shown.items() if value is not None})
+    return {"type": "text", "text": text}
+
+
+def _media_type(file: JsonObject) -> str:
+    return str(file.get("mimeType") or file.get("mime_type") or "application/octet-stream")
+
+
+def _fields(value: Any) -> JsonObject:
+    return dict(value if isinstance(value, Mapping) else getattr(value, "__dict__", {}))
