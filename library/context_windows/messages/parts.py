@@ -101,6 +101,9 @@ replaces the first one present."""
 MODEL_OUTPUT = "modelOutput"
 """The field of a UI tool part with what a model gets instead of the `output`, as the `{type,
 value}` that the AI SDK's `toModelOutput` returns. The raw output is then only for pages."""
+WHOLE_RESULTS = "wholeResults"
+"""The field of a result that was too large for its message, with a list of the files that have it
+whole. Its output is then an excerpt. See `whole_results`."""
 REASONING_TEXT_FIELDS = ("text", "thinking", "reasoning", "summary", "content")
 """The fields of a reasoning part that may hold its text, as a string or as a list of blocks."""
 
@@ -707,7 +710,7 @@ def stored_output(part: Mapping[str, Any]) -> Any:
 def without_output(part: Mapping[str, Any]) -> Part:
     """A copy of a tool result in which every field for output or an error is an empty string."""
     emptied = (*OUTPUT_FIELDS, "errorText", MODEL_OUTPUT)
-    return {name: "" if name in emptied else value for name, value in part.items()}
+    return {name: "" if name in emptied else part[name] for name in part if name != WHOLE_RESULTS}
 
 
 def with_call_id(part: Mapping[str, Any], call_id: str) -> Part:

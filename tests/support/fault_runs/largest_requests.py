@@ -9,7 +9,7 @@ import struct
 import zlib
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from hashlib import sha256
 from typing import Any
 
@@ -81,6 +81,7 @@ class LargestRequests:
         self._limits = options.limits
         self._items = options.window_items_max
         self._count = count
+        self._last_results = "", b""
         self._message_bytes = self._limits.message_bytes_max - SLACK_BYTES
         self._policy_count = POLICIES_BYTES_MAX // (2 * self._limits.preamble_bytes_max)
         self._wide_count = WINDOW_BYTES_MAX // self._limits.message_bytes_max - 1
@@ -159,6 +160,9 @@ class LargestRequests:
         add("claimTakeovers", "", "", body={"app": "app", "limit": 100})
         add("declineTakeover", "", "", id="turn-#", seq=1)
         add("stopAnswers", "", "open", id="open-#")
+        for form in "text", "numbers", "base64", "many":
+            results = partial(self._results, form)
+            add("writeTurn", f"results: {form}", "turns", body=results, id="tool-#", token="t")
         add("previewPolicy", "given", "", body=lambda _: self._full_batch)
 
         add("getFile", "", "file", id="file", sha256=lambda _: sha256(self._picture).hexdigest())
@@ -286,6 +290,10 @@ class LargestRequests:
                 half["metadata"] = {"unfinished": True}
                 for n in numbers:
                     yield _append(f"open-{n}", encode({"message": half}))
+            case "turns":
+                begin = encode({"message": _message("Hello.", id="q"), "token": "t"})
+                for n in numbers:
+                    yield Request("beginTurn", {"id": f"tool-{n}"}, "create=true", begin)
             case "file":
                 yield _append("file", self._file_batch, "&model=claude-sonnet-4-5")
             case "many":
@@ -401,6 +409,28 @@ class LargestRequests:
             BATCH_PARTS_MAX // limits.parts_max,
         )
         return encode({"messages": [message] * count})
+
+    def _results(self, form: str, _: int) -> bytes:
+        """A save of a UI message whose results are as large as files may be."""
+        if self._last_results[0] == form:
+            return self._last_results[1]
+        size = self._limits.file_bytes_max - SLACK_BYTES
+        count = self._limits.parts_max if form == "many" else 1
+        outputs = [self._result(form, size // count, n) for n in range(count)]
+        call = {"type": "tool-read", "state": "output-available", "input": {}}
+        parts = [{**call, "toolCallId": f"c{n}", "output": at} for n, at in enumerate(outputs)]
+        body = encode({"messages": [{"role": "assistant", "parts": parts}], "open": True})
+        self._last_results = form, body
+        return body
+
+    def _result(self, form: str, size: int, number: int) -> object:
+        """Decoded, a text with an emoji takes four times its size, and numbers take more."""
+        if form == "numbers":
+            return msgspec.Raw(b"[%b0]" % (b"0.5," * (size // 4 - 1)))
+        if form == "base64":
+            return b64(random.Random(1).randbytes(size // 4 * 3))
+        line = f"😀 {self._text(90, number)}\n"
+        return line * (size // len(line.encode()))
 
     @cached_property
     def _picture(self) -> bytes:

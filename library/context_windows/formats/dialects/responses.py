@@ -67,6 +67,7 @@ _CALL_IDS = {
     "mcp_approval_response": "approval_request_id",
 }
 """The field that contains the tool call's id, for the item types that do not use `call_id`."""
+_STRUCTURED_OUTPUTS = ("shell_call_output", "computer_call_output")
 _INPUT_MEDIA = ("input_image", "input_file")
 _APP_CALLS = ("function_call", "custom_tool_call")
 _BOOKKEEPING_FIELDS = frozenset(
@@ -586,14 +587,18 @@ def reasoning_item(piece: Piece) -> dict[str, Any] | None:
 def _is_native(call: Piece) -> bool:
     """Whether a call of one of OpenAI's built-in tools can be sent with its original item type.
 
-    The outputs of these tools have fixed shapes. If a result was replaced by placeholder text, the
-    call must be sent as a function call instead.
+    The outputs of these tools have fixed shapes. If a result was replaced by a placeholder or an
+    excerpt, the call must be sent as a function call instead.
     """
     if not call.part.get("item") or not isinstance(call.value, dict):
         return False
-    return all(
-        result.part.get("item") and not is_placeholder(result.value) for result in call.results
-    )
+    return all(map(_has_native_output, call.results))
+
+
+def _has_native_output(result: Piece) -> bool:
+    kind = result.part.get("item")
+    is_excerpt = kind in _STRUCTURED_OUTPUTS and isinstance(result.value, str)
+    return bool(kind) and not is_excerpt and not is_placeholder(result.value)
 
 
 def _native_call(call: Piece) -> dict[str, Any]:

@@ -62,6 +62,7 @@ from context_windows.formats.writing.preamble import (
 from context_windows.messages.parts import CALL, Piece, to_pieces
 from context_windows.messages.rewrites import Rewrite
 from context_windows.messages.shapes import Message, compact
+from context_windows.messages.whole_results import without_whole_results
 from context_windows.models.catalog import Model
 
 
@@ -186,6 +187,7 @@ class Writer(msgspec.Struct, frozen=True):
         messages, from the rest. Returns None if the messages would change output that was returned
         for reuse earlier; the caller must then start over with `begin`.
         """
+        messages = [*map(without_whole_results, messages)]
         last = max(0, len(messages) - 1)
         last = last if finalize_max is None else min(last, finalize_max)
         if self.format == PARTS:

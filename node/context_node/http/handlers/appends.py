@@ -5,7 +5,7 @@ the request before its JSON is parsed, and leaves short placeholders ("stubs") i
 """
 
 import secrets
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from hashlib import sha256
 from typing import Any, TypeVar
@@ -24,7 +24,8 @@ from context_node.http.handlers.media import window_with_files
 from context_node.http.routing import CONTEXT, JSON, PATH, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import AppendBody, WindowBody
-from context_node.http.schema.parsing import new_messages, read_message
+from context_node.http.schema.large_results import PLANS, Plan, cut_results, with_whole_results
+from context_node.http.schema.parsing import check_size, new_messages, read_message
 from context_node.http.schema.queries import AppendQuery
 from context_node.http.schema.responses import AppendResponse, Problem, TurnResponse
 from context_node.service.appends.appends import Stepped
@@ -41,7 +42,9 @@ from context_node.state.api.results import Appended, ErrorResult
 from context_node.state.messages.file_references import find_references, put_stub
 from context_node.state.messages.inline_files import (
     MEDIA_CHARS_MIN,
+    InlineFile,
     find_files,
+    find_whole_results,
     split_at_stubs,
     written,
 )
@@ -57,8 +60,8 @@ from context_windows.messages.file_stubs import (
     find_stubs,
     without_keys,
 )
-from context_windows.messages.parts import RESULT, part_kind
-from context_windows.messages.shapes import FormatError
+from context_windows.messages.parts import RESULT, WHOLE_RESULTS, part_kind
+from context_windows.messages.shapes import FormatError, Part
 from context_windows.preparation.new_messages import NewMessage, check_format
 from context_windows.tokens.media import measure_content
 from context_windows.window.items import SYSTEM_ROLES
@@ -69,7 +72,13 @@ REFERENCED_FILES_MAX = 4
 """Limits the total size of the files that one request attaches by linking to earlier uploads. The
 limit is this number times the maximum size of one file."""
 
+WHOLE_RESULTS_LEVEL = 6
+"""The feature level from which large results are kept as files. A node of release 0.5 would count
+such a file's tokens, and put it into windows."""
+
+T = TypeVar("T")
 Written = TypeVar("Written", bound=AppendResponse | TurnResponse)
+_WHOLE_RESULTS = b'"%b"' % WHOLE_RESULTS.encode()
 _NO_UPLOAD = nullcontext()
 _APPEND = msgspec.json.Decoder(AppendBody)
 _ANY = msgspec.json.Decoder()
@@ -223,6 +232,30 @@ async def read_upload(call: Call, context_id: str | None, is_replacement: bool =
         is_replacement: Leave attachments inline where possible. Used for messages that
             replace part of a window, such as a summary.
     """
+    upload = await _receive(call, call.limits.batch_bytes_max, is_replacement)
+    return await upload.checked(call.service, context_id)
+
+
+async def with_results_that_fit(
+    call: Call, context_id: str, handle: Callable[["Upload"], Awaitable[T]]
+) -> T:
+    """Read a turn's request as `read_upload` does, and pass it to `handle`. While that finds it
+    too large, call it again with more of the tools' results moved into files."""
+    whole, plans = await _receive(call, call.limits.append_bytes_max), iter(PLANS)
+    upload: Upload | None = whole.with_json(whole.json)
+    while upload is not None:
+        try:
+            return await handle(await upload.checked(call.service, context_id))
+        except (TooLarge, parsing.TooManyContainers) as error:
+            if not await call.service.feature_level.has(WHOLE_RESULTS_LEVEL):
+                raise
+            kind, text, details = type(error), error.message, error.details
+        del upload  # Neither it nor the error's traceback may keep the files of this attempt.
+        upload = await whole.with_cut_results(plans)
+    raise kind(text, **details)
+
+
+async def _receive(call: Call, rest_bytes_max: int, is_replacement: bool = False) -> "Upload":
     limits = call.limits
     check_content_type(call.request, (JSON,))
     try:
@@ -236,10 +269,7 @@ async def read_upload(call: Call, context_id: str | None, is_replacement: bool =
         ) from None
     upload = Upload(json, limits, is_replacement)
     if len(json) > min(MEDIA_CHARS_MIN, limits.batch_bytes_max):
-        await upload.take_files()
-    # This cheap search saves most bodies from being decoded twice.
-    if context_id is not None and b"/files" in upload.json and b"/v1" in upload.json:
-        await upload.resolve_references(call.service, context_id)
+        await upload.take_files(rest_bytes_max)
     return upload
 
 
@@ -251,7 +281,10 @@ class Upload:
     other requests.
     """
 
-    __slots__ = ("_found", "_is_replacement", "_key", "_limits", "_text_bytes", "contents", "json")
+    __slots__ = (
+        *("_found", "_is_replacement", "_key", "_limits", "_text_bytes", "_whole_results"),
+        *("contents", "json"),
+    )
 
     def __init__(self, json: bytes, limits: HttpLimits, is_replacement: bool) -> None:
         self.json = json
@@ -263,6 +296,36 @@ class Upload:
         self._found: dict[bytes, bytes] = {}
         self._key = ""
         self._text_bytes = 0
+        self._whole_results: dict[bytes, Part] = {}
+        """The file of each result that was cut, by its digest."""
+
+    def with_json(self, json: bytes) -> "Upload":
+        """Return an upload with the same files, of which no message was read yet."""
+        upload = Upload(json, self._limits, self._is_replacement)
+        upload._found, upload._key = dict(self._found), self._key
+        return upload
+
+    async def with_cut_results(self, plans: Iterator[Plan]) -> "Upload | None":
+        """Return the upload as the next of these plans leaves it that cuts anything, or None."""
+        for plan in plans:
+            arguments = self.json, self._found, self._key, plan, self._limits
+            if (cut := await in_thread(cut_results, *arguments)) is None:
+                continue
+            upload = self.with_json(cut.json)
+            for digest, (media_type, content) in cut.results.items():
+                stub = await upload._stub_of([content])
+                url = f"data:{media_type};base64,{stub.text}"
+                upload._whole_results[digest] = {"mediaType": media_type, "url": url}
+            return upload
+        return None
+
+    async def checked(self, service: Service, context_id: str | None) -> "Upload":
+        """Check the size of the JSON, and resolve its references to the files of a context."""
+        _check_rest(len(self.json), self._limits)
+        # This cheap search saves most bodies from being decoded twice.
+        if context_id is not None and b"/files" in self.json and b"/v1" in self.json:
+            await self.resolve_references(service, context_id)
+        return self
 
     async def read_messages(
         self,
@@ -279,6 +342,20 @@ class Upload:
     def read_message(self, data: msgspec.Raw, format: str | None, field: str) -> NewMessage:
         """Parse and validate one message from the request, and collect its attached files in
         `self.contents`. `field` is the name of the message in error messages."""
+        message = self._read_with_files(data, format, field)
+        if not self._whole_results:
+            return message
+        if (cut := with_whole_results(message, self._take_whole_result)) is message:
+            return message
+        check_size(cut.parts, cut.metadata, cut.source, field, self._limits)
+        return msgspec.structs.replace(cut, file_key=self._key)
+
+    def _take_whole_result(self, digest: bytes) -> Part | None:
+        if (file := self._whole_results.get(digest)) is not None:
+            self.contents[digest] = self._found[digest]
+        return file
+
+    def _read_with_files(self, data: msgspec.Raw, format: str | None, field: str) -> NewMessage:
         limits = self._limits
         message = read_message(data, format, field, len(self.json), limits)
         if not self._found or not (stubs := self._stubs(json := bytes(data))):
@@ -307,25 +384,30 @@ class Upload:
             return _NO_UPLOAD
         return call.service.files.upload(context_id, self.contents, call.environment.renew_deadline)
 
-    async def take_files(self) -> None:
+    async def take_files(self, rest_bytes_max: int) -> None:
         """Replace each base64-encoded file in the request body (`self.json`) with a short
         placeholder, so that large files need not be parsed as JSON.
 
-        Raises `TooLarge` if a file or the remaining JSON exceeds its size limit.
+        Raises `TooLarge` for a file above its limit. It stops after `rest_bytes_max` bytes that
+        belong to no file.
         """
+        if _WHOLE_RESULTS in self.json:
+            await self._take(find_whole_results(self.json))
+        await self._take(find_files(self.json, rest_bytes_max))
+
+    async def _take(self, files: Iterator[InlineFile | None]) -> None:
         data, end, limits = memoryview(self.json), 0, self._limits
         pieces: list[bytes | memoryview] = []
-        for file in find_files(self.json, limits.batch_bytes_max):
+        for file in files:
             if file is not None:
+                _check_rest(len(pieces) // 2 * STUB_CHARS, limits)
                 _check_file(sum(map(len, file.content)), limits)
                 stub = await in_thread(self._stub, file.content, file.beginning, file.spelling)
                 pieces += [data[end : file.start], stub.text.encode()]
                 end = file.end
             await next_slice()
-        pieces.append(data[end:])
-        _check_rest(sum(map(len, pieces)), limits)
         if end:
-            self.json = b"".join(pieces)
+            self.json = b"".join([*pieces, data[end:]])
 
     async def resolve_references(self, service: Service, context_id: str) -> None:
         """Load the stored files that this request's messages link to, and treat them as if they had
@@ -354,8 +436,7 @@ class Upload:
                 content = [piece async for piece in service.files.file_pieces(context_id, digest)]
             except FileNotFound:
                 raise _unknown_file(digest) from None
-            beginning = next(written(content, Spelling()))[:BEGINNING_CHARS].decode()
-            stubs[digest] = await in_thread(self._stub, content, beginning, Spelling())
+            stubs[digest] = await self._stub_of(content)
         for member, digest in references:
             put_stub(member, stubs[digest], held[digest].media_type)
         self.json = msgspec.json.encode(body)
@@ -367,6 +448,10 @@ class Upload:
         Use this for a response that echoes the request's messages without storing them.
         """
         return self._with_contents(without_keys(json, {self._key}), set(self._found))
+
+    async def _stub_of(self, content: list[bytes]) -> Stub:
+        beginning = next(written(content, Spelling()))[:BEGINNING_CHARS].decode()
+        return await in_thread(self._stub, content, beginning, Spelling())
 
     def _stub(self, pieces: list[bytes], beginning: str, spelling: Spelling) -> Stub:
         content = b"".join(pieces)

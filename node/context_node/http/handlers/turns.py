@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from context_node.http.calls import Call, pre_encoded, valid_id
 from context_node.http.handlers.appends import (
     Upload,
-    read_upload,
     respond_with_window,
     window_read,
+    with_results_that_fit,
 )
 from context_node.http.handlers.contexts import call_settings
 from context_node.http.handlers.media import json_for_clients
@@ -60,7 +60,13 @@ async def begin_turn(call: Call, context_id: str, query: BeginQuery) -> TurnResp
     another worker has answered the question or is still busy, as `state` says. It is always safe to
     send this request again.
     """
-    upload = await read_upload(call, context_id)
+    begin = partial(_begin_turn, call, context_id, query)
+    return await with_results_that_fit(call, context_id, begin)
+
+
+async def _begin_turn(
+    call: Call, context_id: str, query: BeginQuery, upload: Upload
+) -> TurnResponse | web.Response:
     body, is_repaired = parsing.decode_repaired(upload.json, _BEGIN, call.limits.json_depth_max)
     _check_one_kind(body)
     page = None
@@ -103,7 +109,13 @@ async def write_turn(
     call. If the turn has ended, nothing is stored, and the response is 409 with the code
     `turn_ended`.
     """
-    upload = await read_upload(call, context_id)
+    write = partial(_write_turn, call, context_id, token, query, key)
+    return await with_results_that_fit(call, context_id, write)
+
+
+async def _write_turn(
+    call: Call, context_id: str, token: str, query: WriteQuery, key: str | None, upload: Upload
+) -> TurnResponse | web.Response:
     body, is_repaired = parsing.decode_repaired(upload.json, _WRITE, call.limits.json_depth_max)
     messages = await upload.read_messages(
         body.messages or (), query.format, "messages", ids_may_repeat=True

@@ -16,6 +16,7 @@ from context_node.state.api.errors import InvalidRequest
 from context_node.state.api.marks import MARKS, STORED
 from context_node.state.api.turns import Decision
 from context_windows.messages.parts import STEP_START
+from context_windows.messages.whole_results import files_of
 from context_windows.preparation.new_messages import Part
 
 FIELD: Final = "request.message"
@@ -134,10 +135,11 @@ def _continued_part(tool: ToolPart, given: ToolPart, tools: PageTools) -> Part:
         tool = tool.with_decision(decision)
     if not (tool.is_ready and runs_in_page(tool, tools)):
         return tool.json
+    ended = {**tool.json, "state": given.state, **files_of(given.json)}
     if given.state == "output-available":
-        return {**tool.json, "state": given.state, "output": given.json.get("output")}
+        return {**ended, "output": given.json.get("output")}
     if given.state == "output-error":
-        return {**tool.json, "state": given.state, "errorText": str(given.json.get("errorText"))}
+        return {**ended, "errorText": str(given.json.get("errorText"))}
     return tool.json
 
 

@@ -16,6 +16,7 @@ from context_node.state.api.errors import TurnEnded
 from context_node.state.api.marks import OUTCOMES
 from context_node.state.api.turns import TurnResult
 from context_node.state.api.views import TurnState
+from context_node.state.messages.file_references import with_files_from
 from context_node.state.shard.context import ACTIVE
 from context_node.state.shard.turns import turn_ended
 from context_windows.preparation.new_messages import NewMessage
@@ -88,7 +89,8 @@ class EndedTurns:
             case "results_in_draft":
                 parts = [part for each in messages for part in each.parts]
                 results = tool_parts.results_in(parts, seq_by_call)
-                await self._store_result(ref, NewMessage("tool", results), seq_by_call)
+                message = with_files_from(NewMessage("tool", results), messages)
+                await self._store_result(ref, message, seq_by_call)
                 text = f"This token's turn is {state}, so only its tools' results were stored."
                 raise TurnEnded(text, state=state)
             case "refused":
@@ -113,6 +115,7 @@ class EndedTurns:
         stored = ref.open_message(seq_by_call[first])
         if stored is not None and stored.role == "assistant":
             answer = tool_parts.with_results(stored.as_new(), message.parts)
+            answer = with_files_from(answer, [message])
             outcomes = stored.marks.outcomes.items()
             left = {id: outcome for id, outcome in outcomes if id not in (first, *others)}
             answer = marks.with_fields(answer, {OUTCOMES: left or None})

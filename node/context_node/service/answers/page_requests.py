@@ -10,7 +10,6 @@ page's user.
 from dataclasses import dataclass
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
 from context_node.cluster.replication.command_needs import id_rows
@@ -30,6 +29,7 @@ from context_node.service.answers.turn_log import TurnLog
 from context_node.service.lookups import EDIT, seq_named_by, shown_id
 from context_node.state.api.errors import InvalidRequest, TooLarge
 from context_node.state.apply.checks import check_active, conflict
+from context_node.state.messages.file_references import with_files_from
 from context_windows.messages.file_fields import stub_in
 from context_windows.messages.parts import encode_json
 from context_windows.preparation.new_messages import NewMessage, Part
@@ -199,9 +199,7 @@ class PostedAnswer:
         if len(json) > bytes_max:
             text = f"With these results, the step would have more than {bytes_max} bytes."
             raise TooLarge(text, field=browser.FIELD)
-        if old.file_key and sent.file_key:  # A message has one key for all its files.
-            parts = msgspec.json.decode(json.replace(sent.file_key.encode(), old.file_key.encode()))
-        return replace(old, parts=parts, file_key=old.file_key or sent.file_key)
+        return with_files_from(replace(old, parts=parts), [sent])
 
     async def _end_of_newest(self, first: Stored) -> int:
         """Return the last message of the answer that begins with `first`, or 0 if a question has

@@ -20,6 +20,7 @@ from context_node.state.api.turns import Decision
 from context_windows.messages import parts as kinds
 from context_windows.messages.parts import describe_part, part_kind
 from context_windows.messages.shapes import object_or_empty
+from context_windows.messages.whole_results import files_of
 from context_windows.preparation.new_messages import NewMessage, Part
 
 
@@ -107,7 +108,7 @@ class ToolPart:
         return ToolPart({**self.json, "state": state, "approval": approval}, self.id, state)
 
     def with_result(self, output: Any, *, is_error: bool) -> Part:
-        kept = self._without("approval", "output", "errorText", "preliminary")
+        kept = self._without("approval", "output", "errorText", "preliminary", kinds.WHOLE_RESULTS)
         if is_error:
             return {**kept, "state": "output-error", "errorText": str(output)}
         return {**kept, "state": "output-available", "output": output}
@@ -118,7 +119,7 @@ class ToolPart:
 
     def result(self) -> Part | None:
         """Return its output or its error as a part of its own, if it has one."""
-        result = {"type": "tool_result", "tool_call_id": self.id}
+        result = {"type": "tool_result", "tool_call_id": self.id, **files_of(self.json)}
         if self.state == "output-error":
             return {**result, "output": self.json.get("errorText"), "is_error": True}
         if self.state == "output-available" and self.has_result:
@@ -193,7 +194,8 @@ def with_results(message: NewMessage, results: Sequence[Part]) -> NewMessage:
     for position, tool in _newest(parts, by_id).items():
         result = by_id[tool.id]
         output = result.get(kinds.output_field(result))
-        parts[position] = tool.with_result(output, is_error=result.get("is_error") is True)
+        ended = tool.with_result(output, is_error=result.get("is_error") is True)
+        parts[position] = {**ended, **files_of(result)}
     return replace(message, parts=parts)
 
 

@@ -52,6 +52,7 @@ from context_node.state.api.results import Appended
 from context_node.state.api.turns import Begin, ToolCall, TurnResult, Write
 from context_node.state.api.views import TurnView
 from context_node.state.apply.checks import check_active, check_version
+from context_node.state.messages.file_references import with_files_from
 from context_node.state.shard.approvals import TOOLS_LEVEL, Approvals
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import turn_ended
@@ -373,7 +374,7 @@ class Turns(Operations):
         draft = self.log.draft_so_far(ref) if calls.result_ids(parts) else None
         if draft is None or not tool_parts.are_results_for(draft, parts):
             return None
-        return replace(tool_parts.with_results(draft, parts), open=True)
+        return replace(with_files_from(tool_parts.with_results(draft, parts), messages), open=True)
 
     async def _written(
         self, ref: ContextRef, token: str, appended: Appended | None, has_more: bool

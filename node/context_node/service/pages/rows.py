@@ -15,6 +15,7 @@ from context_windows.messages.file_fields import stub_in
 from context_windows.messages.media import UNKNOWN_TYPE, Media
 from context_windows.messages.outputs import text_and_media
 from context_windows.messages.parts import Piece, read_part
+from context_windows.messages.whole_results import without_whole_results
 
 Part = dict[str, Any]
 Stored = dict[str, Any]
@@ -72,6 +73,7 @@ def read_row(stored: Stored, size_bytes: int, files_url: str | None) -> Row:
     With `files_url`, each larger file gets that URL with its SHA-256 appended. Otherwise its
     placeholder stays, for the caller to fill in.
     """
+    stored = dict(without_whole_results(stored))
     seq, parts = stored["seq"], [] if stored.get("erased") else stored["parts"]
     begins_step = bool(parts) and parts[0]["type"] == kinds.STEP_START
     row = Row(

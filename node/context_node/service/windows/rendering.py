@@ -33,7 +33,9 @@ from context_node.state.render import preamble_settings, render_window
 from context_windows import formats
 from context_windows.messages.file_stubs import file_keys, inline_bytes, may_have_files
 from context_windows.messages.media import PDF_START
+from context_windows.messages.parts import WHOLE_RESULTS
 from context_windows.messages.rewrites import Rewrite, agree_through
+from context_windows.messages.whole_results import without_whole_results
 from context_windows.preparation.tool_hints import with_hints
 from context_windows.tokens.media import measure
 from context_windows.window.items import Item
@@ -564,7 +566,7 @@ class RenderedWindow:
         """
         self.file_keys, bodies = self._finalized_keys, [item.body for item in items]
         if self.variant.format == formats.PARTS:
-            await self._render_parts(metadata, preamble, bodies, sealed_count)
+            await self._render_parts(metadata, preamble, [*map(_for_model, bodies)], sealed_count)
             return True
         first = self._position
         question_position = first + _last_question(items)
@@ -716,6 +718,13 @@ def _write(
 ) -> tuple[formats.Step, _Encoded, _Encoded] | None:
     step = writer.write(_decode(messages), finalize_max)
     return None if step is None else (step, _encoded(step.finalized), _encoded(step.rest))
+
+
+def _for_model(body: bytes) -> bytes:
+    """Return a stored message without the files of its cut results."""
+    if WHOLE_RESULTS.encode() not in body:
+        return body
+    return _encode(without_whole_results(msgspec.json.decode(body)))
 
 
 def _encoded(written: formats.Written) -> _Encoded:

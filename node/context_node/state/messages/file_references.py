@@ -7,7 +7,7 @@ without loss. A path in a message's ordinary text is left alone.
 """
 
 import re
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from typing import Any
 
 import msgspec
@@ -22,6 +22,7 @@ from context_windows.messages.file_fields import (
 from context_windows.messages.file_stubs import Stub, inline_bytes, without_keys
 from context_windows.messages.parts import encode_json
 from context_windows.messages.shapes import FormatError
+from context_windows.preparation.new_messages import NewMessage
 
 _REFERENCE = re.compile(r"/v1/contexts/[^/\s]{1,768}/files/([0-9a-f]{64})")
 
@@ -46,6 +47,16 @@ def for_clients(json: bytes, keys: Container[str], references_to: str | None = N
         if stub is not None and stub.key in keys and not _is_link(holder, name):
             holder[name] = f"/v1/contexts/{references_to}/files/{stub.digest.hex()}"
     return encode_json(messages)
+
+
+def with_files_from(message: NewMessage, senders: Iterable[NewMessage]) -> NewMessage:
+    """Return a message that owns the files in the parts that it has taken from `senders`, which are
+    the messages of one request. A message has one key for all its files."""
+    key = max((each.file_key for each in senders), default="")
+    if not (key and message.file_key):
+        return msgspec.structs.replace(message, file_key=message.file_key or key)
+    json = encode_json(message.parts).replace(key.encode(), message.file_key.encode())
+    return msgspec.structs.replace(message, parts=msgspec.json.decode(json))
 
 
 def find_references(messages: Any) -> list[tuple[FileField, bytes]]:

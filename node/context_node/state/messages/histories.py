@@ -18,6 +18,7 @@ from context_windows.formats.turns import Boundary, GroupedTurns, Turn
 from context_windows.formats.writing.grouping import group_turns
 from context_windows.messages.parts import CALL, RESULT, Piece, to_pieces
 from context_windows.messages.shapes import FormatError, Message
+from context_windows.messages.whole_results import without_whole_results
 
 
 class Traced(NamedTuple):
@@ -41,7 +42,7 @@ def trace_history(messages: Sequence[Message], format: str) -> list[Traced]:
     came from."""
     if format == PARTS:
         return [Traced(message, message) for message in messages]
-    messages = [message for message in messages if not message.get("erased")]
+    messages = [without_whole_results(each) for each in messages if not each.get("erased")]
     found = [Traced(message, shown_original(message, format)) for message in messages]
     if all(each.message is not None for each in found):
         return found

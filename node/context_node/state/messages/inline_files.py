@@ -36,6 +36,9 @@ characters.
 The threshold is high so that data such as a model's encrypted reasoning stays inside its message.
 """
 
+WHOLE_BYTES_MIN: Final = STUB_CHARS
+"""The least size of a file that has the whole of a cut result."""
+
 SLICE_CHARS: Final = 64 << 10
 """How many characters of a base64 file are decoded at a time, so that a large file does not block
 other work. One slice takes about 0.3 ms."""
@@ -60,6 +63,9 @@ _WORDS = re.compile(rb"(?>%b{1,59}+(?!%b)|(?!%b)\\(?:u....|.)){0,2000}+" % (_CHA
 _RUN = re.compile(rb"(?>[\w+/-]++|\\/|\\u002[bBfF])*+")
 # Gson escapes the equals sign.
 _PADDING = re.compile(rb"(=|\\u003[dD])?(=|\\u003[dD])?")
+_WHOLE_RESULT = re.compile(
+    rb'"data:(?:text\\?/plain|application\\?/json);base64,(?=%b{%d})' % (_CHAR, WHOLE_BYTES_MIN)
+)
 _FIRST_LINE = re.compile(rb"(%b{60,76}+)(\\r)?\\n" % _CHAR)
 
 SLICE_BYTES: Final = 48 << 10
@@ -102,6 +108,14 @@ def find_files(json: bytes, rest_bytes_max: int) -> Iterator[InlineFile | None]:
         file_bytes += end - start if file else 0
         position = max(end, dense + 1)
         probe = position + _PROBE_STEP
+
+
+def find_whole_results(json: bytes) -> Iterator[InlineFile | None]:
+    """As `find_files`, for the files of cut results, as an export has them. These may be too small
+    for `find_files`, and would then not fit into their message again."""
+    for header in _WHOLE_RESULT.finditer(json):
+        _, file = yield from _read(json, header.end(), chars_min=WHOLE_BYTES_MIN)
+        yield file
 
 
 def split_at_stubs(json: bytes, keys: Container[str] | None = None) -> list[bytes | Stub]:
@@ -175,7 +189,9 @@ def written(content: Iterable[bytes], spelling: Spelling) -> Iterator[bytes]:
     yield speller.end()
 
 
-def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFile | None]]:
+def _read(
+    json: bytes, start: int, chars_min: int = OTHER_CHARS_MIN
+) -> Generator[None, None, tuple[int, InlineFile | None]]:
     """Decode the base64 file that begins at offset `start` of a message's JSON.
 
     Returns `(end offset, file)`. The file is None if it is invalid, or too small to be worth
@@ -211,7 +227,7 @@ def _read(json: bytes, start: int) -> Generator[None, None, tuple[int, InlineFil
         else:
             spelling = spelling._replace(is_padded=False)
     chars = sum(map(len, content)) * 4 // 3
-    if chars < MEDIA_CHARS_MIN or (chars < OTHER_CHARS_MIN and not _is_media(beginning)):
+    if chars < chars_min and not (chars >= MEDIA_CHARS_MIN and _is_media(beginning)):
         return end, None
     spelling = spelling._replace(is_url_safe=is_url_safe)
     return end, InlineFile(start, end, beginning.decode(), spelling, content)
