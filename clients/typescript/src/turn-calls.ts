@@ -6,15 +6,10 @@
  */
 
 import type { LiveStatus, Progress, TurnResponse, TurnView } from "./api.js";
-import {
-  AccessDenied,
-  NotFound,
-  parseError,
-  Stopped,
-  Unavailable,
-} from "./errors.js";
+import { AccessDenied, NotFound, parseError, Stopped, Unavailable } from "./errors.js";
 import { contextInPath, type Exchange, newKey, type RequestOptions } from "./exchange.js";
 import type { LiveChannel } from "./live.js";
+import { sendResults } from "./refused-results.js";
 import type { Format, Window, WindowOptions } from "./window.js";
 import type { Worker } from "./worker.js";
 
@@ -92,8 +87,8 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   /** Store a question, and begin its turn unless another worker is busy. */
   async begin(body: object, query: RequestOptions["query"], window?: WindowRead): Promise<Step> {
     const timeoutMs = "wait_s" in body ? 1000 * (WAIT_S + 10) : undefined;
-    const request = { body: { retry: true, ...body, token: this.token }, query, timeoutMs };
-    return this.post("/turns", request, window);
+    const whole = { retry: true, ...body, token: this.token };
+    return sendResults(whole, (body) => this.post("/turns", { body, query, timeoutMs }, window));
   }
 
   /**
@@ -120,9 +115,11 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
     this.keepAlive();
     if (this.role === "streaming") this.role = "writing";
     try {
-      const request = { body, query: { format }, key: newKey() };
+      const request = { query: { format }, key: newKey() };
       const path = `/turns/${this.token}/messages`;
-      return await this.patiently(body, () => this.post(path, request, window));
+      return await sendResults(body, (body) =>
+        this.patiently(body, () => this.post(path, { ...request, body }, window)),
+      );
     } catch (error: any) {
       if (error.code === "turn_ended") this.interrupt(error.details.state);
       throw error;
@@ -134,10 +131,9 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
 
   /** Store the result of a tool that was still running when the turn ended. */
   async writeResult(result: object): Promise<void> {
-    const body = { messages: [{ role: "tool", parts: [result] }] };
-    const request = { body, key: newKey() };
-    await this.patiently(body, () =>
-      this.context.postTurn(`/turns/${this.token}/messages`, request),
+    const [path, key] = [`/turns/${this.token}/messages`, newKey()];
+    await sendResults({ messages: [{ role: "tool", parts: [result] }] }, (body) =>
+      this.patiently(body, () => this.context.postTurn(path, { body, key })),
     );
   }
 

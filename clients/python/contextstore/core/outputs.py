@@ -23,7 +23,8 @@ from contextstore.core.items import (
     items_in,
     ui_chunks_in,
 )
-from contextstore.core.messages import JsonObject, encode, extract_messages, json_value
+from contextstore.core.messages import JsonObject, extract_messages, json_value
+from contextstore.core.refused_results import size_of
 from contextstore.core.responses import ToolCall
 from contextstore.core.running_calls import RunningCalls, running_ids
 from contextstore.core.turns import TurnCalls
@@ -331,7 +332,7 @@ class Output:
         draft, now = self._turn.draft, self._clock()
         if not (self._has_news or is_urgent):
             return
-        size = len(encode(draft.parts))
+        size = size_of(draft.parts)
         allowed = max(FREE_BYTES, size * 3 // 2) + BYTES_PER_S * (now - self._began_at)
         if is_urgent or self._saved_bytes + size <= allowed:
             self._saved_bytes, self._has_news = self._saved_bytes + size, False

@@ -22,13 +22,14 @@ from contextstore.core.errors import (
     Stopped,
     Unavailable,
 )
-from contextstore.core.exchange import Pause, Steps, logger
+from contextstore.core.exchange import Pause, Response, Steps, logger
 from contextstore.core.heartbeats import REFUSALS, Heartbeat
 from contextstore.core.items import is_by_model, is_response
 from contextstore.core.leases import Lease, Role
 from contextstore.core.live import TIMEOUT_S, LiveChannel
 from contextstore.core.messages import JsonObject, encode, extract_messages
 from contextstore.core.pages import ChatRequest
+from contextstore.core.refused_results import send_results
 from contextstore.core.responses import Decision, ToolCall, Window, parse_response
 from contextstore.core.takeovers import Takeover
 from contextstore.core.ui_parts import awaits_approval, is_tool_part
@@ -143,7 +144,8 @@ class TurnCalls:
     def _begin(
         self, body: JsonObject, read: WindowRead | None, query: JsonObject | None = None
     ) -> Steps[None]:
-        response, window = yield from self._context.post_turn("/turns", body, read, query)
+        begin = partial(self._context.post_turn, "/turns", read=read, query=query)
+        response, window = yield from send_results(begin, body)
         self.messages = []
         self._note(response)
         self.question_seq = response["question_seq"]
@@ -295,12 +297,15 @@ class TurnCalls:
             raise Conflict("The turn is paused at a tool call. Begin it with a Decision to go on.")
         yield from self.heartbeat.keep_alive()
         self.lease.take_role("writing")
-        self._window = None
+        self._window, key = None, new_key()
+
+        def post(body: JsonObject) -> Steps[tuple[JsonObject, Window | None]]:
+            path = self.lease.path
+            send = partial(self._context.post_turn, path, body, read, None, key, timeout_s)
+            return send() if timeout_s else self._patiently(send, body)
+
         try:
-            send = partial(
-                self._context.post_turn, self.lease.path, body, read, None, new_key(), timeout_s
-            )
-            response, window = yield from send() if timeout_s else self._patiently(send, body)
+            response, window = yield from send_results(post, body)
         except ContextStoreError as error:
             if error.code == "turn_ended":
                 self.lease.state = error.details["state"]
@@ -368,8 +373,7 @@ class TurnCalls:
         if ending == "failed" and (reason := _reason_for_user(error)):
             body["error"] = reason
         try:
-            writing = self._context.send("POST", self.lease.path, body=body, timeout_s=timeout_s)
-            self._note((yield from writing).json())
+            self._note((yield from self._send_last(body, timeout_s)).json())
         except Conflict as refusal:
             self.lease.state = refusal.details.get("state", self.state)
         except ContextStoreError as failure:
@@ -383,10 +387,7 @@ class TurnCalls:
 
     def _hand_over(self, role: Role, timeout_s: float | None) -> Steps[None]:
         """Leave the turn to another worker. For a question that waits, that takes no request."""
-        draft, send = (
-            self.draft,
-            partial(self._context.send, "POST", self.lease.path, timeout_s=timeout_s),
-        )
+        draft, send = self.draft, partial(self._send_last, timeout_s=timeout_s)
         self.lease.state, self.is_handed_over = "abandoned", True
         if role == "waiting":
             return
@@ -398,6 +399,11 @@ class TurnCalls:
             yield from send(body={"hand_over": True})
         except ContextStoreError as failure:
             logger.warning("An answer was not handed over: %s", failure.message)
+
+    def _send_last(self, body: JsonObject, timeout_s: float | None) -> Steps[Response]:
+        """Send a write of a worker that leaves its turn."""
+        send = partial(self._context.send, "POST", self.lease.path, timeout_s=timeout_s)
+        return send_results(lambda each: send(body=each), body)
 
     def _rest(self, ending: Ending | None) -> list[JsonObject]:
         """Return what the node lacks of an answer that is given up."""

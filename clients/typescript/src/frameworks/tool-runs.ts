@@ -13,6 +13,7 @@ import {
   type UIMessage,
   type UIMessageChunk,
 } from "ai";
+import { asJson } from "../refused-results.js";
 import { isWaiting } from "./forms.js";
 
 /** What the model and the page read if a tool throws. An exception's own text may have secrets. */
@@ -54,7 +55,7 @@ export class ToolRuns {
       await checkArguments(tool, input);
       const id = await this.idOf(input, options.toolCallId);
       await hooks.start(id);
-      const running = outputOf(id, () => tool.execute(input, options), hooks);
+      const running = outputOf(id, () => tool.execute(input, options), hooks).then(asJson);
       this.results.set(id, resultOf(id, running, options.abortSignal));
       return running.catch((error) => {
         if (!masksErrors || options.abortSignal?.aborted) throw error;
