@@ -111,7 +111,27 @@ def langgraph(model: str, fits: bool) -> App:
         )
         return create_agent(chat_model, middleware=[summaries])
 
+    def delegating(kind: str) -> Any:
+        """Return a graph whose inner agent needs an approval. Its checkpoints are in the store."""
+        from deepagents import create_deep_agent
+        from langgraph.graph import START, MessagesState, StateGraph
+
+        from contextstore.frameworks.langgraph import ContextStoreSaver
+
+        saver, tools = ContextStoreSaver(Store()), [track, refund]
+        mode = "per_call" if kind == "per_call" else "batched"
+        asks = HumanInTheLoopMiddleware({"refund": True}, interrupt_mode=mode)
+        inner = create_agent(chat_model, tools, middleware=[asks])
+        if kind == "node":
+            graph = StateGraph(MessagesState).add_node("clerk", inner).add_edge(START, "clerk")
+            return graph.compile(checkpointer=saver)
+        clerk: Any = {"name": "clerk", "description": "Refunds."}
+        clerk |= {"runnable": inner} if kind == "per_call" else {"system_prompt": "Refund."}
+        options: Any = {"subagents": [clerk], "interrupt_on": {"refund": True}}
+        return create_deep_agent(chat_model, tools, checkpointer=saver, **options)
+
     names = {"agent": agent, "asking": asking_graph(), "summarizing": summarizing}
+    names["delegating"] = delegating
     return App(names, ask_alone, run_with_adapter)
 
 
