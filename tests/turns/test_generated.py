@@ -1,4 +1,4 @@
-"""Random users and workers break no rule of turns (H10, H11); see `reference` and
+"""Random users and workers break no rule of turns (H10, H11, H12); see `reference` and
 `call_reference` in `support.turns`."""
 
 import json
@@ -19,10 +19,11 @@ ROUNDS = 150
 
 
 def test_h10_h11_a_short_random_chat_keeps_the_rules(tmp_path: Path) -> None:
-    seen = play_on_one_node(tmp_path, 46, 60)
+    seen = play_on_one_node(tmp_path, 7, 60)
 
     assert {"begin: waiting", "write: completed", "write: stopped"} <= seen.keys()
     assert {"start_tools", "decision: running", "result: unknown", "late result"} <= seen.keys()
+    assert {"takeover", "restore"} <= seen.keys()
 
 
 @pytest.mark.slow
@@ -41,7 +42,7 @@ def test_the_same_chats_break_the_rules_on_release_0_5() -> None:
     found = json.loads(subprocess.check_output([python_of("0.5"), "-c", program]))
 
     print(json.dumps(found, indent=2))
-    assert found.keys() >= {"PAGE"}
+    assert found.keys() >= {"PAGE", "WINDOW", "EFFECTS", "TWICE"}
     assert "STATUS" not in found
 
 

@@ -42,6 +42,8 @@ class Call:
     """Who has started it."""
     result: str = ""
     """The word that its tool has returned."""
+    request: tuple[str, int] | None = None
+    """The question that it carries out, and the round in which its model has read that."""
 
 
 class CallReference:
@@ -52,6 +54,9 @@ class CallReference:
         """By word."""
         self.seen = Counter[str]()
         """How often the node has written each kind of result."""
+        self._epoch, self._epochs = 0, list[int]()
+        """The present epoch, and that at the end of each round."""
+        self._effects: dict[tuple[str, int], Call] = {}
         self._started: set[str] = set()
         """The calls that have started before this round."""
         self._cancelled: set[str] = set()
@@ -69,7 +74,21 @@ class CallReference:
         require(is_same, "INCOMPLETE", f"{about} with {arguments!r}")
         is_allowed = call.is_approved and call.accepted is not False
         require(is_allowed or not call.needs_approval, "UNAPPROVED", f"{about} without approval")
+        if call.request is not None:
+            question, round = call.request
+            first = self._effects.setdefault((question, self._epochs[round]), call)
+            sentence = f"{about} for {question}, which {first.word} has carried out"
+            require(first is call, "EFFECTS", sentence)
         call.runner = writer
+
+    def request_in(self, window: list[str]) -> tuple[str, int] | None:
+        """Return what a model acts on: the last question that it reads, unless a call follows."""
+        last = of_kind(window, "qc")[-1:]
+        return (last[0], len(self._epochs)) if of_kind(last, "q") else None
+
+    def begin_epoch(self) -> None:
+        """A user has taken steps out of the window, and so may want an effect again."""
+        self._epoch += 1
 
     def accept(self, call: Call, approved: bool) -> None:
         """The node has acknowledged a decision. Raises `Broken`."""
@@ -87,17 +106,21 @@ class CallReference:
             known = {(each.seq, each.tool_parts, each.ending) for each in old.messages}
             for message in new.messages[copied:]:
                 if (message.seq, message.tool_parts, message.ending) not in known:
-                    self._check_results(new, message, sent)
+                    self._check_results(new, message, sent, copied)
             for writer in sent.polled:
                 _check_first_attempt(new, writer)
             for writer, _, window in sent.windows:
                 if not any(each.is_erased for each in new.messages):  # See `_check_results`.
                     self._check_window(writer, window)
             self._check_reported(new)
+        removes = sent.regenerated or sent.edited or sent.erased or sent.hidden or sent.cleared
+        if removes or sent.switches or sent.purges:
+            self.begin_epoch()
+        self._epochs.append(self._epoch)
         self._reported = []
         self._started = {word for word, call in self.calls.items() if call.runner is not None}
 
-    def _check_results(self, new: Snapshot, message: Message, sent: Round) -> None:
+    def _check_results(self, new: Snapshot, message: Message, sent: Round, copied: int) -> None:
         """A result is the only one of its own call, and an ending leaves no call without one."""
         path = new.path(message.seq)
         if any(each.is_erased for each in path):  # It may have been a call or a result.
@@ -115,7 +138,9 @@ class CallReference:
                     if each is message:
                         self._check_result(call, part.result, sent)
         if message.ending:
-            left = [call.word for call, made in waiting.values() if made.turn == message.turn]
+            # The tool part of a fork's copy cannot change. Windows make up its result.
+            own = [at for at in waiting.values() if at[1].seq > copied or not _is_ui(at[1])]
+            left = [call.word for call, made in own if made.turn == message.turn]
             require(not left, "RESULT", f"{left} have no result at the ending {message.seq}")
 
     def _check_result(self, call: Call, result: str, sent: Round) -> None:
@@ -140,11 +165,10 @@ class CallReference:
 
     def _check_reported(self, new: Snapshot) -> None:
         for call in self._reported:
-            # The node takes nothing from a tool that may repeat a cleared or erased message.
-            if call.runner is None or call.runner.is_withdrawn:
-                continue
-            has_erased = any(each.is_erased for each in new.path(call.runner.seq))
-            is_kept = new.seqs_of(call.result) or has_erased
+            # An erasure may have taken the call, or the place of its result.
+            later = new.messages[min(new.seqs_of(call.word), default=0) :]
+            is_erased = not new.seqs_of(call.word) or any(each.is_erased for each in later)
+            is_kept = new.seqs_of(call.result) or is_erased
             require(is_kept, "LATE", f"the result {call.result} of {call.word} is lost")
 
 
@@ -161,3 +185,7 @@ def _check_first_attempt(new: Snapshot, writer: Writer) -> None:
     ]
     earlier += [own.seq] * bool(own.tool_parts)
     require(not earlier, "WAITING", f"{writer.token} only waited, but goes on from {earlier}")
+
+
+def _is_ui(message: Message) -> bool:
+    return any("toolCallId" in part for part in message.stored["parts"])

@@ -19,13 +19,13 @@ from typing import Any, Literal
 Json = dict[str, Any]
 Kind = Literal["q", "a", "c", "r", "n"]
 TurnRule = Literal["PAGE", "ENDING", "WINDOW", "FENCE", "ERASED", "ONCE", "STATUS"]
-StartRule = Literal["TWICE", "DUPLICATE", "UNAPPROVED", "INCOMPLETE"]
+StartRule = Literal["TWICE", "DUPLICATE", "UNAPPROVED", "INCOMPLETE", "EFFECTS"]
 Rule = TurnRule | StartRule | Literal["RESULT", "CANCELLED", "LATE", "WAITING"]
 
 FINAL = "completed", "length", "stopped"
 """The endings after which only a regeneration asks the model again."""
 
-BROKEN = "failed", "abandoned"
+BROKEN = "failed", "abandoned", "step_limit"
 """The endings that a retry may replace."""
 
 CANCELLED = "It was cancelled."
@@ -180,6 +180,7 @@ class Writer:
     fence: int | None = None
     """The chat's last seq when its turn was certainly over."""
     may_be_stopped: bool = False
+    has_taken_over: bool = False
     is_withdrawn: bool = False
     """Whether a clear or an erasure may have taken its messages."""
 
@@ -195,9 +196,8 @@ class Origin:
 
     @property
     def causes(self) -> set[str]:
-        """The words that must precede it in every window: its question, and the steps that its
-        model had read. A question that arrived later may follow the draft that it went into."""
-        return {self.writer.question, *of_kind(self.read, "acr")}
+        """The words that must precede it in every window: all that its model had read."""
+        return {self.writer.question, *of_kind(self.read, "qacr")}
 
 
 @dataclass
@@ -217,6 +217,7 @@ class Round:
     switches: bool = False
     cleared: int = 0
     erased: list[int] = field(default_factory=list)
+    hidden: list[int] = field(default_factory=list)
     purges: bool = False
     begun: list[Writer] = field(default_factory=list)
     retried: list[str] = field(default_factory=list)
@@ -393,7 +394,9 @@ class Reference:
                 # An edit or a retry may copy a word that was handed in.
                 if origin is not None and origin.is_late and word not in self._stored:
                     # Only a tool that was running may still put its result in its own place.
-                    is_handed_in = word[1] == "r" and each.seq <= (origin.writer.fence or 0)
+                    # After a clear or an erasure, that place is made later.
+                    has_place = each.seq <= (origin.writer.fence or 0) or origin.writer.is_withdrawn
+                    is_handed_in = word[1] == "r" and has_place
                     require(is_handed_in, "FENCE", f"{word} came after its turn was over")
             self._stored.update(each.words)
 
@@ -401,7 +404,9 @@ class Reference:
         sent = self.round
         for word, ending in sent.stored:
             found = [new.messages[seq - 1] for seq in new.seqs_of(word)]
-            require(found or sent.erased, "ONCE", f"{word} was acknowledged, but is not stored")
+            # `CallReference` knows whether a result's call was erased.
+            may_be_dropped = sent.erased or (word[1] == "r" and self._erased)
+            require(found or may_be_dropped, "ONCE", f"{word} was acknowledged, but is not stored")
             has_ending = not (found and ending) or found[-1].ending == ending
             require(has_ending, "ENDING", f"{word} is not stored as {ending}")
         for question, words in sent.answered:
@@ -423,19 +428,23 @@ class Reference:
         hidden = {word for each in old.messages if each.is_hidden for word in each.words}
         gone = (self._erased | hidden).intersection(of_kind(words, "qar"))
         require(not gone, "ERASED", f"{about} has {sorted(gone)}")
-        if self.round.cleared or self.round.erased:
+        if self.round.cleared or self.round.erased or self.round.hidden:
             return
         require(words and words[-1][1] in "qcr", "WINDOW", f"{about} ends in an answer")
         path = [each for each in new.path(seq) if not each.is_hidden and each.seq > self._cleared]
         asked = of_kind([word for each in path for word in each.words], "q")
         stored = {word for each in path for word in each.words}
+        # A takeover's draft may stand before the questions that wait, for the next turn to answer.
+        while writer.has_taken_over and asked and asked[-1] not in (*words, writer.question):
+            asked.pop()
         needed = {*asked, *stored.intersection(writer.results)}
         require(needed <= {*words}, "WINDOW", f"{about} lacks {sorted(needed - {*words})}")
         require(
             writer.question in words or writer.is_withdrawn, "WINDOW", f"{about} has no question"
         )
         for position, word in enumerate(words):
-            if word[1] != "q":
+            # If its call was erased, a result goes to an earlier call with the same id.
+            if word[1] != "q" and not (word[1] == "r" and self.origins[word].writer.is_withdrawn):
                 early = self.origins[word].causes.intersection(words[position:])
                 require(not early, "WINDOW", f"{about} has {word} before {sorted(early)}")
             if word[1] == "q":
@@ -453,9 +462,9 @@ class Reference:
             # A writer that was revived has a second copy of its text.
             self._erased.update(at for at in old.messages[seq - 1].words if not new.seqs_of(at))
         for writer in self._writers:
-            writer.is_withdrawn |= bool(sent.cleared or sent.erased)
+            writer.is_withdrawn |= bool(sent.cleared or sent.erased or sent.hidden)
         for question in [*sent.asked, *old.questions]:
-            if question not in new.questions or sent.erased or sent.cleared:
+            if question not in new.questions or sent.erased or sent.cleared or sent.hidden:
                 self._exempt.add(question)
 
     def _note_fences(self, old: Snapshot, new: Snapshot) -> None:

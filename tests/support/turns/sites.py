@@ -13,6 +13,9 @@ from context_node.service.windows.window_reads import WindowReads
 from context_node.state.api.errors import ApiError
 from context_node.storage.databases.rows import StateDigest
 from support.api.memory_http import MemoryHttp
+from support.backups.backed_up_nodes import back_up
+from support.backups.instant_destination import InstantDestination
+from support.backups.restored_nodes import restore
 from support.machine.tokenizers import preload
 from support.machine.virtual_time import InlineWorker, run_virtually
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
@@ -25,8 +28,34 @@ class OneNode:
 
     has_faults = False
 
-    def __init__(self, node: NodeLife, random: Random) -> None:
-        self._node, self._random, self._http = node, random, MemoryHttp(node.service)
+    def __init__(self, folder: Path, random: Random) -> None:
+        self._folder, self._random, self._backups = folder, random, 0
+
+    async def start(self) -> None:
+        """Start a node with an empty volume."""
+        settings = options(self._folder / f"node-{self._backups}", shards=1)
+        node = NodeLife(settings, random_bytes=self._random.randbytes, make_worker=InlineWorker)
+        self._node = await node.start()
+        self._http = MemoryHttp(node.service)
+
+    async def kill(self) -> None:
+        await self._node.kill()
+
+    async def go_on_and_restore(self, chat: RandomChat) -> None:
+        """Make a backup, play on for a while, and then lose all but that backup."""
+        self._backups += 1
+        destination, go_back = InstantDestination(), chat.saved()
+        backup = await back_up(self._node.service, destination)
+        for _ in range(self._random.choice((0, 5, 15))):
+            await chat.play_round()
+        await chat.finish()
+        await self.kill()
+        await self.start()
+        await restore(self._node.service, destination, backup)
+        go_back()
+        chat.seen["restore"] += 1
+        if self._random.random() < 0.5:
+            await chat.play_round(chat.crash)
 
     async def send(self, method: str, path: str, body: Any, key: str | None) -> tuple[int, Any]:
         for _ in range(self._random.choice((0, 0, 3, 10, 30))):  # Vary the order of requests.
@@ -51,18 +80,19 @@ def play_on_one_node(folder: Path, seed: int, rounds: int) -> Counter[str]:
 
     async def play() -> None:
         random = Random(seed)
-        node = NodeLife(
-            options(folder, shards=1), random_bytes=random.randbytes, make_worker=InlineWorker
-        )
-        site = OneNode(await node.start(), random)
+        site = OneNode(folder, random)
         chat = RandomChat(site, "chat", seed)
+        await site.start()
         try:
             for _ in range(rounds):
                 await chat.play_round()
                 await site.disturb()
+                has_calls = any(worker.has_calls_to_run for worker in chat.workers)
+                if random.random() < (0.05 if has_calls else 0.01):
+                    await site.go_on_and_restore(chat)
             await chat.finish()
         finally:
-            await node.kill()
+            await site.kill()
         seen.update(chat.seen + chat.calls.seen)
 
     preload()  # Otherwise a thread loads them, in real time.

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 Action = Callable[[], Awaitable[None]]
 
-LIVE = "/v1/live"
+LIVE, TAKEOVERS = "/v1/live", "/v1/takeovers"
 
 WAIT_S = 1 / 1024
 """How long a poll waits. A power of two leaves no rounding error for virtual time to stall on."""
@@ -43,6 +43,9 @@ class Worker:
         self._question, self._request, self._token = question, request, chat.name("token")
         self._regeneration = question, request.get("regenerate", regeneration)
         self._holds_calls = self._random.random() < 0.7
+        self._names_app = "takeover" in request or self._random.random() < 0.6
+        self._open_request: tuple[str, int] | None = None
+        """What its model has read, and not acted on yet."""
         self._output: OpenAi = chat.output(request.get("answer", {}).get("id", chat.name("answer")))
         self._read = {"window": {"format": self._output.format}}
         self._due: list[tuple[Call, object]] = []
@@ -60,6 +63,10 @@ class Worker:
         """Whether its retry waits for the node to give a silent writer up."""
         self._draft_seq = 0
         self._writes: list[tuple[Json, str]] = []
+
+    @property
+    def has_calls_to_run(self) -> bool:
+        return bool(self._due or self._undecided)
 
     # --- getting the turn ---------------------------------------------------------------------
 
@@ -79,11 +86,14 @@ class Worker:
         if "token" in told:
             writer = self._take_turn(told)
             sent.polled += [writer] * (only_waits and not self._is_retrying)
-            if "regenerate" not in body:
+            if "takeover" in body:
+                chat.seen["takeover"] += 1
+                writer.has_taken_over = True
+            elif "regenerate" not in body:
                 sent.retried += [self._question] * (not is_new)
             elif not is_new:
                 sent.regenerated.append(self._regeneration)
-        elif told.get("state") in ("waiting", "running"):
+        elif told.get("state") in ("waiting", "running") and "takeover" not in body:
             named = {name: body[name] for name in ("regenerate",) if name in body}
             self._request = {"question": id_of(self._question), **named}
         else:
@@ -114,6 +124,8 @@ class Worker:
             body["wait_s"] = WAIT_S
         if self._holds_calls:
             body["hold_calls"] = True
+        if self._names_app:
+            body["recovery"] = {"app": self._chat.id, "data": self._regeneration[1]}
         body |= self._read if self._random.random() < 0.7 else {}
         return {name: value for name, value in body.items() if value is not None}
 
@@ -167,9 +179,12 @@ class Worker:
             return weights | ({self._finish_tools: 6} if self.running else {})
         if self._undecided:
             return {self._pause: 8, self._fail: 0.7}
+        weights = {self._hand_over: 0.5} if self._names_app else {}
+        if self._chat.has_step_limits and self.writer.results and not self._text:
+            weights |= {self._reach_limit: 2}
         if not self._has_window:
-            return {self._read_window: 8, self._fail: 0.5}
-        return {self._stream: 3, self._call_tools: 7, self._answer: 3, self._fail: 1}
+            return weights | {self._read_window: 8, self._fail: 0.5}
+        return weights | {self._stream: 3, self._call_tools: 7, self._answer: 3, self._fail: 1}
 
     def _late_choices(self) -> dict[Action, float]:
         weights: dict[Action, float] = {self._finish_tools: 4} if self.running else {}
@@ -216,6 +231,12 @@ class Worker:
 
     async def _fail(self) -> None:
         await self._write({"ending": "failed"})
+
+    async def _reach_limit(self) -> None:
+        await self._write({"ending": "step_limit"})
+
+    async def _hand_over(self) -> None:
+        await self._write({"hand_over": True})
 
     async def _hand_in(self) -> None:
         shown = self._shown and [each | {"open": bool(self.running)} for each in self._shown]
@@ -269,6 +290,7 @@ class Worker:
                 id = calls[0].id
             arguments = random.choice(self._output.arguments) if random.random() < 0.15 else WHOLE
             calls.append(Call(self._say("c"), id, arguments, self.writer))
+        calls[0].request = self._open_request
         is_cut = any(call.arguments == CUT for call in calls)
         if is_cut and reason is None:  # A gateway reports a good ending for cut arguments.
             reason = "tool_calls"
@@ -413,6 +435,7 @@ class Worker:
         if "window" in told and not (self._due or self.running or self._undecided):
             window, self._has_window = told["window"], True
             self.writer.read = frozenset(words_in(window))
+            self._open_request = self._chat.calls.request_in(words_in(window))
             self._chat.reference.round.windows.append((self.writer, self.writer.seq, window))
 
     def _note_end(self, state: str) -> None:

@@ -27,10 +27,11 @@ from support.turns.reference import (
     Reference,
     Snapshot,
     id_of,
+    of_kind,
     require,
     words_in,
 )
-from support.turns.worker import LIVE, Action, Worker, together
+from support.turns.worker import LIVE, TAKEOVERS, Action, Worker, together
 
 WORKERS_MAX = 4
 """Two that compete for the turn, and two that may be late."""
@@ -55,6 +56,9 @@ class Site(Protocol):
 class RandomChat:
     """A chat's user, and the workers that serve the user's requests."""
 
+    has_step_limits = True
+    """Release 0.5 lacks that ending."""
+
     def __init__(self, site: Site, id: str, seed: int) -> None:
         self.id, self.random = id, Random(seed)
         self.output = OUTPUTS[seed % len(OUTPUTS)]
@@ -75,14 +79,32 @@ class RandomChat:
         """Each request with decisions."""
         self._impatience = self.random.choice((0.15, 0.4, 1))
         """Scales how often the user interrupts. Only a patient one sees long runs of tools."""
+        self._only_asks = seed % 5 == 3
+        """Whether the user never takes anything back, so that each effect counts."""
         self._log: list[str] = []
 
-    async def play_round(self) -> None:
+    async def play_round(self, *actions: Action) -> None:
         """Take one to three actions at once, and check the chat. Raises `Broken`."""
         with self._explained():
             self._log.append("")
-            await together(self._choose())
+            await together([*actions] or self._choose())
             await self._check()
+
+    def saved(self) -> Callable[[], None]:
+        """Return a function that takes the user back to now, as the restore of a backup does. The
+        tools' effects and the person's decisions stay."""
+        id, reference, requests = (
+            self.id,
+            self.reference.fork(self.reference.now),
+            [*self._requests],
+        )
+
+        def go_back() -> None:
+            self.id, self.reference, self._requests = id, reference, requests
+            self.calls.begin_epoch()  # A model cannot know of the calls that came after the backup.
+            self.note("The backup is restored.")
+
+        return go_back
 
     async def finish(self) -> None:
         """Let all workers die, and check that the node ends what they have left."""
@@ -108,6 +130,8 @@ class RandomChat:
         has_tools = any(worker.running for worker in self.workers)
         if (alone := random.random()) < (0.12 if has_tools else 0.05):
             return [self.fork if alone < 0.01 else self.fall_silent]
+        if now.state == "running" and alone > 0.94:
+            return [self.crash]
         weights: dict[Action, float] = {
             self.ask: 8,
             self.edit: 1.5,
@@ -116,17 +140,21 @@ class RandomChat:
             self.stop_named: 1.5,
             self.clear: 0.5,
             self.erase: 1,
+            self.hide: 0.3,
             self.append_note: 1,
         }
         if now.state in ("running", "paused", "failed", "abandoned"):
             weights = {action: weight * self._impatience for action, weight in weights.items()}
         weights |= {self.repeat: 3, self.switch: 2}
+        if self._only_asks:
+            weights = {self.ask: 8 if has_tools or now.state != "running" else 1, self.repeat: 1}
         weights |= {self.retry: 12 if now.broken_turn else 2}
+        weights |= {self.take_over: 6} if now.state in ("running", "waiting", "abandoned") else {}
         weights |= {self.decide: 12} if now.state == "paused" else {}
         weights |= {self.decide_again: 1.5} if self._decisions else {}
         actions = [
             steps.pop()
-            if steps and random.random() < 0.7
+            if steps and random.random() < (0.85 if self._only_asks else 0.7)
             else random.choices([*weights], [*weights.values()])[0]
             for _ in range(random.choice((1, 1, 1, 2, 2, 3)))
         ]
@@ -221,6 +249,12 @@ class RandomChat:
         self.reference.round.cleared, self.reference.round.interrupts = through, True
         await self.call("PUT", "/cleared", {"through": through})
 
+    async def hide(self) -> None:
+        if question := self._recent_question():
+            sent, seq = self.reference.round, self.reference.now.questions[question]
+            sent.hidden, sent.interrupts = [*sent.hidden, seq], True
+            await self.call("PUT", f"/messages/{seq}/hidden", {}, "message_not_found")
+
     async def erase(self) -> None:
         seq, sent = self.random.choice(self.reference.now.messages[-5:]).seq, self.reference.round
         sent.interrupts = True
@@ -245,6 +279,7 @@ class RandomChat:
         asked = self.reference.now.questions
         self._requests = [each for each in self._requests if each[0] in asked]
         self._decisions.clear()
+        self.calls.begin_epoch()
 
     async def fall_silent(self) -> None:
         """No worker is heard until the node gives the turn up. They may be alive all the same."""
@@ -252,6 +287,25 @@ class RandomChat:
         await self._wait_until(
             lambda now: now.state != state or state not in ("running", "waiting")
         )
+
+    async def crash(self) -> None:
+        """All workers fall silent, also those that wait, until one of their turns is offered."""
+        for _ in range(TICKS_MAX):
+            await self.take_over()
+            is_taken = self.reference.round.begun
+            if is_taken or self.reference.now.state not in ("running", "waiting"):
+                return
+            for _ in range(3):
+                await self._site.tick()
+            await self._check()
+
+    async def take_over(self) -> None:
+        offers = (await self.call("POST", TAKEOVERS, {"app": self.id}))["takeovers"]
+        for offer in offers:
+            asked = self.reference.now.messages[offer["question_seq"] - 1 :][:1]
+            for question in of_kind(asked[0].words if asked else (), "q"):
+                request = {"question": offer["question_seq"], "takeover": True}
+                await self._hire(question, request, offer["data"]).begin()
 
     # --- helpers ------------------------------------------------------------------------------
 
@@ -271,7 +325,7 @@ class RandomChat:
         """Send a request until it has a response, which is a success or one of `refusals`."""
         key = key and f"{self.id}-{key}"
         for _ in range(ATTEMPTS_MAX):
-            url = path if path == LIVE else f"/v1/contexts/{self.id}{path}"
+            url = path if path in (LIVE, TAKEOVERS) else f"/v1/contexts/{self.id}{path}"
             status, response = await self._site.send(method, url, body, key)
             if path == LIVE and status == 200:
                 (response,) = response["turns"]

@@ -82,7 +82,7 @@ class EndedTurns:
                     draft = replace(stored.as_new(), open=True)
                     await self.log.finalize_open_message(ref, stored.seq, draft)
             case "results":
-                for message in messages:
+                for message in late_writes.awaited(messages, seq_by_call):
                     await self._store_result(ref, message, seq_by_call)
             case "seen_text":
                 await self.log.finalize_open_message(ref, stopped[0].seq, messages[0])

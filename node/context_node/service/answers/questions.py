@@ -387,6 +387,8 @@ def _continues(ref: ContextRef, answer: Answer, form: NewMessage) -> bool:
     # The original of a restored or imported answer may have gone on since.
     if _is_newest(ref, answer):
         return not ref.turn.is_copy
+    if answer.ending in ("failed", "abandoned"):  # It is open only for a late result.
+        return False
     return answer.ending is not None or answer.newest.marks.turn is None
 
 
