@@ -104,16 +104,40 @@ def test_a_retry_goes_on_after_the_finished_step(app: App, chat: Context) -> Non
     assert (app.tool_runs(), app.times_sent("A is in Oslo.")) == (["track A"], 1)
 
 
-def test_a_call_that_a_stop_has_cut_off_ends_as_unknown(app: App, chat: Context) -> None:
+def stop_in_tool(app: App, chat: Context, message: Any, *script: Answer) -> None:
+    """Stop an answer in a slow tool, and let that go on once the page has got the stop."""
     with ThreadPoolExecutor(1) as pool:
-        response = pool.submit(post, app, chat, "Where?", calling("slow"))
+        response = pool.submit(post, app, chat, message, *script)
         wait_until(lambda: app.tool_runs() or response.done(), "the tool to start", 120)
-        wait_until(lambda: "input-available" in str(shown(chat)), "the call to show", 60)
+        waiting = "input-available", "approval-responded"
+        wait_until(lambda: any(each in str(shown(chat)) for each in waiting), "the call", 60)
         chat.stop()
-        response.result(60)
+        assert '"ending":"stopped"' in response.result(20)
+    assert "outcome of this call is unknown" in str(read_page(chat))
+    with app.log.open("a") as log:
+        log.write("go\n")
+    wait_until(lambda: "is unknown" not in str(read_page(chat)), "the results", 20)
+
+
+def test_a_stop_lets_the_running_calls_finish(app: App, chat: Context) -> None:
+    before = len(app.requests)
+    stop_in_tool(app, chat, "Where?", calling("slow A", "slow B"))
 
     post(app, chat, "Well?", DONE)
-    assert app.times_sent("outcome of this call is unknown") == 1
+    assert app.times_sent("slow A is in Oslo.") == app.times_sent("slow B is in Oslo.") == 1
+    assert len(app.requests) == before + 2
+
+
+@only_mastra
+def test_a_stop_lets_an_approved_call_finish(app: App, chat: Context) -> None:
+    post(app, chat, "Refund!", calling("slow", tool="refund"))
+    paused = read_page(chat)["messages"][-1]
+    (call,) = [part for part in paused["parts"] if "approval" in part]
+    call["state"], call["approval"]["approved"] = "approval-responded", True
+    stop_in_tool(app, chat, paused)
+
+    post(app, chat, "Well?", DONE)
+    assert app.times_sent("slow is refunded.") == 1
 
 
 @only_mastra

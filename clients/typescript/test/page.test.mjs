@@ -2,38 +2,15 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { after, test } from "node:test";
 
 import { MockLanguageModelV4, simulateReadableStream } from "ai/test";
-import { transform } from "esbuild";
+import { examples, read, run } from "./manual.mjs";
 import { mockModel } from "./models.mjs";
 import { store } from "./support.mjs";
 
-/** @param {string} path */
-const read = (path) => readFileSync(new URL(`../../../docs/${path}`, import.meta.url), "utf8");
-/** @param {string} text */
-const examples = (text) => [...text.matchAll(/```ts\n(.*?)```/gs)].map(([, code]) => code);
 const EXAMPLES = examples(read("reference/typescript.md"));
-const NODE = /"http:\/\/127.0.0.1:4000"/;
-
-/**
- * Run TypeScript as a module of this package, and return what it exports.
- *
- * @param {string} name
- * @param {string} code
- */
-async function run(name, code) {
-  const file = new URL(`./page-${name}-${process.pid}.mjs`, import.meta.url);
-  const { code: plain } = await transform(code.replace(NODE, "undefined"), { loader: "ts" });
-  writeFileSync(file, plain);
-  try {
-    return await import(file.href);
-  } finally {
-    rmSync(file);
-  }
-}
 
 test("the examples with OpenAI's client", async () => {
   /** @type {any[]} */

@@ -123,12 +123,6 @@ test("the chat, its stream and the list of chats have the state of the newest tu
   assert.deepEqual(await listed("running"), []);
 });
 
-test("a node without turns gets a clear error", async () => {
-  const problem = { error: "route_not_found", message: "No such route." };
-  const old = new Store({ fetch: async () => Response.json(problem, { status: 404 }) });
-  await assert.rejects(old.context("a").turn(QUESTION), /Upgrade the nodes/);
-});
-
 test("a slow model does not undo an edit, and a stop aborts a silent one", async () => {
   const chat = newChat();
   const slow = await chat.turn({ id: "q1", role: "user", content: "Oslo?" });

@@ -3,8 +3,9 @@
  * Its arguments are a framework and the module with its recipe.
  */
 
-import { appendFileSync } from "node:fs";
+import { appendFileSync, readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Store } from "contextstore-client";
 import { respond } from "contextstore-client/ai-sdk";
 import { windowProcessor } from "contextstore-client/mastra";
@@ -16,14 +17,23 @@ const schema = z.object({ order: z.string() });
 const description = "Takes an order.";
 const note = (event) => appendFileSync(process.env.TOOL_LOG, `${event}\n`);
 
+/** The signal of the newest answer. */
+let signal;
+
+/** A slow order waits until the test notes `go`, and is cut off by an abort. */
+async function work(name, order) {
+  note(`${name} ${order}`);
+  const isHeld = () => !readFileSync(process.env.TOOL_LOG, "utf8").includes("go\n");
+  while (order.startsWith("slow") && isHeld()) await sleep(10, undefined, { signal });
+}
+
 async function track({ order }) {
-  note(`track ${order}`);
-  if (order === "slow") await new Promise(() => {});
+  await work("track", order);
   return `${order} is in Oslo.`;
 }
 
 async function refund({ order }) {
-  note(`refund ${order}`);
+  await work("refund", order);
   return `${order} is refunded.`;
 }
 
@@ -81,8 +91,10 @@ async function run(job) {
     return "";
   }
   const askTwice = ({ messages }) => agent.generate(messages, withProcessor(chat));
+  const askOnce = (input) => ((signal = input.abortSignal), ask(input));
   try {
-    return await (await respond(chat, { message: job.message }, job.twice ? askTwice : ask)).text();
+    const response = await respond(chat, { message: job.message }, job.twice ? askTwice : askOnce);
+    return await response.text();
   } catch (error) {
     return String(error);
   }

@@ -19,17 +19,17 @@ import {
   type UIMessage,
   type UIMessageChunk,
   type UIMessageStreamOptions,
-  type UIMessageStreamWriter,
 } from "ai";
 import type { Context } from "../context.js";
 import { Conflict, ContextStoreError, Deleted, NotFound, TooLarge } from "../errors.js";
 import { checkOptions } from "../options.js";
 import { type Step as TurnStep, TurnCalls } from "../turn-calls.js";
 import type { Takeover } from "../takeovers.js";
+import { AnswerStream, type Chunks, openStream, type Writer } from "./answer-stream.js";
 import { withoutUsedApprovals, withStepStarts } from "./bridges.js";
 import { withCall } from "./calls.js";
 import { KEEP_ALIVE_MS } from "./follow.js";
-import { markOf, storable, without } from "./forms.js";
+import { approvedIds, markOf, storable, without } from "./forms.js";
 import { ENDING, MARKS, OUTCOMES } from "./marks.js";
 import { toModelMessages, withOutputsOnce } from "./model-outputs.js";
 import { HANDED_OVER, type Position, relayChunks } from "./relay.js";
@@ -38,6 +38,7 @@ import { definitionsOf, type Step, type StepInput } from "./steps.js";
 import { ToolRuns } from "./tool-runs.js";
 import { type Answer, AnswerWriter, type Begun } from "./writer.js";
 
+export type { Writer } from "./answer-stream.js";
 export { follow, type FollowRouteOptions, resume } from "./follow.js";
 export type { ChatPage, LoadOptions, Stored, Tree } from "./history.js";
 export { load, loadInfo, loadPage, loadTree } from "./history.js";
@@ -98,9 +99,6 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   onAnswer?: (answer: Answer) => unknown;
 };
 
-/** Adds data parts and other chunks to the answer, as in the SDK's `createUIMessageStream`. */
-export type Writer = UIMessageStreamWriter<any>;
-
 const OWN_OPTIONS = [
   "owner",
   "tools",
@@ -135,7 +133,10 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
   tools?: TOOLS;
   /** Needed because a window has its system messages in `messages`. */
   allowSystemInMessages: true;
-  /** Stops the model when `stop`, an edit or `regenerate` ends the answer. */
+  /**
+   * Stops the model when `stop`, an edit or `regenerate` ends the answer. If calls are running that
+   * are not among `tools`, as in a framework, it first waits for them, for at most 30 seconds.
+   */
   abortSignal: AbortSignal;
   /** Gives each step of an answer its window. Your own `prepareStep` has to call it. */
   prepareStep: (step: Step) => Promise<StepInput>;
@@ -197,7 +198,7 @@ async function start<TOOLS extends ToolSet>(
   ask: Ask<TOOLS>,
   options: AnswerOptions<TOOLS>,
 ): Promise<Answering> {
-  const own = openStream(options.onError);
+  const own = new AnswerStream(new ToolRuns(), options.onError);
   const tools = typeof options.tools === "function" ? options.tools(own.writer) : options.tools;
   const context = withCall(chat, { tools: await definitionsOf(tools) });
   const turn = new TurnCalls(context, options.answerMs ?? 600_000, true);
@@ -247,8 +248,6 @@ type Ask<TOOLS extends ToolSet> = (
   writer: Writer,
 ) => Asked | void | Promise<Asked | void>;
 
-type Chunks = ReadableStream<UIMessageChunk>;
-
 /** The chunks for the page. `stored` resolves when this request has nothing more to write. */
 interface Answering {
   stream: Chunks;
@@ -262,41 +261,45 @@ async function callModel<TOOLS extends ToolSet>(
   turn: TurnCalls<Context>,
   begun: Begun,
   ask: Ask<TOOLS>,
-  { chunks, writer: parts, close }: ReturnType<typeof openStream>,
+  own: AnswerStream,
   options: AnswerOptions<TOOLS> & { tools?: TOOLS },
   hasPage: boolean,
 ): Promise<Answering> {
   const { answer, window } = begun;
   const tools = withOutputsOnce(options.tools);
-  const runs = new ToolRuns();
+  const { runs } = own;
   const writer = new AnswerWriter(turn, begun, tools, runs);
   writer.hasPage = hasPage;
-  const hooks = { start: (id: string) => writer.startCall(id), write: parts.write };
+  const start = (id: string) => writer.startCall(id);
+  const hooks = { start, write: own.writer.write, signal: writer.signal };
   const masksErrors = options.redactToolErrors ?? !options.onError;
+  const chunks = own.read(approvedIds(answer));
   try {
     const messages = withoutUsedApprovals(window.messages);
     const input: ModelInput<TOOLS> = {
       messages: await toModelMessages(turn.context, window, tools, messages),
       ...(tools && { tools: runs.guarded(tools, hooks, masksErrors) }),
       allowSystemInMessages: true,
-      abortSignal: writer.signal,
+      abortSignal: runs.unguarded.signal,
       prepareStep: (step) => writer.stepInput(step),
     };
+    await writer.startApproved();
     // A callback that has merged a stream may go on, for example to wait for a title.
     await new Promise<void>((started, failed) => {
-      if (writer.signal.aborted) return started(close());
+      if (writer.signal.aborted) return started(own.close());
       writer.signal.addEventListener("abort", () => started()); // `ask` may hang.
       let hasMerged = false;
-      const merge: Writer["merge"] = (stream) => (
-        (hasMerged = true),
-        parts.merge(stream),
-        started()
-      );
-      const asking = Promise.resolve(ask(input, { ...parts, merge })).then((asked) => {
-        if (asked || !hasMerged) merge(toChunks(asked, writer, answer, options));
+      const merge: Writer["merge"] = (stream) => {
+        hasMerged = true;
+        own.writer.merge(stream);
+        started();
+      };
+      const asking = Promise.resolve(ask(input, { ...own.writer, merge })).then((asked) => {
+        if (asked || !hasMerged) own.mergeOwn(toChunks(asked, writer, answer, options));
+        started();
       });
       asking.catch(failed);
-      close(asking);
+      own.close(asking);
     });
   } catch (error) {
     await writer.finish("failed"); // So the next try need not wait for this one.
@@ -324,17 +327,6 @@ async function callModel<TOOLS extends ToolSet>(
 /** The result of `streamText` or of an agent's `stream`, or a stream of UI messages. */
 type Asked =
   Pick<Parameters<typeof toUIMessageStream>[0], "stream"> | ReadableStream<UIMessageChunk>;
-
-/** A stream that ends after `close`, once all streams that were merged into it have ended. */
-function openStream(onError?: AnswerOptions["onError"]) {
-  let writer!: Writer;
-  let close!: (after?: Promise<void>) => void;
-  const chunks = createUIMessageStream({
-    execute: (given) => new Promise<void>((done) => ([writer, close] = [given.writer, done])),
-    onError,
-  });
-  return { chunks, writer, close };
-}
 
 function toChunks(
   asked: Asked | void,

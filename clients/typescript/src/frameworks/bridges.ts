@@ -1,6 +1,7 @@
 /** Makes up for what agent frameworks lose when they read and write the AI SDK's messages. */
 
 import type { UIMessage, UIMessageChunk } from "ai";
+import { isCall, isResult } from "./open-parts.js";
 
 /** The words of the SDK's `convertToModelMessages`, so that a request stays the same. */
 const DENIED = "Tool call execution denied.";
@@ -19,7 +20,7 @@ export function withStepStarts(chunks: ReadableStream<UIMessageChunk>): typeof c
   let marksSteps = false;
   const transform = (chunk: any, stream: TransformStreamDefaultController<UIMessageChunk>) => {
     const speaks = chunk.type === "text-start" || chunk.type === "reasoning-start";
-    const calls = /^tool-input-(start|available)$/.test(chunk.type);
+    const calls = isCall(chunk);
     // The SDK's reader would overwrite the earlier call that has this id.
     const mayBegin = speaks || (calls && (!marksSteps || ended.has(chunk.toolCallId)));
     if (mayBegin && ended.size && !waiting.size) {
@@ -31,8 +32,7 @@ export function withStepStarts(chunks: ReadableStream<UIMessageChunk>): typeof c
     marksSteps ||= chunk.type === "start-step";
     // A provider runs its own tools in the middle of one response.
     if (calls && !chunk.providerExecuted) waiting.add(chunk.toolCallId);
-    const isResult = /^tool-(output-|input-error)/.test(chunk.type) && !chunk.preliminary;
-    if (isResult && waiting.delete(chunk.toolCallId)) ended.add(chunk.toolCallId);
+    if (isResult(chunk) && waiting.delete(chunk.toolCallId)) ended.add(chunk.toolCallId);
     stream.enqueue(chunk);
   };
   return chunks.pipeThrough(new TransformStream({ transform }));

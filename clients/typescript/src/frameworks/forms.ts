@@ -54,3 +54,11 @@ export function isWaiting(part: Part): boolean {
 export function undecidedCalls(parts: Part[]): Extract<Part, { state: "approval-requested" }>[] {
   return parts.filter(isToolUIPart).filter((part) => part.state === "approval-requested");
 }
+
+/** The ids of an answer's calls that are approved, and have not run yet. */
+export function approvedIds({ parts }: UIMessage): string[] {
+  return parts
+    .filter(isToolUIPart)
+    .filter((part) => part.state === "approval-responded" && part.approval.approved)
+    .map(({ toolCallId }) => toolCallId);
+}

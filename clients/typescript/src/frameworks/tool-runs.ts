@@ -15,17 +15,10 @@ import {
 } from "ai";
 import { asJson } from "../refused-results.js";
 import { isWaiting } from "./forms.js";
+import { type ToolResult, UnguardedRuns } from "./unguarded-runs.js";
 
 /** What the model and the page read if a tool throws. An exception's own text may have secrets. */
 const TOOL_FAILED = "The call has failed with an error.";
-
-/** The part of a tool message, in the store's own format. */
-export interface ToolResult {
-  type: "tool_result";
-  tool_call_id: string;
-  output: unknown;
-  is_error?: true;
-}
 
 /** What the runs need of the answer that they belong to. */
 export interface RunHooks {
@@ -33,9 +26,13 @@ export interface RunHooks {
   start(id: string): Promise<void>;
   /** Adds a chunk to the answer. */
   write(chunk: UIMessageChunk): void;
+  /** Aborted as soon as the answer is stopped. The model's signal may wait for other calls. */
+  signal: AbortSignal;
 }
 
 export class ToolRuns {
+  readonly unguarded = new UnguardedRuns();
+
   /** By call id, each result that the node does not have yet. None if its tool was aborted. */
   private readonly results = new Map<string, Promise<ToolResult | undefined>>();
   /** The ids of the present step's calls. */
@@ -43,6 +40,12 @@ export class ToolRuns {
   /** The new id of each call that came with the id of another, by its input. */
   private readonly renamed = new WeakMap<object, string>();
   private tools: ToolSet = {};
+  private runningCount = 0;
+
+  /** Whether one of the tools from `guarded` is running. */
+  get isGuardedRunning(): boolean {
+    return this.runningCount > 0;
+  }
 
   /**
    * Return the same tools, each of which asks the node before it runs.
@@ -55,10 +58,14 @@ export class ToolRuns {
       await checkArguments(tool, input);
       const id = await this.idOf(input, options.toolCallId);
       await hooks.start(id);
-      const running = outputOf(id, () => tool.execute(input, options), hooks).then(asJson);
-      this.results.set(id, resultOf(id, running, options.abortSignal));
+      const abortSignal = AbortSignal.any([hooks.signal, options.abortSignal ?? hooks.signal]);
+      this.runningCount++;
+      const running = outputOf(id, tool, input, { ...options, abortSignal }, hooks)
+        .finally(() => this.runningCount--)
+        .then(asJson);
+      this.results.set(id, resultOf(id, running, abortSignal));
       return running.catch((error) => {
-        if (!masksErrors || options.abortSignal?.aborted) throw error;
+        if (!masksErrors || abortSignal.aborted) throw error;
         console.error("contextstore: a tool has thrown an error.", error);
         throw new Error(TOOL_FAILED);
       });
@@ -85,12 +92,19 @@ export class ToolRuns {
     return part.toolCall ? { ...part, toolCall: { ...call, toolCallId } } : { ...part, toolCallId };
   }
 
+  /** Take a chunk of the answer's own, which may start or end an unguarded call. */
+  noteChunk(chunk: UIMessageChunk): void {
+    this.unguarded.note(chunk);
+    if (chunk.type !== "tool-input-available" || chunk.providerExecuted) return;
+    if (!this.tools[chunk.toolName]?.execute) this.unguarded.start(chunk.toolCallId, chunk);
+  }
+
   /** The waiting calls of an answer that run without asking: in a browser, or by a framework. */
-  unguarded({ parts }: UIMessage): string[] {
+  unguardedIds({ parts }: UIMessage): string[] {
     return parts
       .filter(isToolUIPart)
       .filter((part) => isWaiting(part) && !this.tools[getToolName(part)]?.execute)
-      .filter(({ state }) => state === "input-available" || state === "approval-responded")
+      .filter(({ state }) => state !== "input-streaming" && state !== "approval-requested")
       .filter(({ approval }) => approval?.approved !== false)
       .map(({ toolCallId }) => toolCallId);
   }
@@ -98,13 +112,17 @@ export class ToolRuns {
   /** Whether a call of this answer has started, and has no result in it. */
   isRunningIn({ parts }: UIMessage): boolean {
     const waiting = parts.filter(isToolUIPart).filter(isWaiting);
-    return waiting.some(({ toolCallId }) => this.results.has(toolCallId));
+    return waiting.some(
+      ({ toolCallId: id }) => this.results.has(id) || this.unguarded.unstored.has(id),
+    );
   }
 
   /** Note that the node has taken this message, with the results in it. */
   noteStored({ parts }: UIMessage): void {
     for (const part of parts.filter(isToolUIPart)) {
-      if (!isWaiting(part)) this.results.delete(part.toolCallId);
+      if (isWaiting(part)) continue;
+      this.results.delete(part.toolCallId);
+      this.unguarded.noteStored(part.toolCallId);
     }
   }
 
@@ -113,7 +131,8 @@ export class ToolRuns {
    * had it came after the end of the turn.
    */
   due(): Promise<ToolResult | undefined>[] {
-    return [...this.results.values()];
+    const unguarded = [...this.unguarded.unstored.values()].map(({ result }) => result);
+    return [...this.results.values(), ...unguarded];
   }
 
   private noteCall({ toolCallId, input }: { toolCallId: string; input: unknown }): void {
@@ -144,27 +163,45 @@ async function checkArguments(tool: ToolSet[string], input: unknown): Promise<vo
  * Run a tool. The SDK shows each value of a generator as a preliminary result, but a guarded tool
  * returns a promise, so that is done here.
  */
-async function outputOf(toolCallId: string, run: () => any, hooks: RunHooks): Promise<unknown> {
-  const result = run();
+async function outputOf(
+  toolCallId: string,
+  tool: any,
+  input: unknown,
+  options: { abortSignal: AbortSignal },
+  hooks: RunHooks,
+): Promise<unknown> {
+  let knowsSignal = false;
+  const result = tool.execute(input, {
+    ...options,
+    get abortSignal() {
+      knowsSignal = true;
+      return options.abortSignal;
+    },
+  });
   if (!result?.[Symbol.asyncIterator]) return result;
   let output: unknown;
+  let hasGoneOn = false;
   for await (output of result) {
+    hasGoneOn = hooks.signal.aborted;
     hooks.write({ type: "tool-output-available", toolCallId, output, preliminary: true });
   }
+  // A generator that a stop has cut short ends like one that is done, but with a preliminary value.
+  // Only one that has no signal, and has yielded after the stop, is known to be done.
+  if (knowsSignal || !hasGoneOn) hooks.signal.throwIfAborted();
   return output;
 }
 
 async function resultOf(
   id: string,
   running: Promise<unknown>,
-  signal: AbortSignal | undefined,
+  signal: AbortSignal,
 ): Promise<ToolResult | undefined> {
   const call = { type: "tool_result", tool_call_id: id } as const;
   try {
     return { ...call, output: (await running) ?? null };
   } catch {
     // A tool that was aborted halfway may or may not have had its effect.
-    if (signal?.aborted) return undefined;
+    if (signal.aborted) return undefined;
     return { ...call, output: TOOL_FAILED, is_error: true };
   }
 }

@@ -1,8 +1,8 @@
 /** Stores an answer while it grows, and gives each of its steps the window. */
 
 import {
+  generateId,
   isToolUIPart,
-  type ModelMessage,
   readUIMessageStream,
   type TextStreamPart,
   type ToolSet,
@@ -18,27 +18,23 @@ import type { TurnCalls, WindowRead } from "../turn-calls.js";
 import type { Window } from "../window.js";
 import { withCall } from "./calls.js";
 import { Draft } from "./draft.js";
-import { isWaiting, lastCalls, undecidedCalls, without } from "./forms.js";
+import { approvedIds, isWaiting, lastCalls, undecidedCalls, without } from "./forms.js";
+import { forward, lastChunk, type Outcome, type Send } from "./forwarding.js";
+import { withInnerFitted, withInnerWrapped } from "./inner-parts.js";
 import { ENDING } from "./marks.js";
 import { toModelMessages, withModelOutputs } from "./model-outputs.js";
 import type { ToolRuns } from "./tool-runs.js";
 import { HANDED_OVER } from "./relay.js";
+import { hasResultNotIn, withoutNewSteering, withRealErrors } from "./step-inputs.js";
 import { StepMessages } from "./step-messages.js";
 import type { Step, StepInput } from "./steps.js";
 import { type FinishedStep, withStep } from "./usage.js";
 
 /** How long a step waits for the chunks of the step before it, which need no network. */
 const STEP_WAIT_MS = 5_000;
-/** Maximum size of an unmasked tool error for the model. The window's budget has not counted it. */
-const ERROR_CHARACTERS_MAX = 2_000;
 /** A temporary metadata field that passes the number of finished steps to `AnswerWriter`. */
 const STEPS = "finishedSteps";
 const WINDOW = { format: "ai-sdk" } as const;
-
-const ERRORS: Partial<Record<Ending, string>> = {
-  failed: "The answer has failed. Try again.",
-  abandoned: "The server that wrote this answer has stopped. Try again.",
-};
 
 /** How an answer has ended. */
 export interface Answer {
@@ -61,7 +57,6 @@ export interface Begun {
   hadEnding?: boolean;
 }
 
-type Send = (chunk: UIMessageChunk) => void;
 type ApprovalRequest = Extract<UIMessageChunk, { type: "tool-approval-request" }>;
 
 /** Stores an answer while it grows, for everybody who follows the chat. */
@@ -114,10 +109,22 @@ export class AnswerWriter {
     this.billed = { steps: 0, usage };
     const messages = new StepMessages(begun.draftId);
     this.draft = new Draft(turn, answer, messages, (...write) => this.store(...write));
-    this.signal.addEventListener("abort", () => this.watchers.forEach((watch) => watch()));
+    if (this.signal.aborted) this.abortRun();
+    this.signal.addEventListener("abort", () => {
+      this.abortRun();
+      this.watchers.forEach((watch) => watch());
+    });
     this.stopListening = worker.onClosed(() => this.leave());
     if (worker.isClosed) this.leave();
     else this.leaveBetweenSteps();
+  }
+
+  /** Abort the model's call. If the turn has ended elsewhere, running calls may return first. */
+  private abortRun(): void {
+    const { state, context } = this.turn;
+    if (state === "stopped" || state === "abandoned")
+      this.runs.unguarded.stop(context.shared.worker);
+    else this.runs.unguarded.abort(this.signal.reason);
   }
 
   private leave(): void {
@@ -161,13 +168,18 @@ export class AnswerWriter {
     const [start = { type: "start", messageId: this.newest.id }, ...earlier] =
       this.begun.earlier ?? [];
     for (const chunk of [start, ...earlier]) show(chunk);
-    let { ending, error } = await this.forward(chunks, (chunk) => {
-      show(chunk.type === "start" ? { ...chunk, ...start } : chunk);
-      if (chunk.type === "tool-approval-request")
-        this.approvalRequests.set(chunk.toolCallId, chunk);
+    const send: Send = (chunk) => {
+      const own = chunk.type === "start" ? { ...chunk, messageId: this.begun.answer.id } : chunk;
+      show(own.type === "start" ? { ...own, ...start } : own);
+      if (own.type === "tool-approval-request") this.approvalRequests.set(own.toolCallId, own);
       // The SDK keeps a data chunk as a part, and changes it later.
-      kept.enqueue({ ...chunk });
-    });
+      kept.enqueue({ ...own });
+    };
+    const betweenSteps = () => this.leaveBetweenSteps();
+    const outcome = await forward(chunks, this.turn, this.runs.unguarded, { send, betweenSteps });
+    let [ending, error] = [this.endingOf(outcome), outcome.error];
+    if (this.turn.failure) console.error("contextstore: an answer has failed.", this.turn.failure);
+    this.finishReason = outcome.finishReason;
     kept.close();
     await reading;
     if (this.isInvalid) ending = "failed";
@@ -199,6 +211,13 @@ export class AnswerWriter {
       show(lastChunk(ending));
   }
 
+  private endingOf({ error, isAborted }: Outcome): Ending {
+    if (this.isLeaving) return "abandoned";
+    if (this.signal.aborted) return this.turn.failure ? "failed" : "stopped";
+    if (error) return "failed";
+    return isAborted ? "stopped" : "completed";
+  }
+
   /** Ask the page again for each approval that the node has renamed, because its id had been used. */
   private showRenamedApprovals(show: Send): void {
     const stored = (this.stored?.parts ?? []) as UIMessage["parts"];
@@ -209,53 +228,15 @@ export class AnswerWriter {
     }
   }
 
-  /** Pass on the chunks until they end or the answer is stopped. An error is held back. */
-  private async forward(chunks: ReadableStream<UIMessageChunk>, send: Send) {
-    const { signal } = this;
-    const messageId = this.newest.id;
-    const outcome: { ending: Ending; error?: UIMessageChunk } = { ending: "completed" };
-    /** The end chunk for each open text or reasoning part, to send if the answer is stopped. */
-    const ends = new Map<string, UIMessageChunk>();
-    const pump = async () => {
-      let hasSpoken = false;
-      let hasStep = false;
-      // After a stop the rest is still read, so that the app's callbacks run.
-      for await (const chunk of chunks) {
-        // A stop while the model thinks must keep all its words from the page.
-        if (chunk.type === "text-start" && !hasSpoken) await this.turn.confirm();
-        hasSpoken ||= chunk.type === "text-start";
-        // A framework with a loop of its own calls no `prepareStep`.
-        if (chunk.type === "start-step" && hasStep) this.leaveBetweenSteps();
-        hasStep ||= chunk.type === "finish-step";
-        if (signal.aborted) continue;
-        if (chunk.type === "finish") this.finishReason = chunk.finishReason;
-        if (chunk.type === "abort") outcome.ending = "stopped";
-        if (chunk.type === "error") outcome.error ??= chunk;
-        else send(chunk.type === "start" ? { ...chunk, messageId } : chunk);
-        noteText(ends, chunk);
-      }
-    };
-    await new Promise<unknown>((done) => {
-      pump().then(done, () => done((outcome.error ??= lastChunk("failed"))));
-      if (signal.aborted) done(undefined);
-      signal.addEventListener("abort", done);
-    });
-    let ending: Ending = outcome.error ? "failed" : outcome.ending;
-    if (signal.aborted) ending = this.turn.failure ? "failed" : "stopped";
-    if (this.isLeaving) ending = "abandoned";
-    if (this.turn.failure) console.error("contextstore: an answer has failed.", this.turn.failure);
-    if (signal.aborted || ending === "stopped") ends.forEach((chunk) => send(chunk));
-    return { ...outcome, ending };
-  }
-
   private async readForms(chunks: ReadableStream<UIMessageChunk>): Promise<void> {
     const onError = (error: unknown) => {
       console.error("contextstore: an answer has an invalid chunk.", error);
       this.isInvalid = true;
     };
     const message = structuredClone(this.begun.answer);
+    const name = generateId();
     for await (const form of readUIMessageStream({ message, stream: withSteps(chunks), onError })) {
-      this.newest = without(form, STEPS);
+      this.newest = withInnerWrapped(without(form, STEPS), name);
       this.readSteps = (form.metadata as any)?.[STEPS] ?? 0;
       this.draft.update(this.newest);
       this.watchers.forEach((watch) => watch());
@@ -339,6 +320,15 @@ export class AnswerWriter {
     }
   }
 
+  /** Tell the node of the approved calls that will run unguarded, as soon as the app is called. */
+  async startApproved(): Promise<void> {
+    const unguarded = this.runs.unguardedIds(this.newest);
+    const ids = approvedIds(this.newest).filter((id) => unguarded.includes(id));
+    if (!ids.length || this.signal.aborted) return;
+    this.failUnless(await this.draft.flush({}));
+    if (!this.signal.aborted) for (const id of ids) this.runs.unguarded.start(id);
+  }
+
   /** Get the node's word that a call may run. Throws if it must not. */
   async startCall(id: string): Promise<void> {
     const isReady = (part: any) =>
@@ -347,14 +337,17 @@ export class AnswerWriter {
       // The calls of a step start together, so they share one save.
       const shared = (this.starting ??= { ids: [], saved: this.saveStarting() });
       shared.ids.push(id);
-      if (!(await shared.saved) && !this.signal.aborted) {
-        this.turn.fail(new Error("A tool was not run, because its call could not be stored."));
-      }
+      this.failUnless(await shared.saved);
     } else if (!this.signal.aborted) {
       warnOnce("A tool runs unrecorded, because respond does not get the model's stream.");
       await this.turn.confirm();
     }
     this.signal.throwIfAborted();
+  }
+
+  private failUnless(isSaved: unknown): void {
+    if (isSaved || this.signal.aborted) return;
+    this.turn.fail(new Error("A tool was not run, because its call could not be stored."));
   }
 
   private async saveStarting(): Promise<unknown> {
@@ -370,6 +363,7 @@ export class AnswerWriter {
   /** Store the draft, and before it any steps that have finished. Without messages, only read. */
   private async store(messages: any[], fields: Record<string, any>, read?: WindowRead) {
     messages = await Promise.all(messages.map((each) => withModelOutputs(each, this.tools)));
+    messages = messages.map(withInnerFitted);
     const message = messages.at(-1);
     if (!message) return this.turn.write(fields, "ai-sdk", read);
     const { steps, billed } = this;
@@ -384,7 +378,7 @@ export class AnswerWriter {
       open: message.open,
       window_version: this.window.version,
       ...fields,
-      start: [...(fields.start ?? []), ...this.runs.unguarded(message)],
+      start: [...(fields.start ?? []), ...this.runs.unguardedIds(message)],
     };
     const step = await this.turn.write(body, "ai-sdk", read);
     if (hasFinished) this.billed = { steps: end };
@@ -445,6 +439,8 @@ export class AnswerWriter {
     const hasNews = stepNumber || instructions || responseMessages.length;
     if (!hasNews) return {};
     const hasRead = await this.hasRead(step);
+    // The SDK reports an error unless its own signal is aborted, which waits for the last results.
+    if (this.signal.aborted) await Promise.all(this.runs.due());
     this.signal.throwIfAborted();
     if (!hasRead) return {};
     // Later saves need the same settings, or each of them would rewrite the window.
@@ -473,42 +469,6 @@ export class AnswerWriter {
   }
 }
 
-/** The chunk that tells a page how an answer has ended. Pages ignore the chunk `abort`. */
-function lastChunk(ending: Ending): UIMessageChunk {
-  if (ERRORS[ending]) return { type: "error", errorText: ERRORS[ending] };
-  if (ending === "stopped") return { type: "finish", finishReason: "interrupted" };
-  return { type: "finish", finishReason: ending === "length" ? "length" : undefined };
-}
-
-/**
- * Restore the real tool errors from the SDK's `own` messages. The stored answer has them as
- * `onError` masked them for the browser, but the model needs them to correct its calls.
- */
-function withRealErrors(messages: ModelMessage[], own: readonly ModelMessage[]): ModelMessage[] {
-  const isError = (part: any) => part.output?.type.startsWith("error-");
-  const errors: any[] = own
-    .flatMap(({ role, content }) => (role === "tool" ? content : []))
-    .filter((part) => isError(part) && JSON.stringify(part).length <= ERROR_CHARACTERS_MAX);
-  const withReal = (part: any) => {
-    const real = isError(part) && errors.find(({ toolCallId }) => toolCallId === part.toolCallId);
-    return real ? { ...part, output: real.output } : part;
-  };
-  return messages.map((each) =>
-    each.role === "tool" ? { ...each, content: each.content.map(withReal) } : each,
-  );
-}
-
-/** A test of whether a message of the model has a tool result that is not yet in `answer`. */
-function hasResultNotIn(answer: UIMessage): (message: ModelMessage) => boolean {
-  const waiting = answer.parts
-    .filter(isToolUIPart)
-    .filter(({ state }) => state === "approval-responded")
-    .map(({ toolCallId }) => toolCallId);
-  return ({ role, content }) =>
-    role === "tool" &&
-    content.some((part) => part.type === "tool-result" && waiting.includes(part.toolCallId));
-}
-
 /** The chunks of an answer, with the number of finished steps in its metadata. */
 function withSteps(stream: ReadableStream<UIMessageChunk>): ReadableStream<UIMessageChunk> {
   let steps = 0;
@@ -522,26 +482,4 @@ function withSteps(stream: ReadableStream<UIMessageChunk>): ReadableStream<UIMes
     }),
     { preventCancel: true },
   );
-}
-
-/** Track the open text and reasoning parts in `ends`, each with the chunk that would end it. */
-function noteText(ends: Map<string, UIMessageChunk>, chunk: any): void {
-  const [, kind, edge] = /^(text|reasoning)-(start|end)$/.exec(chunk.type) ?? [];
-  const end = { type: `${kind}-end`, id: chunk.id } as UIMessageChunk;
-  if (edge === "start") ends.set(kind + chunk.id, end);
-  if (edge === "end") ends.delete(kind + chunk.id);
-  if (chunk.type === "reset-step") ends.clear();
-}
-
-/**
- * Drop the steering messages at the end of the answer, because the SDK passes them again when it
- * repeats a step.
- */
-function withoutNewSteering(messages: UIMessage[]): UIMessage[] {
-  const answer = messages.at(-1);
-  if (answer?.role !== "assistant") return messages;
-  const last = answer.parts.findLastIndex(
-    ({ type }) => !/^(step-start|steering-message)$/.test(type),
-  );
-  return messages.with(-1, { ...answer, parts: answer.parts.slice(0, last + 1) });
 }

@@ -15,6 +15,10 @@ UiMessage = dict[str, Any]
 Group = list[Row]
 """The stored messages that a page shows as one."""
 
+INNER = "data-inner"
+"""The type of a part whose `data` is a sub-agent's part. Only pages get that."""
+_NO_RESULT = "This call has ended without a result."
+
 
 def grouped(rows: Sequence[Row]) -> list[Group]:
     """Sort the messages of one branch into groups, in the order of their first messages. A question
@@ -143,7 +147,32 @@ def _answer_parts(group: Group, undecided: Collection[str], is_unfinished: bool)
         if id in undecided and answer.parts[index]["state"] == "input-available":
             asking = {"state": "approval-requested", "approval": {"id": id}}
             answer.parts[index] = answer.parts[index] | asking
-    return answer.parts
+    return [_unwrapped(part, is_unfinished) for part in answer.parts]
+
+
+def _unwrapped(part: Part, is_unfinished: bool) -> Part:
+    """Return the sub-agent's part that is inside a part, or else the part itself. After the end of
+    its answer, no inner part is open."""
+    inner = part.get("data") if part["type"] == INNER else None
+    if not (isinstance(inner, dict) and _is_inner_part(inner)):
+        return part
+    if is_unfinished:
+        return inner
+    if (tool := ToolPart.of(inner)) is not None and not tool.has_result:
+        return dict(tool.with_result(_NO_RESULT, is_error=True))
+    return inner | {"state": "done"} if inner.get("state") == "streaming" else inner
+
+
+def _is_inner_part(data: Part) -> bool:
+    """Whether a page can show this. No write has checked it, because it is an app's data."""
+    kind = data.get("type")
+    if not isinstance(kind, str):
+        return False
+    if kind in ("text", "reasoning"):
+        return isinstance(data.get("text"), str)
+    if kind.startswith(("tool-", "dynamic-tool")):
+        return all(isinstance(data.get(name), str) for name in ("toolCallId", "state"))
+    return kind in ("file", "reasoning-file", "source-url", "source-document", "custom")
 
 
 class _AnswerParts:

@@ -1,0 +1,118 @@
+/** Joins all that an app writes and merges into one stream of the answer's chunks. */
+
+import { createUIMessageStream, type UIMessageChunk, type UIMessageStreamWriter } from "ai";
+import { InnerStream } from "./inner-parts.js";
+import { Nesting } from "./nesting.js";
+import type { ToolRuns } from "./tool-runs.js";
+
+export type Chunks = ReadableStream<UIMessageChunk>;
+
+/** Adds data parts and other chunks to the answer, as in the SDK's `createUIMessageStream`. */
+export type Writer = UIMessageStreamWriter<any>;
+
+type OnError = (error: unknown) => string;
+
+/** A stream that ends after `close`, once all streams that were merged into it have ended. */
+export function openStream(onError?: OnError) {
+  let writer!: Writer;
+  let close!: (after?: Promise<void>) => void;
+  const chunks = createUIMessageStream({
+    execute: (given) => new Promise<void>((done) => ([writer, close] = [given.writer, done])),
+    onError,
+  });
+  return { chunks, writer, close };
+}
+
+export class AnswerStream {
+  /** The app's writer. A stream that it merges while a call is running is that call's own. */
+  readonly writer: Writer;
+
+  private readonly joined: ReturnType<typeof openStream>;
+  /** The chunks that have come from the stream of a call. */
+  private readonly inner = new WeakSet<UIMessageChunk>();
+  /** The number of the answer's own streams that have not ended. */
+  private ownCount = 0;
+  private nesting: Nesting | undefined;
+
+  constructor(
+    readonly runs: ToolRuns,
+    onError?: OnError,
+  ) {
+    this.joined = openStream(onError);
+    this.writer = { ...this.joined.writer, merge: (stream) => this.keepOpen(this.merge(stream)) };
+  }
+
+  /** Add the stream of the answer's model. */
+  mergeOwn(stream: Chunks): void {
+    this.keepOpen(this.copyOwn(stream));
+  }
+
+  /** Let the answer end once `after` has resolved, and all merged streams have ended. */
+  close(after?: Promise<void>): void {
+    this.joined.close(after);
+  }
+
+  /** Return the answer's chunks. `approvedIds` are the calls that run before its next step. */
+  read(approvedIds: string[]): Chunks {
+    const nesting = (this.nesting = new Nesting(approvedIds));
+    const transformer: Transformer<UIMessageChunk, UIMessageChunk> = {
+      transform: (chunk, stream) => {
+        if (this.inner.has(chunk)) return stream.enqueue(chunk);
+        const { inner, isOwn } = nesting.read(chunk);
+        for (const each of inner) stream.enqueue(each);
+        if (!isOwn) return;
+        this.runs.noteChunk(chunk);
+        stream.enqueue(chunk);
+      },
+      flush: (stream) => nesting.end().forEach((chunk) => stream.enqueue(chunk)),
+    };
+    // A framework does not wait for the store, so the runs must get each chunk at once.
+    const unbounded = { highWaterMark: Infinity };
+    return this.joined.chunks.pipeThrough(new TransformStream(transformer, undefined, unbounded));
+  }
+
+  private async merge(stream: Chunks): Promise<void> {
+    const isInner = this.ownCount > 0 && (this.runs.isGuardedRunning || (await this.isInCall()));
+    await (isInner ? this.copyInner(stream) : this.copyOwn(stream));
+  }
+
+  /** Whether an unguarded call is running now. Only its chunks tell, which may be on their way. */
+  private async isInCall(): Promise<boolean> {
+    const { unguarded } = this.runs;
+    const endedBefore = unguarded.endedCount;
+    await new Promise((resolve) => setTimeout(resolve));
+    // After the model's stream has ended, the app goes on with another.
+    if (!(this.ownCount && this.nesting?.hasBegun)) return false;
+    return unguarded.isRunning || unguarded.endedCount > endedBefore;
+  }
+
+  private async copyOwn(stream: Chunks): Promise<void> {
+    this.ownCount++;
+    try {
+      for await (const chunk of stream) this.joined.writer.write(chunk);
+    } finally {
+      this.ownCount--;
+    }
+  }
+
+  private async copyInner(stream: Chunks): Promise<void> {
+    const inner = new InnerStream();
+    const write = (chunk: UIMessageChunk) => {
+      this.inner.add(chunk);
+      this.joined.writer.write(chunk);
+    };
+    try {
+      for await (const chunk of stream) inner.convert(chunk).forEach(write);
+    } catch (error) {
+      // The tool decides what the failure of its sub-agent means.
+      console.error("contextstore: a stream that a tool has merged has failed.", error);
+    }
+    inner.end().forEach(write);
+  }
+
+  /** Keep the answer open during `work`, whose error becomes a chunk as for a merged stream. */
+  private keepOpen(work: Promise<void>): void {
+    const start = (stream: ReadableStreamDefaultController) => work.then(() => stream.close());
+    this.joined.writer.merge(new ReadableStream({ start }));
+  }
+}

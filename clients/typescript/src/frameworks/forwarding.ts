@@ -1,0 +1,79 @@
+/** Passes an answer's chunks on to its page and its draft, until they end or it is stopped. */
+
+import type { UIMessageChunk } from "ai";
+import type { Ending } from "../endings.js";
+import type { TurnCalls } from "../turn-calls.js";
+import { isInnerCall } from "./inner-parts.js";
+import { OpenParts, withoutResult } from "./open-parts.js";
+import type { UnguardedRuns } from "./unguarded-runs.js";
+
+const ERRORS: Partial<Record<Ending, string>> = {
+  failed: "The answer has failed. Try again.",
+  abandoned: "The server that wrote this answer has stopped. Try again.",
+};
+
+export type Send = (chunk: UIMessageChunk) => void;
+
+/** How the chunks have ended. */
+export interface Outcome {
+  /** Whether the stream itself has reported an abort. */
+  isAborted: boolean;
+  /** The first error. It is held back, because `useChat` reads nothing after one. */
+  error?: UIMessageChunk;
+  finishReason?: string;
+}
+
+/** @param hooks - `betweenSteps` is called before each later step, if no call waits for its result. */
+export async function forward(
+  chunks: ReadableStream<UIMessageChunk>,
+  turn: TurnCalls,
+  unguarded: UnguardedRuns,
+  hooks: { send: Send; betweenSteps(): void },
+): Promise<Outcome> {
+  const { signal } = turn.stopping;
+  const outcome: Outcome = { isAborted: false };
+  const open = new OpenParts();
+  const sent = new WeakSet<UIMessageChunk>();
+  const pump = async () => {
+    let hasSpoken = false;
+    let hasStep = false;
+    // After a stop the rest is still read, so that the app's callbacks run.
+    for await (const chunk of chunks) {
+      // A stop while the model thinks must keep all its words from the page.
+      if (chunk.type === "text-start" && !hasSpoken) await turn.confirm();
+      hasSpoken ||= chunk.type === "text-start";
+      // A framework calls no `prepareStep`. LangChain begins a step for its results, too.
+      if (chunk.type === "start-step" && hasStep && !open.calls.size) hooks.betweenSteps();
+      hasStep ||= chunk.type === "finish-step";
+      if (signal.aborted) continue;
+      if (chunk.type === "finish") outcome.finishReason = chunk.finishReason;
+      if (chunk.type === "abort") outcome.isAborted = true;
+      if (chunk.type === "error") outcome.error ??= chunk;
+      else hooks.send(chunk);
+      open.note(chunk);
+      sent.add(chunk);
+    }
+  };
+  await new Promise<unknown>((done) => {
+    pump()
+      .catch(() => (outcome.error ??= lastChunk("failed")))
+      .then(() => done(unguarded.end()));
+    if (signal.aborted) done(undefined);
+    signal.addEventListener("abort", done);
+  });
+  if (signal.aborted || (outcome.isAborted && !outcome.error)) {
+    open.textEnds().forEach(hooks.send);
+    [...open.calls].filter(isInnerCall).map(withoutResult).forEach(hooks.send);
+    // A framework may have started calls while `confirm` was waiting for the node.
+    for (const { call } of unguarded.unstored.values())
+      if (call && !sent.has(call)) hooks.send(call);
+  }
+  return { ...outcome };
+}
+
+/** The chunk that tells a page how an answer has ended. Pages ignore the chunk `abort`. */
+export function lastChunk(ending: Ending): UIMessageChunk {
+  if (ERRORS[ending]) return { type: "error", errorText: ERRORS[ending] };
+  if (ending === "stopped") return { type: "finish", finishReason: "interrupted" };
+  return { type: "finish", finishReason: ending === "length" ? "length" : undefined };
+}
