@@ -141,6 +141,16 @@ def test_a_stop_lets_an_approved_call_finish(app: App, chat: Context) -> None:
 
 
 @only_mastra
+def test_a_retry_goes_on_after_mastras_limit_on_steps(app: App, chat: Context) -> None:
+    response = post(app, chat, "Where?", *[calling(f"A{step}") for step in range(50)])
+    assert '"ending":"step_limit"' in response
+    assert read_page(chat)["messages"][-1]["metadata"]["ending"] == "step_limit"
+
+    post(app, chat, "Where?", DONE)
+    assert len(app.tool_runs()) == app.times_sent(" is in Oslo.") == 50
+
+
+@only_mastra
 @pytest.mark.parametrize("is_approved", [True, False])
 def test_mastra_remembers_a_decided_call(app: App, chat: Context, is_approved: bool) -> None:
     post(app, chat, "Refund!", calling("A", tool="refund"))

@@ -581,12 +581,17 @@ export class Context {
    *     await chat.update({ budget: 50_000, metadata: { agent: "Billing" } });
    *
    * @param settings - They become the context's own, and replace those of this object. In
-   *   `metadata`, null removes a field.
+   *   `metadata`, null removes a field. `needsApproval` replaces the names of the tools that the
+   *   chat remembers as needing an approval.
    * @throws `Deleted` if the context is deleted.
    * @throws `NotFound` for `metadata` if there is no context, so that a late title brings none back.
    */
-  async update(settings: Settings = {}): Promise<ContextResponse> {
-    const { metadata, ...others } = toApiFields(settings);
+  async update(
+    settings: Settings & { needsApproval?: readonly string[] } = {},
+  ): Promise<ContextResponse> {
+    const { needsApproval, ...given } = settings;
+    const { metadata, ...others } = toApiFields(given);
+    if (needsApproval !== undefined) others.needs_approval = needsApproval;
     // A PUT would restore a deleted context, and a patch never does.
     const patched = await this.write("PATCH", "/metadata", { metadata: metadata ?? {} }).catch(
       (error) => {

@@ -8,7 +8,10 @@ export function toolsAsJson(tools: Tools): Tools {
   if (Array.isArray(tools)) return tools;
   return mapValues(tools, (tool) => {
     const { type, id, args, description, strict, inputExamples, providerOptions } = tool;
-    if (type === "provider") return { type, id, args };
+    // The node keeps these two from the model. A function as `needsApproval` has no JSON form.
+    const needsApproval = typeof tool.needsApproval === "function" ? undefined : tool.needsApproval;
+    const flags = { needsApproval, readOnly: tool.readOnly };
+    if (type === "provider") return { type, id, args, ...flags };
     const given = typeof tool.inputSchema === "function" ? tool.inputSchema() : tool.inputSchema;
     const standard = given?.["~standard"];
     if (standard && !standard.jsonSchema) {
@@ -16,7 +19,7 @@ export function toolsAsJson(tools: Tools): Tools {
     }
     const inputSchema =
       standard?.jsonSchema.input({ target: "draft-07" }) ?? given?.jsonSchema ?? given;
-    return { description, inputSchema, strict, inputExamples, providerOptions };
+    return { description, inputSchema, strict, inputExamples, providerOptions, ...flags };
   });
 }
 

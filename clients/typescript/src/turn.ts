@@ -50,7 +50,7 @@ export interface TurnWriteOptions {
  *
  *     const turn = await chat.turn(question);
  *     try {
- *       while (turn.answer === undefined) {
+ *       while (turn.answer === undefined && !turn.isPaused) {
  *         await turn.append(await askTheModel(await turn.window("openai")));
  *       }
  *     } catch (error) {
@@ -69,6 +69,11 @@ export class Turn {
    * again after it has died.
    */
   calls: ToolCall[] = [];
+  /**
+   * The calls that need a person's decision. They are not in `calls`, and the store pauses the turn
+   * when one of them is next.
+   */
+  undecided: ToolCall[] = [];
 
   /** What was streamed since the last append. */
   private text = "";
@@ -223,8 +228,8 @@ export class Turn {
    * Leave the turn until a person has decided about these calls, by default about all that are
    * open. No open call may have run yet. Go on with `chat.turn({ callId, approved })`.
    */
-  async pause(calls: { id: string }[] = this.calls): Promise<void> {
-    await this.store({ pause: calls.map(({ id }) => id) });
+  async pause(calls: { id: string }[] = [...this.calls, ...this.undecided]): Promise<void> {
+    if (!this.isPaused) await this.store({ pause: calls.map(({ id }) => id) });
     this.leaving = Promise.resolve();
   }
 
@@ -268,7 +273,7 @@ export class Turn {
 
   private async end(ending: Ending | undefined): Promise<void> {
     const { node, text } = this;
-    if (this.ending && this.ending !== "stopped") return;
+    if (this.isPaused || (this.ending && this.ending !== "stopped")) return;
     // Text that the node has refused would take the ending with it.
     const messages = text && !node.error ? [{ role: "assistant", content: text }] : undefined;
     try {
@@ -285,6 +290,7 @@ export class Turn {
   private note(step: Step): Step {
     this.messages.push(...step.messages);
     this.calls = step.calls ?? [];
+    this.undecided = step.undecided ?? [];
     this.answer = this.ending && (step.answer ?? "");
     return step;
   }

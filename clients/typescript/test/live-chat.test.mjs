@@ -13,7 +13,10 @@ import { mockModel } from "./models.mjs";
 import { ANSWER, newChat, QUESTION, store } from "./support.mjs";
 
 const inputSchema = jsonSchema({ type: "object" });
-const tools = { pay: { inputSchema, needsApproval: true, execute: async () => "Paid." } };
+const tools = {
+  pay: { inputSchema, needsApproval: true, execute: async () => "Paid." },
+  track: { inputSchema, execute: async () => "In Oslo." },
+};
 
 /**
  * @param {import("node:test").TestContext} context
@@ -62,6 +65,21 @@ test("a second tab sees an answer grow, and stops it for both", async (context) 
   assert.ok((await chat.page()).messages[1].metadata.unfinished);
   await tabs[1].current.stop();
   for (const tab of tabs) await tab.shows(["Count.", "One two"]);
+});
+
+test("each tab offers to go on after the limit on steps", async (context) => {
+  const [chat, model] = [newChat(), mockModel([{ toolName: "track" }, "Done."])];
+  const tabs = [await openTab(context, chat), await openTab(context, chat, model)];
+  await tabs[1].current.sendMessage({ text: "Where?" });
+  await until(() => tabs.every((tab) => tab.current.canGoOn));
+
+  await tabs[1].current.regenerate();
+
+  for (const tab of tabs) {
+    await tab.shows(["Where?", "Done."]);
+    assert.match(JSON.stringify(tab.current.messages), /In Oslo/);
+    assert.equal(tab.current.canGoOn, false);
+  }
 });
 
 test("a tab shows the next approval, although its call has an earlier one's id", async (context) => {

@@ -130,6 +130,59 @@ for (const [outcome, shown] of [
   });
 }
 
+const WITHDRAWALS = {
+  "a clear": (chat) => chat.clear(),
+  "the erasure of its question": (chat) => chat.eraseMessage(1),
+};
+for (const [name, withdraw] of Object.entries(WITHDRAWALS)) {
+  for (const isGuarded of [true, false]) {
+    test(`a running call gets its result after ${name} (guarded: ${isGuarded})`, async () => {
+      const { open, opened } = gate();
+      const run = begin(() => opened.then(() => "Paid 5."), { isGuarded });
+      await until(() => run.hasStarted && isStored(run.chat));
+
+      await withdraw(run.chat);
+      await run.sent;
+      assert.equal(run.signal.aborted, isGuarded);
+      open();
+      await run.stored;
+
+      assert.deepEqual(await stored(run.chat), ["pay: Paid 5."]);
+    });
+  }
+}
+
+test("an unguarded call that starts before its worker hears of the stop gets its result", async () => {
+  const [call, result] = [gate(), gate()];
+  async function* parts() {
+    await call.opened;
+    yield { type: "tool-call", toolCallId: "a", toolName: "pay", input: "{}" };
+    const usage = { inputTokens: {}, outputTokens: {} };
+    yield { type: "finish", finishReason: { unified: "tool-calls" }, usage };
+  }
+  const model = new MockLanguageModelV4({
+    doStream: async () => ({ stream: ReadableStream.from(parts()) }),
+  });
+  const deaf = new Store({
+    async fetch(url, init) {
+      if (`${url}`.endsWith("/live")) await result.opened;
+      return fetch(url, init);
+    },
+  });
+  const chat = deaf.context(newChat().id);
+  const run = begin(() => result.opened.then(() => "Paid 5."), { chat, model });
+  await until(() => model.doStreamCalls.length);
+
+  await stop(chat);
+  call.open();
+  await run.sent;
+  assert.match((await stored(chat))[0], UNKNOWN);
+  result.open();
+  await run.stored;
+
+  assert.deepEqual(await stored(chat), ["pay: Paid 5."]);
+});
+
 test("an unguarded call is aborted 30 s after a stop, and has no result", async (context) => {
   const timers = context.mock.method(globalThis, "setTimeout");
   const run = begin(CUT_SHORT["yields once more at its signal"]);
@@ -191,4 +244,58 @@ test("a guarded tool learns of a stop at once, although an unguarded one still r
   await ended;
 
   assert.deepEqual(await stored(chat), ["pay: Paid 5.", "search: Cut."]);
+});
+
+test("a shutdown hands no framework over between two results of one step", async () => {
+  const store = new Store({ app: `stops-${Date.now()}` });
+  const { open, opened } = gate();
+  const call = (toolCallId) => ({
+    type: "tool-input-available",
+    toolCallId,
+    toolName: "pay",
+    input: {},
+  });
+  const result = (toolCallId) => ({ type: "tool-output-available", toolCallId, output: "Paid." });
+  const nextStep = [{ type: "finish-step" }, { type: "start-step" }];
+  // These are LangChain's chunks, which begins a step for the results.
+  async function* chunks({ abortSignal }) {
+    yield* [{ type: "start-step" }, call("a"), call("b")];
+    await opened;
+    yield* [...nextStep, result("a")];
+    await until(async () => abortSignal.aborted || (await stored(chat)).includes("pay: Paid."));
+    if (!abortSignal.aborted) yield* [result("b"), ...nextStep];
+  }
+  const chat = newChat();
+  const ask = (input) => ReadableStream.from(chunks(input));
+  const page = new Page((body) => respond(store.context(chat.id), body, ask));
+  const sent = page.sendMessage({ text: "Pay." });
+  await until(() => isStored(chat));
+
+  const closed = store.close();
+  open();
+  await Promise.all([closed, sent]);
+
+  assert.deepEqual(await stored(chat), ["pay: Paid.", "pay: Paid."]);
+});
+
+test("a retry waits until the node has noticed that its answer's worker is dead", async () => {
+  let isDead = false;
+  const dying = new Store({
+    fetch: (url, init) => (isDead ? new Promise(() => {}) : fetch(url, init)),
+  });
+  const chat = newChat();
+  const run = begin(() => new Promise(() => {}), { isGuarded: true, chat: dying.context(chat.id) });
+  await until(() => run.hasStarted);
+  isDead = true;
+
+  const ask = (input) => ai.streamText({ model: mockModel(["Please check."]), ...input });
+  const page = new Page((body) => respond(chat, body, ask), { messages: await load(chat) });
+  await page.regenerate();
+
+  const [call, text] = outline(page.lastMessage);
+  assert.match(call, UNKNOWN);
+  assert.deepEqual(
+    [text, page.status, await stored(chat)],
+    ["Please check.", "ready", [call, text]],
+  );
 });

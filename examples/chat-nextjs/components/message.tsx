@@ -45,6 +45,7 @@ export function MessageView(props: Props) {
   const isWritten = Boolean(unfinished);
   // An answer takes no decision before its last form is stored.
   const mayDecide = isLast && !isWritten && !isSending && !hidden;
+  const isCut = ending === "step_limit";
   const isEmpty = parts.every((part) => ("text" in part ? !part.text : part.type === "step-start"));
   const hasFile = role === "user" && !hidden && parts.some(({ type }) => type === "file");
   const text = parts.flatMap((part) => (part.type === "text" ? part.text : [])).join("\n\n");
@@ -68,6 +69,11 @@ export function MessageView(props: Props) {
         : part,
     );
     send({ message: { ...message, parts: decided } as UIMessage });
+  }
+
+  /** Without a `messageId`, the store goes on with an answer that has failed or was cut. */
+  function askAgain(messageId?: string) {
+    if (question) send({ message: question, trigger: "regenerate-message", messageId });
   }
 
   function rate(chosen: "up" | "down") {
@@ -101,6 +107,16 @@ export function MessageView(props: Props) {
       ) : (
         isEmpty && !isWritten && <p className="note">No answer.</p>
       )}
+      {isCut && (
+        <p className="note">
+          The answer has reached its limit on steps.{" "}
+          {mayDecide && question && (
+            <button className="secondary" onClick={() => askAgain()}>
+              Go on
+            </button>
+          )}
+        </p>
+      )}
       {isWritten && <span className="writing" />}
       <footer>
         {versions && <Switcher chatId={chatId} seq={seq} versions={versions} />}
@@ -113,7 +129,7 @@ export function MessageView(props: Props) {
             label="Regenerate"
             icon={RefreshCw}
             disabled={isSending}
-            onClick={() => send({ message: question, trigger: "regenerate-message" })}
+            onClick={() => askAgain(isCut ? message.id : undefined)}
           />
         )}
         {role === "assistant" && !isWritten && (

@@ -1,4 +1,4 @@
-/** A model that runs offline. It says what it gets, and calls a tool for a refund or a fact. */
+/** A model that runs offline. It says what it gets, and calls a tool for an order or a fact. */
 
 import { type LanguageModel, simulateReadableStream } from "ai";
 
@@ -21,6 +21,8 @@ export const fakeModel: Model = {
   async doStream({ prompt, tools }) {
     const question = textOf(prompt.at(-1));
     if (question === "Fail") throw new Error("The fake model was asked to fail.");
+    const order = nextOrder(prompt);
+    if (order) return call(prompt, "track", { order });
     if (/refund|money back/i.test(question)) {
       return call(prompt, "refund", { order: /\b[A-Z]+-\d+\b/.exec(question)?.[0] ?? "A-17" });
     }
@@ -41,10 +43,20 @@ function call(prompt: Prompt, toolName: string, input: object) {
   return toStream(prompt, [{ ...named, input: JSON.stringify(input) }], "tool-calls");
 }
 
+/** "Track 30 orders" takes a step for each. They count down, so the newest result tells the next. */
+function nextOrder(prompt: Prompt): string | undefined {
+  const last = prompt.at(-1);
+  const asked = /^Track (\d+) orders$/.exec(textOf(last))?.[1];
+  const tracked = last?.role === "tool" && /T-(\d+) arrives/.exec(JSON.stringify(last))?.[1];
+  const number = Number(asked ?? Number(tracked) - 1);
+  return number > 0 ? `T-${number}` : undefined;
+}
+
 function compose(prompt: Prompt): string {
   const last = prompt.at(-1);
   if (last?.role === "tool") {
     if (JSON.stringify(last).includes("[history: ")) return "Noted.";
+    if (JSON.stringify(last).includes(" arrives ")) return "All of them arrive tomorrow.";
     const isDenied = /denied/.test(JSON.stringify(last));
     return isDenied ? "Then I leave it as it is." : "Done. The money is on its way.";
   }

@@ -46,9 +46,15 @@ async function servedAt(baseURL: string): Promise<Chosen> {
 type Listed = { id: string; max_model_len?: number; meta?: { n_ctx?: number } };
 
 export const tools = {
+  track: tool({
+    description: "Say where an order is.",
+    inputSchema: z.object({ order: z.string() }),
+    execute: async ({ order }) => `${order} arrives tomorrow.`,
+  }),
   refund: tool({
     description: "Pay the price of an order back.",
     inputSchema: z.object({ order: z.string() }),
+    needsApproval: true, // The chat stores this, so it holds on every route.
     execute: async ({ order }) => `${order} is paid back.`,
   }),
 };
@@ -57,8 +63,7 @@ export const tools = {
 export async function ask(window: ModelInput<typeof tools>) {
   return streamText({
     model: (await chooseModel()).model,
-    toolApproval: { refund: "user-approval" },
-    stopWhen: isStepCount(5),
+    stopWhen: isStepCount(25),
     ...window,
   });
 }

@@ -69,7 +69,7 @@ export function answer(
 ) {
   return respond(chat, request, ask, {
     tools: toolsOf(chat, data.remembers),
-    safeTools: ["search_history", "read_message"], // Never a refund.
+    safeTools: ["track", "search_history", "read_message"], // Never a refund.
     data,
     waitUntil,
     messageMetadata({ part }) {

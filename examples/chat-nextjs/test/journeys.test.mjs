@@ -472,6 +472,20 @@ test("a tool waits for an approval", async () => {
   await page.locator("article").getByText("Then I leave it as it is.").waitFor();
 });
 
+test("an answer that the limit on steps has cut goes on, with all its steps", async () => {
+  const page = await open();
+  await send(page, "Track 30 orders");
+  await button(page, "Go on").waitFor();
+  await reload(page);
+  assert.equal(await page.locator("article .tool").count(), 25);
+  await picture(page, "step-limit");
+
+  await button(page, "Go on").click();
+  await page.locator("article").getByText("All of them arrive tomorrow.").waitFor();
+  assert.equal(await page.locator("article .tool").count(), 30);
+  assert.equal(await page.getByText("limit on steps").count(), 0);
+});
+
 test("an answer goes on after a reload, until a button stops it or its chat is deleted", async () => {
   const page = await open();
   await send(page, "Count");

@@ -26,6 +26,7 @@ import { checkOptions } from "../options.js";
 import { type Step as TurnStep, TurnCalls } from "../turn-calls.js";
 import type { Takeover } from "../takeovers.js";
 import { AnswerStream, type Chunks, openStream, type Writer } from "./answer-stream.js";
+import { Approvals, checkSettings, judgedNames } from "./approvals.js";
 import { withoutUsedApprovals, withStepStarts } from "./bridges.js";
 import { withCall } from "./calls.js";
 import { KEEP_ALIVE_MS } from "./follow.js";
@@ -87,9 +88,14 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   answerMs?: number;
   /**
    * The tools that do no harm if they run twice. Another worker takes an answer over only if each
-   * call of unknown outcome is one of these. The store needs an `app`.
+   * call of unknown outcome is one of these, or its tool has `readOnly`. The store needs an `app`.
    */
   safeTools?: readonly string[];
+  /**
+   * The tools whose result is the answer, as with `stopWhen: hasToolCall(…)`. An answer that ends
+   * after any other call has the ending `step_limit`, because its model has not read the result.
+   */
+  finalTools?: readonly string[];
   /** JSON of a few kilobytes that a takeover gets, such as the thread in which a bot answers. */
   data?: unknown;
   /**
@@ -106,6 +112,7 @@ const OWN_OPTIONS = [
   "ifBusy",
   "answerMs",
   "safeTools",
+  "finalTools",
   "data",
   "onAnswer",
   "waitUntil",
@@ -158,7 +165,8 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
  *   argument writes data parts. It may also return the result of `createUIMessageStream`, or merge
  *   the model's stream into the writer and return nothing.
  * @returns The stream of UI messages that `useChat` reads. A takeover has no page, and gets 204.
- * @throws `TypeError` if the request has no message.
+ * @throws `TypeError` if the request has no message, or if the chat has a tool that needs an
+ *   approval and is not among `tools`.
  */
 export async function respond<TOOLS extends ToolSet = {}>(
   chat: Context,
@@ -200,6 +208,7 @@ async function start<TOOLS extends ToolSet>(
 ): Promise<Answering> {
   const own = new AnswerStream(new ToolRuns(), options.onError);
   const tools = typeof options.tools === "function" ? options.tools(own.writer) : options.tools;
+  checkSettings(chat, tools);
   const context = withCall(chat, { tools: await definitionsOf(tools) });
   const turn = new TurnCalls(context, options.answerMs ?? 600_000, true);
   const takeover = isTakeover ? (request as Takeover) : undefined;
@@ -209,6 +218,7 @@ async function start<TOOLS extends ToolSet>(
     answer: storable({ id, role: "assistant", parts: [] }),
     follow: true,
     hold_calls: true,
+    may_need_approval: judgedNames(tools),
     owner: options.owner,
     recovery: recoveryOf(context, takeover, options),
   };
@@ -265,16 +275,17 @@ async function callModel<TOOLS extends ToolSet>(
   options: AnswerOptions<TOOLS> & { tools?: TOOLS },
   hasPage: boolean,
 ): Promise<Answering> {
-  const { answer, window } = begun;
-  const tools = withOutputsOnce(options.tools);
+  const { answer, window, approvals } = begun;
+  const tools = withOutputsOnce(approvals.applied(options.tools));
   const { runs } = own;
-  const writer = new AnswerWriter(turn, begun, tools, runs);
+  const writer = new AnswerWriter(turn, begun, tools, runs, options.finalTools);
   writer.hasPage = hasPage;
-  const start = (id: string) => writer.startCall(id);
+  const start = (id: string) => writer.calls.start(id);
   const hooks = { start, write: own.writer.write, signal: writer.signal };
   const masksErrors = options.redactToolErrors ?? !options.onError;
   const chunks = own.read(approvedIds(answer));
   try {
+    approvals.checkWindow((window.request as { tools?: object }).tools, tools);
     const messages = withoutUsedApprovals(window.messages);
     const input: ModelInput<TOOLS> = {
       messages: await toModelMessages(turn.context, window, tools, messages),
@@ -283,7 +294,7 @@ async function callModel<TOOLS extends ToolSet>(
       abortSignal: runs.unguarded.signal,
       prepareStep: (step) => writer.stepInput(step),
     };
-    await writer.startApproved();
+    await writer.calls.startApproved();
     // A callback that has merged a stream may go on, for example to wait for a title.
     await new Promise<void>((started, failed) => {
       if (writer.signal.aborted) return started(own.close());
@@ -382,7 +393,8 @@ async function begunAt(
   // Without a page this is a takeover, whose draft keeps the id that another worker gave it.
   const draftId = step.draft ? step.draft.id : sent && id;
   const hadEnding = Boolean(shown && markOf(shown, ENDING));
-  return { answer, draftId, window, usage, earlier, hadEnding };
+  const approvals = new Approvals(turn.context, step.needs_approval);
+  return { answer, draftId, window, usage, earlier, hadEnding, approvals };
 }
 
 /** Return the window of a turn that this request has begun. If that fails, so does the turn. */

@@ -56,8 +56,9 @@ export class AnswerStream {
   read(approvedIds: string[]): Chunks {
     const nesting = (this.nesting = new Nesting(approvedIds));
     const transformer: Transformer<UIMessageChunk, UIMessageChunk> = {
-      transform: (chunk, stream) => {
-        if (this.inner.has(chunk)) return stream.enqueue(chunk);
+      transform: (given, stream) => {
+        if (this.inner.has(given)) return stream.enqueue(given);
+        const chunk = this.runs.withHeldAsked(given);
         const { inner, isOwn } = nesting.read(chunk);
         for (const each of inner) stream.enqueue(each);
         if (!isOwn) return;

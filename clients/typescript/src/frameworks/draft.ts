@@ -78,13 +78,7 @@ export class Draft {
 
   /** Store all steps so far for good, and ask for the window of the next. Never throws. */
   finishStep(fields: object, read: WindowRead): Promise<Step | undefined> {
-    return this.enqueue(async () => {
-      const { seq } = this.turn;
-      const step = await this.saveNewest(fields, read);
-      const hasGap = this.turn.state === "running" && this.turn.seq > seq + 1;
-      // Questions have come during the step. Only with this request does the turn answer them too.
-      return step && hasGap ? this.save([], {}, read) : step;
-    });
+    return this.enqueue(() => this.saveNewest(fields, read));
   }
 
   /** Return the part of `form` that is not stored for good, as a message for the draft's place. */

@@ -37,7 +37,8 @@ export interface ChatHelpers {
  * @returns The result of `useChat`. Its `status` is also `streaming` for another tab's answer, and
  *   its `stop` ends the answer for all tabs. `hasOlder`, `loadOlder`, `isLoading` and
  *   `isOffline` are new. So is `unsent`, the questions that have not reached the store. They stay
- *   until `regenerate({ messageId })` sends them, or `discard(id)` removes them.
+ *   until `regenerate({ messageId })` sends them, or `discard(id)` removes them. `canGoOn` says
+ *   that the limit on steps has cut the newest answer, which `regenerate()` then goes on with.
  */
 export function useLiveChat<Chat extends ChatHelpers>(
   chat: Chat,
@@ -109,7 +110,8 @@ export function useLiveChat<Chat extends ChatHelpers>(
   const { isOffline } = live;
   const hasOlder = live.previous !== null;
   const isLoading = !isCurrent && !isAsking && !live.messages.length;
-  const added = { hasOlder, loadOlder, isOffline, isLoading, unsent, discard };
+  const canGoOn = status === "ready" && Boolean(last) && markOf(last, ENDING) === "step_limit";
+  const added = { hasOlder, loadOlder, isOffline, isLoading, unsent, discard, canGoOn };
   return { ...chat, status, error, stop, ...added };
 }
 

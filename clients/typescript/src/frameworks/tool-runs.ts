@@ -7,6 +7,7 @@
 
 import {
   asSchema,
+  generateId,
   getToolName,
   isToolUIPart,
   type ToolSet,
@@ -22,8 +23,11 @@ const TOOL_FAILED = "The call has failed with an error.";
 
 /** What the runs need of the answer that they belong to. */
 export interface RunHooks {
-  /** Resolves when the node has handed the call out, and rejects if it must not run. */
-  start(id: string): Promise<void>;
+  /**
+   * Resolves to true when the node has handed the call out, and to false if a person has to decide
+   * first. It rejects if the answer has ended.
+   */
+  start(id: string): Promise<boolean>;
   /** Adds a chunk to the answer. */
   write(chunk: UIMessageChunk): void;
   /** Aborted as soon as the answer is stopped. The model's signal may wait for other calls. */
@@ -41,6 +45,12 @@ export class ToolRuns {
   private readonly renamed = new WeakMap<object, string>();
   private tools: ToolSet = {};
   private runningCount = 0;
+  /** The calls that the SDK would have run, although they need an approval. */
+  private readonly held = new Set<string>();
+
+  get hasHeldCalls(): boolean {
+    return this.held.size > 0;
+  }
 
   /** Whether one of the tools from `guarded` is running. */
   get isGuardedRunning(): boolean {
@@ -57,7 +67,10 @@ export class ToolRuns {
     const guard = (tool: any) => async (input: any, options: any) => {
       await checkArguments(tool, input);
       const id = await this.idOf(input, options.toolCallId);
-      await hooks.start(id);
+      if (!(await hooks.start(id))) {
+        this.held.add(id);
+        throw new Error("This call was not run, because it needs a person's approval.");
+      }
       const abortSignal = AbortSignal.any([hooks.signal, options.abortSignal ?? hooks.signal]);
       this.runningCount++;
       const running = outputOf(id, tool, input, { ...options, abortSignal }, hooks)
@@ -90,6 +103,18 @@ export class ToolRuns {
     const toolCallId = this.renamed.get(call.input);
     if (!toolCallId) return part;
     return part.toolCall ? { ...part, toolCall: { ...call, toolCallId } } : { ...part, toolCallId };
+  }
+
+  /** Return a chunk as it would be if the SDK itself had asked about each held call. */
+  withHeldAsked(chunk: UIMessageChunk): UIMessageChunk {
+    if (chunk.type === "abort" && this.held.size)
+      return { type: "finish", finishReason: "tool-calls" };
+    if (chunk.type !== "tool-output-error" || !this.held.has(chunk.toolCallId)) return chunk;
+    return {
+      type: "tool-approval-request",
+      toolCallId: chunk.toolCallId,
+      approvalId: generateId(),
+    };
   }
 
   /** Take a chunk of the answer's own, which may start or end an unguarded call. */

@@ -1,9 +1,8 @@
 /** Stores an answer while it grows, and gives each of its steps the window. */
 
 import {
-  generateId,
+  getToolName,
   isToolUIPart,
-  readUIMessageStream,
   type TextStreamPart,
   type ToolSet,
   type UIMessage,
@@ -16,24 +15,24 @@ import { Conflict, Unavailable } from "../errors.js";
 import { warnOnce } from "../settings.js";
 import type { TurnCalls, WindowRead } from "../turn-calls.js";
 import type { Window } from "../window.js";
+import { AnswerReader } from "./answer-reader.js";
+import type { Approvals } from "./approvals.js";
+import { CallStarts } from "./call-starts.js";
 import { withCall } from "./calls.js";
 import { Draft } from "./draft.js";
-import { approvedIds, isWaiting, lastCalls, undecidedCalls, without } from "./forms.js";
+import { isWaiting, lastCalls, undecidedCalls } from "./forms.js";
 import { forward, lastChunk, type Outcome, type Send } from "./forwarding.js";
-import { withInnerFitted, withInnerWrapped } from "./inner-parts.js";
+import { withInnerFitted } from "./inner-parts.js";
 import { ENDING } from "./marks.js";
 import { toModelMessages, withModelOutputs } from "./model-outputs.js";
 import type { ToolRuns } from "./tool-runs.js";
 import { HANDED_OVER } from "./relay.js";
 import { hasResultNotIn, withoutNewSteering, withRealErrors } from "./step-inputs.js";
+import { isCutAtLimit } from "./step-limit.js";
 import { StepMessages } from "./step-messages.js";
 import type { Step, StepInput } from "./steps.js";
 import { type FinishedStep, withStep } from "./usage.js";
 
-/** How long a step waits for the chunks of the step before it, which need no network. */
-const STEP_WAIT_MS = 5_000;
-/** A temporary metadata field that passes the number of finished steps to `AnswerWriter`. */
-const STEPS = "finishedSteps";
 const WINDOW = { format: "ai-sdk" } as const;
 
 /** How an answer has ended. */
@@ -55,6 +54,7 @@ export interface Begun {
   earlier?: UIMessageChunk[];
   /** Whether the browser's copy already has an `ending`, which must then be overwritten. */
   hadEnding?: boolean;
+  approvals: Approvals;
 }
 
 type ApprovalRequest = Extract<UIMessageChunk, { type: "tool-approval-request" }>;
@@ -65,15 +65,14 @@ export class AnswerWriter {
   hasPage = true;
   /** The answer, once this worker has ended it. A pause and a handover are no end. */
   answer: Answer | undefined;
+  readonly calls: CallStarts;
 
   private readonly draft: Draft;
-  private newest: UIMessage;
+  private readonly reader: AnswerReader;
   /** The steps that the model's stream has finished. */
   private readonly streamed: FinishedStep[] = [];
   /** The SDK's list of finished steps, used if the app returns only a stream of UI messages. */
   private listed: readonly FinishedStep[] = [];
-  /** The number of steps whose parts have all arrived in `newest`. */
-  private readSteps = 0;
   /** How many steps have their usage in a finished message, and the usage that the draft came with. */
   private billed: { steps: number; usage?: MessageUsage };
   /** The window that the model has read last. */
@@ -83,37 +82,31 @@ export class AnswerWriter {
   /** Why the answer has failed, in words for its user. */
   private errorText: string | undefined;
   private readonly stopListening: () => void;
-  /** Whether the SDK has refused a chunk, and reads no further ones. */
-  private isInvalid = false;
   /** The finish reason of the whole stream of UI messages. */
   private finishReason: string | undefined;
   /** The answer as the node has stored it at its end. */
   private stored: Message | undefined;
   /** By call id, the newest chunk that has asked the page for an approval. */
   private readonly approvalRequests = new Map<string, ApprovalRequest>();
-  /** Called when `newest` has changed, or the answer is aborted. */
-  private readonly watchers = new Set<() => void>();
-  /** The calls that want to start, and the request that they share. */
-  private starting: { ids: string[]; saved: Promise<unknown> } | undefined;
 
   constructor(
     private readonly turn: TurnCalls<Context>,
     private readonly begun: Begun,
     private readonly tools: ToolSet | undefined,
     private readonly runs: ToolRuns,
+    private readonly finalTools: readonly string[] | undefined,
   ) {
     const { answer, usage, window } = begun;
     const { worker } = turn.context.shared;
-    this.newest = answer;
     this.window = window;
     this.billed = { steps: 0, usage };
     const messages = new StepMessages(begun.draftId);
     this.draft = new Draft(turn, answer, messages, (...write) => this.store(...write));
+    this.reader = new AnswerReader(answer, this.signal, (form) => this.draft.update(form));
+    const betweenSteps = () => this.leaveBetweenSteps();
+    this.calls = new CallStarts(turn, this.reader, this.draft, runs, begun.approvals, betweenSteps);
     if (this.signal.aborted) this.abortRun();
-    this.signal.addEventListener("abort", () => {
-      this.abortRun();
-      this.watchers.forEach((watch) => watch());
-    });
+    this.signal.addEventListener("abort", () => this.abortRun());
     this.stopListening = worker.onClosed(() => this.leave());
     if (worker.isClosed) this.leave();
     else this.leaveBetweenSteps();
@@ -144,6 +137,10 @@ export class AnswerWriter {
     return this.turn.stopping.signal;
   }
 
+  private get newest(): UIMessage {
+    return this.reader.newest;
+  }
+
   /** Pass the model's stream through, recording each step's token usage for the next save. */
   counted(stream: ReadableStream<TextStreamPart<ToolSet>>): typeof stream {
     return stream.pipeThrough(
@@ -162,8 +159,6 @@ export class AnswerWriter {
    * the answer ends. It resolves when the answer is stored, and never throws.
    */
   async write(chunks: ReadableStream<UIMessageChunk>, show: Send): Promise<void> {
-    let kept!: ReadableStreamDefaultController<UIMessageChunk>;
-    const reading = this.readForms(new ReadableStream({ start: (each) => void (kept = each) }));
     // A data part before the start would be a message of its own.
     const [start = { type: "start", messageId: this.newest.id }, ...earlier] =
       this.begun.earlier ?? [];
@@ -172,17 +167,16 @@ export class AnswerWriter {
       const own = chunk.type === "start" ? { ...chunk, messageId: this.begun.answer.id } : chunk;
       show(own.type === "start" ? { ...own, ...start } : own);
       if (own.type === "tool-approval-request") this.approvalRequests.set(own.toolCallId, own);
-      // The SDK keeps a data chunk as a part, and changes it later.
-      kept.enqueue({ ...own });
+      this.reader.add(own);
     };
     const betweenSteps = () => this.leaveBetweenSteps();
     const outcome = await forward(chunks, this.turn, this.runs.unguarded, { send, betweenSteps });
     let [ending, error] = [this.endingOf(outcome), outcome.error];
     if (this.turn.failure) console.error("contextstore: an answer has failed.", this.turn.failure);
     this.finishReason = outcome.finishReason;
-    kept.close();
-    await reading;
-    if (this.isInvalid) ending = "failed";
+    await this.reader.close();
+    if (this.reader.isInvalid) ending = "failed";
+    if (ending === "completed" && this.isCutAtLimit()) ending = "step_limit";
     this.errorText = error?.type === "error" ? error.errorText.slice(0, 2_000) : undefined;
     try {
       ending = await this.finish(ending);
@@ -206,9 +200,10 @@ export class AnswerWriter {
       const errorText = stored?.errorText ?? "The answer has ended before this call did.";
       show({ type: "tool-output-error", toolCallId, errorText });
     }
+    // At either limit, the stream's own `finish` has the reason.
+    const hasReason = !this.signal.aborted && (ending === "length" || ending === "step_limit");
     if (error && ending === "failed") show(error);
-    else if (ending !== "completed" && (this.signal.aborted || ending !== "length"))
-      show(lastChunk(ending));
+    else if (ending !== "completed" && !hasReason) show(lastChunk(ending));
   }
 
   private endingOf({ error, isAborted }: Outcome): Ending {
@@ -218,6 +213,12 @@ export class AnswerWriter {
     return isAborted ? "stopped" : "completed";
   }
 
+  private isCutAtLimit(): boolean {
+    const { steps } = this;
+    const reason = this.finishReason ?? steps.at(-1)?.finishReason;
+    return isCutAtLimit(this.newest, reason, steps.length > 0, this.finalTools);
+  }
+
   /** Ask the page again for each approval that the node has renamed, because its id had been used. */
   private showRenamedApprovals(show: Send): void {
     const stored = (this.stored?.parts ?? []) as UIMessage["parts"];
@@ -225,21 +226,6 @@ export class AnswerWriter {
       const request = this.approvalRequests.get(toolCallId);
       if (request && request.approvalId !== approval.id)
         show({ ...request, approvalId: approval.id });
-    }
-  }
-
-  private async readForms(chunks: ReadableStream<UIMessageChunk>): Promise<void> {
-    const onError = (error: unknown) => {
-      console.error("contextstore: an answer has an invalid chunk.", error);
-      this.isInvalid = true;
-    };
-    const message = structuredClone(this.begun.answer);
-    const name = generateId();
-    for await (const form of readUIMessageStream({ message, stream: withSteps(chunks), onError })) {
-      this.newest = withInnerWrapped(without(form, STEPS), name);
-      this.readSteps = (form.metadata as any)?.[STEPS] ?? 0;
-      this.draft.update(this.newest);
-      this.watchers.forEach((watch) => watch());
     }
   }
 
@@ -275,11 +261,13 @@ export class AnswerWriter {
   private async storeEnd(ending: Ending): Promise<void> {
     const rest = this.draft.rest(this.newest);
     // After tool calls, the browser may ask for the next step of the same message.
-    const calls = ending === "completed" ? lastCalls(rest) : [];
-    const undecided = undecidedCalls(calls).map(({ toolCallId }) => toolCallId);
+    const calls = ending === "completed" || ending === "step_limit" ? lastCalls(rest) : [];
+    const undecided = undecidedCalls(calls);
     // The node remembers the calls that a pause names, so that a second click approves no later one.
-    const pause = undecided.length ? undecided : true;
-    const end = calls.some(isWaiting) ? { pause } : { ending };
+    const pause = undecided.length ? undecided.map(({ toolCallId }) => toolCallId) : true;
+    // Only a pause shows what `toolApproval` asks for. Another route may lack that option.
+    const judged = undecided.map(getToolName).filter((name) => this.tools?.[name]);
+    const end = calls.some(isWaiting) ? { pause, may_need_approval: judged } : { ending };
     const error = (ending === "failed" && this.errorText) || undefined;
     const fields = { ...end, error, finish_reason: this.reasons() };
     await this.store([{ ...rest, open: calls.length > 0 }], fields);
@@ -320,55 +308,14 @@ export class AnswerWriter {
     }
   }
 
-  /** Tell the node of the approved calls that will run unguarded, as soon as the app is called. */
-  async startApproved(): Promise<void> {
-    const unguarded = this.runs.unguardedIds(this.newest);
-    const ids = approvedIds(this.newest).filter((id) => unguarded.includes(id));
-    if (!ids.length || this.signal.aborted) return;
-    this.failUnless(await this.draft.flush({}));
-    if (!this.signal.aborted) for (const id of ids) this.runs.unguarded.start(id);
-  }
-
-  /** Get the node's word that a call may run. Throws if it must not. */
-  async startCall(id: string): Promise<void> {
-    const isReady = (part: any) =>
-      part.toolCallId === id && part.state !== "input-streaming" && isWaiting(part);
-    if (await this.until(() => this.newest.parts.some(isReady))) {
-      // The calls of a step start together, so they share one save.
-      const shared = (this.starting ??= { ids: [], saved: this.saveStarting() });
-      shared.ids.push(id);
-      this.failUnless(await shared.saved);
-    } else if (!this.signal.aborted) {
-      warnOnce("A tool runs unrecorded, because respond does not get the model's stream.");
-      await this.turn.confirm();
-    }
-    this.signal.throwIfAborted();
-  }
-
-  private failUnless(isSaved: unknown): void {
-    if (isSaved || this.signal.aborted) return;
-    this.turn.fail(new Error("A tool was not run, because its call could not be stored."));
-  }
-
-  private async saveStarting(): Promise<unknown> {
-    await new Promise((resolve) => setTimeout(resolve));
-    const start = this.starting!.ids;
-    this.starting = undefined;
-    if (!this.runs.isRunningIn(this.newest)) this.leaveBetweenSteps();
-    if (this.signal.aborted) return undefined;
-    // The SDK runs tools only after a response that has ended well.
-    return this.draft.flush({ start, finish_reason: "tool_calls" });
-  }
-
-  /** Store the draft, and before it any steps that have finished. Without messages, only read. */
+  /** Store the draft, and before it any steps that have finished. */
   private async store(messages: any[], fields: Record<string, any>, read?: WindowRead) {
     messages = await Promise.all(messages.map((each) => withModelOutputs(each, this.tools)));
     messages = messages.map(withInnerFitted);
     const message = messages.at(-1);
-    if (!message) return this.turn.write(fields, "ai-sdk", read);
     const { steps, billed } = this;
     const hasFinished = messages.length > 1;
-    const end = hasFinished ? Math.min(this.readSteps, steps.length) : steps.length;
+    const end = hasFinished ? Math.min(this.reader.stepCount, steps.length) : steps.length;
     const usages = [
       steps.slice(billed.steps, end).reduce(withStep, billed.usage),
       steps.slice(end).reduce<MessageUsage | undefined>(withStep, undefined),
@@ -378,7 +325,7 @@ export class AnswerWriter {
       open: message.open,
       window_version: this.window.version,
       ...fields,
-      start: [...(fields.start ?? []), ...this.runs.unguardedIds(message)],
+      running: [...(fields.running ?? []), ...this.runs.unguardedIds(message)],
     };
     const step = await this.turn.write(body, "ai-sdk", read);
     if (hasFinished) this.billed = { steps: end };
@@ -403,29 +350,13 @@ export class AnswerWriter {
     return reasons.filter((each) => each !== undefined).map((each) => each.slice(0, 100));
   }
 
-  /** Wait until `newest` meets a condition. Returns false on timeout, or if the answer has ended. */
-  private until(condition: () => boolean): Promise<boolean> {
-    return new Promise((resolve) => {
-      const end = (isMet: boolean) => {
-        clearTimeout(timer);
-        this.watchers.delete(watch);
-        resolve(isMet);
-      };
-      const watch = () => {
-        if (this.signal.aborted) end(false);
-        else if (condition()) end(true);
-      };
-      const timer = setTimeout(() => end(false), STEP_WAIT_MS);
-      this.watchers.add(watch);
-      watch();
-    });
-  }
-
   /** Wait until all output before this step has arrived in `newest`. Returns false on timeout. */
   private async hasRead({ stepNumber, responseMessages }: Step): Promise<boolean> {
     // Before the first step, the SDK runs the tools that were approved.
     const lacksResults = () => !stepNumber && responseMessages.some(hasResultNotIn(this.newest));
-    const hasRead = await this.until(() => this.readSteps >= stepNumber && !lacksResults());
+    const hasRead = await this.reader.until(
+      () => this.reader.stepCount >= stepNumber && !lacksResults(),
+    );
     if (!hasRead && !this.signal.aborted) {
       warnOnce("A step gets no window, because respond does not get the model's stream.");
     }
@@ -443,6 +374,9 @@ export class AnswerWriter {
     if (this.signal.aborted) await Promise.all(this.runs.due());
     this.signal.throwIfAborted();
     if (!hasRead) return {};
+    // The SDK has taken a held call for one that has failed. Its loop has to end at the pause.
+    if (this.runs.hasHeldCalls) this.runs.unguarded.abort();
+    this.runs.unguarded.signal.throwIfAborted();
     // Later saves need the same settings, or each of them would rewrite the window.
     const chat = (this.turn.context = withCall(this.turn.context, { instructions }));
     const fields = { finish_reason: this.reasons() };
@@ -467,19 +401,4 @@ export class AnswerWriter {
       instructions: window.instructions_tokens ? [] : instructions,
     };
   }
-}
-
-/** The chunks of an answer, with the number of finished steps in its metadata. */
-function withSteps(stream: ReadableStream<UIMessageChunk>): ReadableStream<UIMessageChunk> {
-  let steps = 0;
-  return stream.pipeThrough(
-    new TransformStream<UIMessageChunk, UIMessageChunk>({
-      transform(chunk, controller) {
-        controller.enqueue(chunk);
-        if (chunk.type !== "finish-step") return;
-        controller.enqueue({ type: "message-metadata", messageMetadata: { [STEPS]: ++steps } });
-      },
-    }),
-    { preventCancel: true },
-  );
 }
