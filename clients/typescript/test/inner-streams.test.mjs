@@ -147,6 +147,20 @@ for (const [name, way] of Object.entries(WAYS)) {
   });
 }
 
+test("the parent reads only the report when it goes on after its limit on steps", async () => {
+  const oneStep = (chat, body, model) =>
+    respond(chat, body, (input) => ai.streamText({ model, ...input }), { tools: createTools });
+  const answers = [call("research"), "It is in Oslo."];
+  const { chat, model, page } = createApp(oneStep, answers);
+  await page.sendMessage({ text: "Where?" });
+  assert.deepEqual(await stored(chat), ANSWER.slice(0, -1));
+
+  await page.regenerate();
+
+  assert.deepEqual(promptOf(model, 1), await plainPrompt(answers));
+  assert.deepEqual(outline(page.lastMessage), await stored(chat));
+});
+
 test("two sub-agents with the same ids stream at once", async () => {
   const answers = [[call("research", "a"), call("research", "b")], "Both agree."];
   const { chat, model, page } = createApp(guarded, answers);
