@@ -89,6 +89,17 @@ test("a tool whose name no provider accepts is remembered too", async () => {
   assert.deepEqual([await app.send(), app.paid], [["shop.pay: approval-requested"], []]);
 });
 
+test("a tool with a very long name pauses, and never runs unasked", async () => {
+  const name = "pay".repeat(30);
+  const app = createApp([pay(900, name), pay(900, name)], { name, flags: { needsApproval: true } });
+  assert.deepEqual(await app.send(), [`${name}: approval-requested`]);
+
+  app.route = { name };
+  await app.page.regenerate();
+
+  assert.deepEqual(app.paid, []);
+});
+
 test("toolApproval may approve a call that needs an approval", async () => {
   const route = { flags: { needsApproval: true }, toolApproval: { pay: "approved" } };
   const app = createApp([pay(5), "Done."], route);

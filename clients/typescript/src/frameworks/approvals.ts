@@ -9,13 +9,10 @@ export function judgedNames(tools: ToolSet = {}): string[] {
 }
 
 /** Throw `TypeError` if a chat's settings ask for an approval that `respond` cannot enforce. */
-export function checkSettings(chat: Context, tools: ToolSet | undefined): void {
-  const defined = Object.entries<any>(chat.fields.tools ?? {});
-  const needed = defined.filter(([, tool]) => tool.needsApproval && tool.name === undefined);
-  checkGiven(
-    needed.map(([name]) => name),
-    tools,
-  );
+export function checkSettings(chat: Context, tools: ToolSet = {}): void {
+  const defined = chat.fields.tools ?? [];
+  if (Array.isArray(defined)) return; // Only the node reads other SDKs' shapes. See `checkWindow`.
+  refuse(Object.keys(defined).find((name) => defined[name].needsApproval && !tools[name]));
 }
 
 /** The approvals of one turn. */
@@ -33,11 +30,9 @@ export class Approvals {
   }
 
   /** Throw `TypeError` if the window offers a tool that needs an approval, but is not in `tools`. */
-  checkWindow(offered: object = {}, tools: ToolSet | undefined): void {
-    checkGiven(
-      Object.keys(offered).filter((name) => this.isNeededBy(name)),
-      tools,
-    );
+  checkWindow(offered: object = {}, tools: ToolSet = {}): void {
+    if (Object.keys(tools).length) return; // Then the window has just these.
+    refuse(Object.keys(offered).find((name) => this.isNeededBy(name)));
   }
 
   /** Return the same tools, with `needsApproval` wherever the chat needs it. */
@@ -59,9 +54,7 @@ export class Approvals {
   }
 }
 
-function checkGiven(names: string[], tools: ToolSet = {}): void {
-  const given = Object.keys(tools).map(storedName);
-  const lacking = names.find((name) => !given.includes(storedName(name)));
+function refuse(lacking: string | undefined): void {
   if (lacking === undefined) return;
   throw new TypeError(
     `The chat's tool ${lacking} needs an approval, which respond can enforce only for its own ` +
