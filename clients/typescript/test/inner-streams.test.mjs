@@ -222,6 +222,15 @@ test("a sub-agent's large results do not fail the answer", async () => {
   assert.deepEqual(shown.slice(-3), outline(page.lastMessage).slice(-3));
 });
 
+test("a sub-agent's result that is no JSON does not fail the answer", async () => {
+  const search = { execute: async () => 5n, toModelOutput: () => ({ type: "text", value: "5" }) };
+  const { chat, page } = createApp(guarded, [call("research"), "Done."], { search });
+
+  await page.sendMessage({ text: "Where?" });
+
+  assert.deepEqual(await stored(chat), ["research: In Oslo.", "search: 5", "In Oslo.", "Done."]);
+});
+
 test("a stream that follows a finished call is the answer's own", async () => {
   const [chat, model] = [newChat(), mockModel([call("plan"), "Done."])];
   const tools = { plan: { inputSchema, execute: async () => "Planned." } };

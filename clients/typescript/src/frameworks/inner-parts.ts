@@ -6,6 +6,7 @@
  */
 
 import { generateId, type UIMessage, type UIMessageChunk } from "ai";
+import { asJson } from "../refused-results.js";
 import { asksPerson, isCall, OpenParts, withoutResult } from "./open-parts.js";
 
 const WRAPPER = "data-inner";
@@ -47,6 +48,7 @@ export class InnerStream {
     const inner = { ...chunk, ...marked };
     if (chunk.id !== undefined) inner.id = this.prefix + chunk.id;
     if (chunk.toolCallId === undefined) return [inner];
+    if ("output" in chunk) inner.output = asJson(chunk.output);
     if (!isOpen) this.callIds.set(chunk.toolCallId, this.prefix + ++this.callCount);
     inner.toolCallId = this.callIds.get(chunk.toolCallId);
     // A page neither runs such a call, nor sends a request because of its result.
