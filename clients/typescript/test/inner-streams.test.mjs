@@ -158,7 +158,7 @@ test("the parent reads only the report when it goes on after its limit on steps"
   await page.regenerate();
 
   assert.deepEqual(promptOf(model, 1), await plainPrompt(answers));
-  assert.deepEqual(outline(page.lastMessage), await stored(chat));
+  assert.deepEqual([outline(page.lastMessage), await stored(chat)], [ANSWER, ANSWER]);
 });
 
 test("two sub-agents with the same ids stream at once", async () => {

@@ -152,41 +152,36 @@ for (const [name, withdraw] of Object.entries(WITHDRAWALS)) {
   }
 }
 
-const todo = "The node ignores `running` in the write that follows a stop.";
-test(
-  "an unguarded call gets its result, although it began before the stop was heard",
-  { todo },
-  async () => {
-    const [call, result] = [gate(), gate()];
-    async function* parts() {
-      await call.opened;
-      yield { type: "tool-call", toolCallId: "a", toolName: "pay", input: "{}" };
-      const usage = { inputTokens: {}, outputTokens: {} };
-      yield { type: "finish", finishReason: { unified: "tool-calls" }, usage };
-    }
-    const model = new MockLanguageModelV4({
-      doStream: async () => ({ stream: ReadableStream.from(parts()) }),
-    });
-    const deaf = new Store({
-      async fetch(url, init) {
-        if (`${url}`.endsWith("/live")) await result.opened;
-        return fetch(url, init);
-      },
-    });
-    const chat = deaf.context(newChat().id);
-    const run = begin(() => result.opened.then(() => "Paid 5."), { chat, model });
-    await until(() => model.doStreamCalls.length);
+test("an unguarded call gets its result, although it began before the stop was heard", async () => {
+  const [call, result] = [gate(), gate()];
+  async function* parts() {
+    await call.opened;
+    yield { type: "tool-call", toolCallId: "a", toolName: "pay", input: "{}" };
+    const usage = { inputTokens: {}, outputTokens: {} };
+    yield { type: "finish", finishReason: { unified: "tool-calls" }, usage };
+  }
+  const model = new MockLanguageModelV4({
+    doStream: async () => ({ stream: ReadableStream.from(parts()) }),
+  });
+  const deaf = new Store({
+    async fetch(url, init) {
+      if (`${url}`.endsWith("/live")) await result.opened;
+      return fetch(url, init);
+    },
+  });
+  const chat = deaf.context(newChat().id);
+  const run = begin(() => result.opened.then(() => "Paid 5."), { chat, model });
+  await until(() => model.doStreamCalls.length);
 
-    await stop(chat);
-    call.open();
-    await run.sent;
-    assert.match((await stored(chat))[0], UNKNOWN);
-    result.open();
-    await run.stored;
+  await stop(chat);
+  call.open();
+  await run.sent;
+  assert.match((await stored(chat))[0], UNKNOWN);
+  result.open();
+  await run.stored;
 
-    assert.deepEqual(await stored(chat), ["pay: Paid 5."]);
-  },
-);
+  assert.deepEqual(await stored(chat), ["pay: Paid 5."]);
+});
 
 test("an unguarded call is aborted 30 s after a stop, and has no result", async (context) => {
   const timers = context.mock.method(globalThis, "setTimeout");

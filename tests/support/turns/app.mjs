@@ -76,7 +76,8 @@ async function withRespond(chat, request, headers, takeover) {
   const ask = (window) => ai.streamText({ model: chatModel, ...options, ...window });
   const answerMs = request.answer_s && 1000 * request.answer_s;
   if (takeover) {
-    const { promise, resolve: onAnswer } = Promise.withResolvers();
+    let onAnswer;
+    const promise = new Promise((resolve) => (onAnswer = resolve));
     await respond(chat, takeover, ask, { tools, onAnswer });
     return promise.then(({ ending, text }) => ({ ending, answer: text }));
   }

@@ -85,7 +85,8 @@ class EndedTurns:
                 for message in late_writes.awaited(messages, seq_by_call):
                     await self._store_result(ref, message, seq_by_call)
             case "seen_text":
-                await self.log.finalize_open_message(ref, stopped[0].seq, messages[0])
+                running = writing.output.running
+                await self.log.finalize_open_message(ref, stopped[0].seq, messages[0], running)
             case "results_in_draft":
                 parts = [part for each in messages for part in each.parts]
                 results = tool_parts.results_in(parts, seq_by_call)

@@ -9,6 +9,7 @@ Source: https://ai-sdk.dev/docs/reference/ai-sdk-core/ui-message
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Any
 
 import msgspec
@@ -216,7 +217,9 @@ def finished_parts(parts: Sequence[Part], marks: Marks) -> list[Part]:
     never_ran = _newest(parts, {*marks.calls_with("cancelled"), *marks.calls_with("rejected")})
     for position in reversed(range(len(parts))):
         if ToolPart.of(parts[position]) is not None and position not in never_ran:
-            return list(parts[: position + 1])
+            # The data parts after it are what the tools have shown, such as a sub-agent's work.
+            shown = takewhile(lambda part: part["type"].startswith("data-"), parts[position + 1 :])
+            return [*parts[: position + 1], *shown]
     return []
 
 

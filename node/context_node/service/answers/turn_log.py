@@ -277,14 +277,19 @@ class TurnLog:
         async with self.on_branch_of(ref, old.tip_seq):
             await self.write(ref, Append(messages), Change(), turn)
 
-    async def finalize_open_message(self, ref: ContextRef, seq: int, message: NewMessage) -> None:
+    async def finalize_open_message(
+        self, ref: ContextRef, seq: int, message: NewMessage, running: Sequence[str] = ()
+    ) -> None:
         """Replace an open message of a turn that has ended. An `open` message keeps its place only
-        while one of its tool parts has an unknown outcome, for that call's real result."""
+        while one of its tool parts has an unknown outcome, for that call's real result. The calls
+        `running` have started without asking, perhaps after the end."""
         if (stored := ref.open_message(seq)) is None:
             raise Stale("The message was closed.")
         old, turn = stored.marks, ref.turn
 
         def outcome_of(id: str) -> Outcome:
+            if id in running:
+                return "unknown"
             if id in old.outcomes:
                 return old.outcomes[id]
             # A writer that does not ask before it runs a call may have one that the node never saw.
