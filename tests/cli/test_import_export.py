@@ -13,7 +13,7 @@ import pytest
 
 from context_windows import fit
 from contextstore import Store
-from support.api.cluster_calls import send
+from support.api.cluster_calls import download, send
 from support.archive.archive_calls import metric
 from support.machine.waiting import wait_until
 from support.media import png
@@ -495,6 +495,72 @@ def test_branches_and_tombstones_survive_an_export_and_an_import(node: RunningNo
     assert page["head_seq"] == 3 and page["messages"][4]["erased"]
     shown = run_command("show", "ba", "--through", "2", "--url", node.url).stdout.decode()
     assert "1 of 2 (#2, #3)" in shown and "More" in shown and "Two" not in shown
+
+
+def write_long_chat(chat: str) -> None:
+    """A system prompt and 30 messages, of which a window holds about six."""
+    send(chat, "PUT", {"token_budget": 400, "policy": {"strategy": "last_n"}})
+    send(f"{chat}/messages", "POST", {"message": {"role": "system", "content": "Be brief."}})
+    for seq in range(2, 32):
+        role = "assistant" if seq % 2 else "user"
+        message = {"id": f"m{seq}", "role": role, "content": "word " * 30, "pinned": seq in (2, 4)}
+        send(f"{chat}/messages", "POST", {"message": message})
+
+
+def window_seqs(chat: str) -> set[int]:
+    return {each["seq"] for each in send(f"{chat}/context")["messages"]}
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("selector", [(), ("--prefix", "a")], ids=["all", "selected"])
+def test_w3_pins_survive_an_export_and_an_import(
+    node: RunningNode, selector: tuple[str, ...]
+) -> None:
+    chat, copy = f"{node.url}/v1/contexts/a", f"{node.url}/v1/contexts/ba"
+    write_long_chat(chat)
+    send(f"{chat}/messages/4/pin", "DELETE")
+    send(f"{chat}/messages/6/pin", "PUT")
+    send(f"{chat}/messages/14/pin", "PUT")
+    send(f"{chat}/messages", "POST", {"message": {"role": "user", "content": "Or?"}, "parent": 11})
+    exported = run_command("export", *selector, "--url", node.url).stdout
+
+    assert imported(node, "-", "--prefix", "b", "--batch", "7", stdin=exported).returncode == 0
+
+    for each in chat, copy:
+        lines = [json.loads(line) for line in download(f"{each}/export").splitlines()]
+        assert [line["seq"] for line in lines if line.get("pinned")] == [2, 6, 14]
+    send(f"{copy}/branch", "PUT", {"head": 31})
+    assert window_seqs(copy) & {2, 4, 6, 8, 14} == {2, 6, 14}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("through", [20, 31])
+def test_w11_a_cleared_chat_stays_cleared_after_an_import_until_that_is_undone(
+    node: RunningNode, through: int
+) -> None:
+    chat, copy = f"{node.url}/v1/contexts/a", f"{node.url}/v1/contexts/ba"
+    write_long_chat(chat)
+    send(f"{chat}/messages/19/hidden", "PUT")
+    send(f"{chat}/cleared", "PUT", {"through": through})
+    exported = run_command("export", "--url", node.url).stdout
+
+    def hidden(chat: str) -> list[int]:
+        return [each["seq"] for each in send(f"{chat}/messages")["messages"] if each.get("hidden")]
+
+    for _ in range(2):
+        assert imported(node, "-", "--prefix", "b", "--batch", "7", stdin=exported).returncode == 0
+        assert (send(copy)["cleared_seq"], send(copy)["metadata"]) == (through, {})
+        assert hidden(copy) == hidden(chat) == [*range(2, through + 1)]
+        assert not window_seqs(copy) & set(hidden(chat))
+
+    # An app that appends the lines of an export itself must not show them to the model.
+    lines = [json.loads(line) for line in download(f"{chat}/export").splitlines()]
+    send(f"{node.url}/v1/contexts/c/messages?create=true", "POST", {"messages": lines})
+    assert hidden(f"{node.url}/v1/contexts/c") == hidden(chat)
+
+    send(f"{copy}/cleared", "PUT", {"through": 0})
+    assert hidden(copy) == [19]
+    assert window_seqs(copy) >= {1, 2, 4}
 
 
 @pytest.mark.slow

@@ -131,6 +131,9 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
     """Ignored in a message; the `covers` of the request applies instead."""
     hidden: bool | None = None
     """Whether the message is kept only in the history, and not sent to any model."""
+    cleared: bool | None = None
+    """Ignored in an append. An export sets this field on the messages that are `hidden` only
+    because the context was cleared."""
 
 
 ROLES = frozenset({"user", "assistant", "system", "developer", "tool"})

@@ -150,6 +150,8 @@ class Conversation:
     withheld_seq: int = 0
     """Messages up to this sequence number must not be recalled in the user's other chats; 0 if
     there is no such restriction."""
+    cleared_seq: int = 0
+    """The chat was cleared up to this sequence number; 0 if it was not."""
     notes: Counter[str] = field(default_factory=Counter, compare=False)
     """Counts of how the file was interpreted, to report to the user. Each key is a plural phrase,
     such as "Repeated lines, read once"."""
@@ -566,7 +568,8 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
     reader = RowReader(roles)
     messages, seqs = _renumbered(_read_rows(reader, rows, others), reader.notes)
     head_seq = _pop_head_seq(others, seqs, len(messages))
-    withheld_seq = _pop_withheld_seq(others, seqs)
+    withheld_seq = _pop_last_seq(others, "withheld_seq", seqs)
+    cleared_seq = min(_pop_last_seq(others, "cleared_seq", seqs), len(messages))
     config = _pop_config(others)
     named = others.pop("named_policy") if isinstance(others.get("named_policy"), dict) else None
     is_deleted = others.get("deleted") is True
@@ -588,6 +591,7 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
         head_seq=head_seq,
         is_deleted=is_deleted,
         withheld_seq=withheld_seq,
+        cleared_seq=cleared_seq,
         notes=reader.notes,
     )
 
@@ -645,6 +649,7 @@ def _renumbered(
         if "seq" in given and (role := message.get("role", "user")) not in SENT_ROLES:
             notes[f"Messages in the role {role!r}, which are hidden from the model"] += 1
             message["hidden"] = True
+            message.pop("cleared", None)
     return new, seqs
 
 
@@ -659,12 +664,12 @@ def _pop_head_seq(fields: dict[str, Any], seqs: dict[int, int], seq_max: int) ->
     raise InvalidRecord(f"`head_seq` must be a number from 0 to {seq_max}.")
 
 
-def _pop_withheld_seq(fields: dict[str, Any], seqs: dict[int, int]) -> int:
-    """Remove `withheld_seq` from `fields` and return it, renumbered by `seqs`. Raises
-    `InvalidRecord` if the value is not an integer."""
-    given = fields.pop("withheld_seq", 0)
-    if type(given) is not int:
-        raise InvalidRecord("`withheld_seq` must be the number of a message.")
+def _pop_last_seq(fields: dict[str, Any], name: str, seqs: dict[int, int]) -> int:
+    """Remove the field `name`, which ends a range of messages, and return it, renumbered by `seqs`.
+    Raises `InvalidRecord` if the value is no number of a message."""
+    given = fields.pop(name, 0)
+    if type(given) is not int or given < 0:
+        raise InvalidRecord(f"`{name}` must be the number of a message.")
     if len(seqs) == 1:  # The file does not number its messages, so there is nothing to map.
         return given
     return max([new for old, new in seqs.items() if old <= given], default=0)

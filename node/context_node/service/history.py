@@ -18,6 +18,7 @@ from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import same_context
 from context_node.state.api.errors import ArchiveUnavailable, Unavailable
 from context_node.state.api.patched_metadata import NO_MEMBERS, overlaid
+from context_node.state.apply.switches import pinned_seqs
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.commands import StoredMessage
 from context_node.state.shard.context import BodyRow, Context
@@ -34,6 +35,9 @@ ROWS_PER_READ = 100
 
 HIDDEN = b',"hidden":true}'
 """Replaces the closing brace of a message's JSON in responses, to mark the message as hidden."""
+
+PINNED, CLEARED = b',"pinned":true}', b',"cleared":true}'
+"""The same for the marks that only an export has."""
 
 NO_ARCHIVE = (
     "Messages {first} to {last} of this context are in the archive, but this node has no archive;"
@@ -183,6 +187,24 @@ def with_patches(replica: Replica, context: Context, rows: Iterable[BodyRow]) ->
     if (hidden := Branch(spans(context.meta.hidden()))).ranges:
         rows = ((seq, body[:-1] + HIDDEN if seq in hidden else body) for seq, body in rows)
     return rows
+
+
+def with_export_marks(context: Context, rows: Iterable[BodyRow]) -> Iterator[BodyRow]:
+    """Add what an import needs to rebuild the window: `"pinned": true`, and `"cleared": true` for
+    the messages that are hidden only because the chat was cleared."""
+    meta = context.meta
+    pins, cleared = {*meta.tree.pins, *pinned_seqs(context.window_extents())}, meta.only_cleared()
+    for seq, body in rows:
+        body = body[:-1] + PINNED if seq in pins else body
+        yield seq, body[:-1] + CLEARED if seq in cleared else body
+
+
+def without_marks(line: bytes) -> bytes:
+    """Return an exported message without the marks that its context's record has given it."""
+    for mark in CLEARED, PINNED, HIDDEN:  # The last one first.
+        if line.endswith(mark):
+            line = line.removesuffix(mark) + b"}"
+    return line
 
 
 def _with_patches(replica: Replica, context: Context, rows: Iterable[BodyRow]) -> Iterator[BodyRow]:

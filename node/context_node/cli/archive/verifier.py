@@ -32,7 +32,7 @@ from context_node.jobs.archive.errors import ArchiveError
 from context_node.jobs.archive.reader import ArchivedContextRow, ArchiveReader, Stray
 from context_node.jobs.archive.rows import verified
 from context_node.jobs.backup.row_checks import MALFORMED
-from context_node.service.history import HIDDEN, patched_body
+from context_node.service.history import patched_body, without_marks
 from context_node.state.messages.file_references import for_clients
 from context_node.state.messages.inline_files import split_at_stubs, written
 from context_node.state.shard.context import CopiedMessage, read_meta, read_unsealed
@@ -395,10 +395,7 @@ async def compare_messages(
             if body and seq in patches:
                 body = patched_body(body, patches[seq])
             body = await _with_references(archive, context_id, incarnation, body)
-            # The archive notes hidden messages in the context's row, so their own rows lack this
-            # mark.
-            if line.endswith(HIDDEN):  # The record of the context says that.
-                line = line.removesuffix(HIDDEN) + b"}"
+            line = without_marks(line)  # The archive has them in the context's row.
             if body != line:
                 is_patched = _differs_in_metadata_only(body, line)
                 (result.patched if is_patched else result.differing).add(seq)

@@ -135,8 +135,13 @@ class Importer:
         # Appends continue the active branch, so it must end at the last stored message.
         if new and head_seq != done:
             await self._switch(path, done, done)
-        for first, bodies in batches(new, 0, self._options.batch):
-            await self._append(path, conversation.id, done + first, bodies)
+        cleared_seq = max(seqs[: conversation.cleared_seq + 1])
+        cleared = max(0, cleared_seq - done)
+        await self._append_all(path, conversation.id, done, [*map(_unhidden, new[:cleared])])
+        # A context with later messages has been cleared before, and its user may have undone that.
+        if cleared_seq and cleared_seq >= done:
+            await self._client.request("PUT", f"{path}/cleared", {"through": cleared_seq})
+        await self._append_all(path, conversation.id, done + cleared, new[cleared:])
         # If the context was complete before, its users may have chosen the branch that it has.
         count, is_at_end = done + len(new), new or head_seq == done == len(conversation.messages)
         if is_at_end and conversation.head_seq is not None and seqs[conversation.head_seq] != count:
@@ -206,6 +211,13 @@ class Importer:
             self.report.notes[f"Contexts with more messages than the file, {how}"] += 1
         return seqs, new
 
+    async def _append_all(
+        self, path: str, context_id: str, done: int, messages: list[dict[str, Any]]
+    ) -> None:
+        """Append `messages` in batches to a context that has `done` messages."""
+        for first, bodies in batches(messages, 0, self._options.batch):
+            await self._append(path, context_id, done + first, bodies)
+
     async def _append(self, path: str, context_id: str, first: int, bodies: list[bytes]) -> None:
         """Append the JSON messages `bodies` to a context, which must have exactly `first` messages
         so far. If the node rejects the request as too large, send it in halves."""
@@ -258,6 +270,13 @@ def _failed(report: ImportReport, progress: ProgressBar, entry: Entry, problem: 
         progress.say(f"{entry.location}{named}: {problem}")
     elif report.failed == PROBLEMS_SHOWN_MAX + 1:
         progress.say("further failures are counted, but not shown")
+
+
+def _unhidden(message: dict[str, Any]) -> dict[str, Any]:
+    """Leave it to the clearing to hide a cleared message, so that the user can still undo that."""
+    if message.get("cleared") is not True:
+        return message
+    return {name: value for name, value in message.items() if name not in ("hidden", "cleared")}
 
 
 def _check_same_user(stored: dict[str, Any], config: dict[str, Any]) -> None:

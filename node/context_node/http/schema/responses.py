@@ -594,8 +594,7 @@ def exported_fields(view: Mapping[str, Any]) -> dict[str, Any]:
         fields["policy"] = policy_for_request(fields["policy"])
     if view["head_seq"] != view["last_seq"]:
         fields["head_seq"] = view["head_seq"]
-    if "withheld_seq" in view:
-        fields["withheld_seq"] = view["withheld_seq"]
+    fields |= {name: view[name] for name in ("withheld_seq", "cleared_seq") if name in view}
     return fields | {"deleted": True} if view["status"] == "tombstoned" else fields
 
 

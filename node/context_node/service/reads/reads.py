@@ -11,7 +11,7 @@ from itertools import accumulate
 
 from context_node.admission.scheduler import LARGE_WORK_BYTES, reserve_memory
 from context_node.cluster.replication.replica import Replica
-from context_node.service.history import HistoryReader, with_patches
+from context_node.service.history import HistoryReader, with_export_marks, with_patches
 from context_node.service.lookups import describe_context, find_context, find_seq
 from context_node.service.routing import On, Operations, read
 from context_node.state.api.errors import ContextNotFound
@@ -240,7 +240,8 @@ class Reads(Operations):
                 raise AssertionError(f"messages {first} to {last} are missing")
             raise not_found(context_id)  # it was purged during the read
         own = [row for row in rows if has_omitted or not context.meta.tree.omits(row[0])]
-        return [body for _, body in with_patches(replica, context, own)], rows[-1][0]
+        marked = with_export_marks(context, with_patches(replica, context, own))
+        return [body for _, body in marked], rows[-1][0]
 
 
 def shown_branch(meta: ContextMeta, branch: Shown) -> Branch:

@@ -389,6 +389,16 @@ class ContextMeta(msgspec.Struct, array_like=True):
         prompt_seq = history.prompt_seq if prompt_seq is None else prompt_seq
         return history.hiding.on_branch(prompt_seq, history.provider_summaries)
 
+    def only_cleared(self) -> Branch:
+        """Return the seqs of the messages that undoing the chat's clearing would show again."""
+        history = self.history
+        if history.hiding is None:
+            return Branch([])
+        undone = msgspec.structs.replace(history.hiding, cleared=())
+        rest = undone.on_branch(history.prompt_seq, history.provider_summaries)
+        cleared = Branch(spans(self.hidden())).between(1, history.hiding.cleared_seq)
+        return Branch(without(cleared, spans(rest)))
+
     def visible(self, head: int | None = None, prompt_seq: int | None = None) -> Branch:
         """Return the seqs of the chat's messages that are not hidden from the model.
 
