@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 import pytest
 
-from context_windows.compaction.revisions import OLDEST_REVISION, REVISION
+from context_windows.compaction.revisions import PREVIOUS_REVISION, REVISION
 from drivers.environments import IMAGE, ROOT, Kind, Localkube, local
 from drivers.images import NEXT_VERSION, next_dockerfile
 from drivers.kubernetes_cli import Unavailable, kubectl, run, until
@@ -68,7 +68,7 @@ def test_s4_the_previous_release_rolls_to_this_one(kubernetes: Kind | Localkube)
             cluster.apply(version=version)
             cluster.wait_ready(3)
         assert {node["version"] for node in cluster.ask("GET", "/cluster")[1]["nodes"]} == {version}
-        assert feature_level(cluster) == OLDEST_REVISION
+        assert feature_level(cluster) == PREVIOUS_REVISION
     lose_a_node(cluster)
     advice = cluster.wait_condition("UpgradeFinalized", "False")["message"]
     assert "new windows and features wait" in advice

@@ -10,24 +10,27 @@ from typing import Any
 
 import pytest
 
-from support.api.cluster_calls import send
+from context_node.state.shard.commands import NEWEST
+from support.api.cluster_calls import call, send
 from support.archive.postgres import postgres_server
 from support.clients.typescript_client import build_client
 from support.fault_runs.machines import logs_on_error
 from support.fault_runs.upgrade_run import UpgradeRun
 from support.machine.missing import skip_outside_ci
-from support.nodes.processes import run_command, running_node, running_process
-from support.releases.builds import PREVIOUS, python_of, source_of
+from support.machine.waiting import wait_until
+from support.nodes.processes import PlainNode, run_command, running_node, running_process
+from support.releases.builds import COMMITS, OLDEST, PREVIOUS, program_of, python_of, source_of
+from support.releases.clusters import release_cluster, run_release
 from support.releases.frozen import Release, assert_reads, files_in, read
 
 pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.crash, pytest.mark.timeout(2400)]
 
 
 def test_s4_the_previous_release_rolls_to_this_one_under_load(tmp_path: Path) -> None:
-    """The cluster begins as 0.3, so its volumes have records and log entries of that release."""
+    """The cluster begins as 0.4, so its volumes have records and log entries of that release."""
     if missing := build_client():
         skip_outside_ci(missing)
-    run = UpgradeRun(tmp_path, python_of(PREVIOUS), first_python=python_of("0.3"))
+    run = UpgradeRun(tmp_path, python_of(PREVIOUS), first_python=python_of(OLDEST))
 
     with logs_on_error(tmp_path):
         report = asyncio.run(run.upgrade())
@@ -43,7 +46,7 @@ def test_s4_the_previous_release_rolls_to_this_one_under_load(tmp_path: Path) ->
     )
 
 
-@pytest.mark.parametrize("release", ["0.3", PREVIOUS])
+@pytest.mark.parametrize("release", ["0.3", OLDEST, PREVIOUS])
 def test_h1_a_power_cut_before_an_upgrade_loses_nothing(release: str, tmp_path: Path) -> None:
     data = tmp_path / "data"
     words = ["-m", "context_node", "dev", "--port", "0", "--shards", "2", "--data-dir", str(data)]
@@ -59,16 +62,16 @@ def test_h1_a_power_cut_before_an_upgrade_loses_nothing(release: str, tmp_path: 
     shutil.rmtree(data / "state")
     synced.rename(data / "state")
 
-    if release != PREVIOUS:
+    if release == "0.3":
         assert_refused(new, data)
-        # Another power cut, before the previous release has stored what it applied.
+        # Another power cut, before 0.4 has stored what it applied.
         unsynced = shutil.copytree(data / "state", tmp_path / "unsynced")
-        with running_process([python_of(PREVIOUS), *words]) as node:
+        with running_process([python_of(OLDEST), *words]) as node:
             node.stop(signal.SIGKILL)
         shutil.rmtree(data / "state")
         unsynced.rename(data / "state")
         assert_refused(new, data)
-        with running_process([python_of(PREVIOUS), *words]) as node:
+        with running_process([python_of(OLDEST), *words]) as node:
             assert node.stop() == 0
 
     with running_process(new) as node:
@@ -76,33 +79,26 @@ def test_h1_a_power_cut_before_an_upgrade_loses_nothing(release: str, tmp_path: 
 
 
 @pytest.mark.parametrize("name", ["0.2", "0.3"])
-def test_b5_b6_older_data_is_refused_untouched_and_works_after_the_previous_release(
+def test_b5_b6_an_older_volume_is_refused_untouched_and_works_after_0_4(
     name: str, tmp_path: Path
 ) -> None:
-    release = Release(source_of(PREVIOUS) / "tests/releases" / name)
+    release = Release(source_of(OLDEST) / "tests/releases" / name)
     data, backup = release.unpack("data", tmp_path), release.unpack("backup", tmp_path)
     words = ["-m", "context_node", "dev", "--port", "0", "--shards", "2", "--data-dir", str(data)]
-    backed_up = files_in(backup)
 
     assert_refused([sys.executable, *words], data)
-    with running_node(tmp_path / "empty") as node:
-        restored = run_command("backup", "restore", str(backup), "--url", node.url)
-        assert send(f"{node.url}/v1/contexts")["contexts"] == []
-    assert f"Go through release {PREVIOUS}" in restored.stderr.decode()
-    assert run_command("backup", "prune", str(backup), "--keep-last", "1").returncode == 0
-    assert files_in(backup) == backed_up
 
     with postgres_server() as postgres:
         release.load_archive(postgres.dsn)
         archive = {"CONTEXTSTORE_ARCHIVE_POSTGRES": postgres.dsn}
         verified = run_command("archive", "verify", **archive)
         # The archives of 0.3 and 0.4 are alike.
-        assert (f"go through release {PREVIOUS}" in verified.stderr.decode()) == (name == "0.2")
-        with running_process([python_of(PREVIOUS), *words], cwd=None, **archive) as node:
+        assert (f"go through release {OLDEST}" in verified.stderr.decode()) == (name == "0.2")
+        with running_process([python_of(OLDEST), *words], cwd=None, **archive) as node:
             before = {path: read(node.url, path) for path in release.json("reads")}
             # The destination of the old backups gets a new one.
             creation = "-m", "context_node", "backup", "create", str(backup), "--url", node.url
-            subprocess.run([python_of(PREVIOUS), *creation], check=True)
+            subprocess.run([python_of(OLDEST), *creation], check=True)
             assert node.stop() == 0
 
         with running_process([sys.executable, *words], cwd=None, **archive) as node:
@@ -114,36 +110,102 @@ def test_b5_b6_older_data_is_refused_untouched_and_works_after_the_previous_rele
         assert_reads(node.url, {path: before[path] for path in release.restored_reads()})
 
 
-APPROVING_APP = """
-import sys
-from contextstore import Store
-
-CALL = {"id": "c", "type": "function", "function": {"name": "pay", "arguments": "{}"}}
-
-def ask(window):
-    last = window.messages[-1]
-    if last["role"] == "tool":
-        return last["content"]
-    return {"role": "assistant", "tool_calls": [CALL]}
-
-chat = Store(sys.argv[1]).context("chat")
-paused = chat.respond({"id": "q", "role": "user", "content": "Pay."}, ask).result()
-approved = chat.respond("q", ask, run_tool=lambda call: "Paid.").result()
-print(paused.ending, approved.text, end="")
-"""
+ADVICE = f"Go through release {PREVIOUS}: run it on all nodes", "Or stop all nodes"
 
 
-def test_h11_an_approval_by_the_previous_releases_client_keeps_working(tmp_path: Path) -> None:
-    with running_node(tmp_path) as node:
-        said = subprocess.check_output([python_of(PREVIOUS), "-c", APPROVING_APP, node.url])
-    assert said == b"None Paid."
+def test_b5_a_stopped_cluster_of_0_4_skips_a_release_and_can_go_back_only_to_that(
+    tmp_path: Path,
+) -> None:
+    """It begins as 0.3, so its volumes have records and log entries of that release."""
+    with release_cluster(tmp_path) as cluster:
+        first, second, late = cluster.nodes
+        chat = f"{first.url}/v1/contexts/chat"
+        cluster.found(program_of("0.3"))
+        converse(chat)
+        for node in cluster.nodes:
+            cluster.replace(node, program_of(OLDEST))
+        cluster.finalize(4, program_of(OLDEST))
+        before = history_and_windows(chat)
+        for node in cluster.nodes:
+            node.stop()
+
+        # A majority serves, also while a node that was overlooked runs 0.4.
+        for node, program in (late, program_of(OLDEST)), (first, ()), (second, ()):
+            cluster.begin(node, program).process.wait_ready()
+        wait_until(lambda: call(f"{chat}/context?at_version=1")[0] == 200, "leaders")
+        assert history_and_windows(chat) == before
+        converse(other := f"{first.url}/v1/contexts/other")
+        written = history_and_windows(other)
+        assert_are_apart(late, first)
+        assert call(f"{late.url}/v1/contexts/other")[0] == 503
+        cluster.replace(late)
+        assert (cluster.level(), cluster.differing_shards()) == (4, [])
+
+        backups = str(tmp_path / "backups")
+        run_release((), "backup", "create", backups, "--url", first.url)
+        run_release(program_of(PREVIOUS), "backup", "verify", backups)
+        with pytest.raises(subprocess.CalledProcessError):
+            run_release(program_of(OLDEST), "backup", "verify", backups)
+        cluster.kill()
+        for node in cluster.nodes:
+            assert cluster.begin(node, program_of(OLDEST)).process.wait_end() == 2
+            assert "Start that release or a later one" in "".join(node.process.errors)
+        cluster.start(program_of(PREVIOUS))
+        assert (history_and_windows(other), cluster.differing_shards()) == (written, [])
+
+        cluster.kill()
+        cluster.start()
+        cluster.finalize(NEWEST)
+        assert (history_and_windows(chat), cluster.differing_shards()) == (before, [])
+
+
+def test_b6_a_running_cluster_of_0_4_refuses_this_release_until_it_has_gone_through_0_5(
+    tmp_path: Path,
+) -> None:
+    with release_cluster(tmp_path) as cluster:
+        first, second, early = cluster.nodes
+        chat = f"{first.url}/v1/contexts/chat"
+        cluster.found(program_of(OLDEST))
+        early.stop()
+        cluster.begin(early).process.wait_ready()
+        assert_are_apart(first, early)
+        converse(chat)
+        before = history_and_windows(chat)
+        assert call(f"{early.url}/v1/contexts/chat")[0] == 503
+
+        # It has taken no part in the cluster, so it can go back.
+        cluster.replace(early, program_of(OLDEST))
+        assert cluster.differing_shards() == []
+
+        # Until the upgrade to 0.5 is finalized, a node of 0.4 may return at any time.
+        for node in cluster.nodes:
+            cluster.replace(node, program_of(PREVIOUS))
+        early.stop()
+        cluster.begin(early).process.wait_ready()
+        assert_are_apart(second, early)
+        cluster.finalize(5, program_of(PREVIOUS))
+        cluster.settle()
+        assert history_and_windows(f"{early.url}/v1/contexts/chat") == before
+        assert cluster.differing_shards() == []
+
+
+def assert_are_apart(old: PlainNode, new: PlainNode) -> None:
+    """Both nodes log the advice, and the old one's status shows it."""
+
+    def has_advice(text: str) -> bool:
+        return all(each in text for each in ADVICE)
+
+    for node in old, new:
+        wait_until(lambda: has_advice("".join(node.process.errors)), "the advice")  # noqa: B023
+    wait_until(lambda: has_advice(old.status().stdout.decode()), "the advice in the status")
 
 
 def assert_refused(words: list[str], data: Path) -> None:
     before = files_in(data)
     with running_process(words, ready=False) as refusing:
         assert refusing.wait_end() == 2
-        assert f"Go through release {PREVIOUS}" in "".join(refusing.errors)
+        assert f"Go through release {OLDEST}" in "".join(refusing.errors)
+        assert f"git checkout {COMMITS[OLDEST]}" in "".join(refusing.errors)
     assert files_in(data) == before
 
 

@@ -1,8 +1,10 @@
-"""This version opens the volumes, backups and archives of all releases, and refuses others.
+"""This version opens the volumes, archives and exports of 0.4 and of every later release, and the
+backups of all releases. It refuses other data.
 
 Each folder here has the data of a release, and never changes. CONTRIBUTING.md says how to add one.
 """
 
+import gzip
 import json
 import subprocess
 import sys
@@ -10,13 +12,15 @@ from collections.abc import Iterator
 from contextlib import closing
 from hashlib import sha256
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from context_node import __version__
+from context_node.state.shard.commands import NEWEST
 from context_node.storage.databases.state_store import StateStore
 from context_node.storage.disk import REAL_DISK
-from context_node.storage.migrations import DATA_FORMAT
+from context_node.storage.migrations import DATA_FORMAT, FIRST_FORMAT
 from context_node.storage.sqlite import connect
 from support.api.cluster_calls import send
 from support.archive.archive_calls import query
@@ -26,8 +30,12 @@ from support.gateway.model_server import running_model
 from support.machine.waiting import wait_until
 from support.nodes.processes import run_command, running_node
 from support.releases import next_version
+from support.releases.builds import COMMITS
+from support.releases.clusters import release_cluster
 from support.releases.formats import broken_rules
 from support.releases.frozen import (
+    OF_0_1,
+    OF_ONE_CLUSTER,
     RECORDED_CHAT,
     RELEASES,
     Release,
@@ -36,10 +44,15 @@ from support.releases.frozen import (
     gateway_secret,
     releases,
 )
+from support.releases.long_chats import KINDS
 
 FIRST = Release(RELEASES / "0.4")
 TRANSIENT = {"pending_deletions", "pending_file_deletions"}
 ONLY_WITH_A_BUCKET = {"file_objects"}
+IMPORTED = "own_settings", "metadata", "instructions", "tools", "retention", "usage", "head_seq"
+"""The fields of a context that an import gives it again."""
+OF_ONE_CONTEXT = frozenset({"revision", "window_version"})
+"""The fields of a message that count the writes to its context."""
 
 
 @pytest.fixture(params=releases(), ids=lambda release: release.folder.name)
@@ -63,6 +76,12 @@ def write_manifest(path: Path, versions: dict[str, object], shards: str) -> None
 
 def test_the_data_of_this_release_is_frozen() -> None:
     assert (RELEASES / ".".join(__version__.split(".")[:2])).is_dir()
+
+
+def test_b5_each_release_since_0_4_has_each_kind_of_data(release: Release) -> None:
+    kinds = {"data", "cluster", "backup", "archive", "export", "logs"}
+    assert kinds <= {path.name.partition(".")[0] for path in release.folder.iterdir()}
+    assert releases()[0] == FIRST
 
 
 @pytest.mark.slow
@@ -107,13 +126,73 @@ def test_b5_a_recorded_chat_continues(release: Release, dsn: str, tmp_path: Path
 
 
 @pytest.mark.slow
+def test_b5_a_killed_cluster_opens_and_its_replicas_agree(release: Release, tmp_path: Path) -> None:
+    folder = release.unpack("cluster", tmp_path)
+    reads = Release(folder).json("reads")
+    with release_cluster(folder) as cluster:
+        cluster.start()
+        assert cluster.level() == release.json("formats")["feature_level"]
+        assert cluster.differing_shards() == []
+        for node in cluster.nodes:
+            assert_reads(node.url, reads)
+
+        for level in (None, NEWEST):
+            if level:
+                cluster.finalize(level)
+            for kind in KINDS:
+                message = {"role": "user", "content": "And then? " * 150}
+                send(f"{node.url}/v1/contexts/{kind}/messages", "POST", {"message": message})
+            assert cluster.differing_shards() == []
+
+
+WITHOUT_OLD_RULES = """
+from context_node.cli import main
+from context_windows.compaction import previous_rules
+previous_rules.apply_to = lambda revision, up_to: False
+main()
+"""
+
+
+@pytest.mark.slow
+def test_the_replicas_of_a_killed_cluster_differ_without_its_rules(tmp_path: Path) -> None:
+    with release_cluster(FIRST.unpack("cluster", tmp_path)) as cluster:
+        cluster.start((sys.executable, "-c", WITHOUT_OLD_RULES))
+        assert cluster.differing_shards()
+
+
+@pytest.mark.sampled
+def test_b5_an_export_is_imported(release: Release, tmp_path: Path) -> None:
+    reads = release.json("reads")
+    lines = [json.loads(line) for line in gzip.decompress(release.export.read_bytes()).splitlines()]
+    active = [each for path, each in reads.items() if is_active_context(path, each)]
+    assert {line["id"] for line in lines} == {each["id"] for each in active}
+
+    with running_node(tmp_path, "--shards", "3") as node:
+        done = run_command("import", str(release.export), "--url", node.url)
+
+        assert done.returncode == 0, done.stderr
+        for context in active:
+            base = f"/v1/contexts/{context['id']}"
+            kept = {name: context[name] for name in IMPORTED if name in context}
+            pages = {path: reads[path] for path in reads if path.startswith(f"{base}/messages")}
+            assert_reads(node.url, {base: kept} | pages, ignored=OF_ONE_CONTEXT)
+        assert_reads(node.url, {path: reads[path] for path in reads if "/files/" in path})
+
+
+def is_active_context(path: str, response: Any) -> bool:
+    return path.rpartition("/")[0] == "/v1/contexts" and response["status"] == "active"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", releases("backup.tar.xz"), ids=lambda each: each.folder.name)
 def test_b5_a_backup_is_restored(release: Release, tmp_path: Path) -> None:
     backup = release.unpack("backup", tmp_path)
     with running_node(tmp_path / "data", "--shards", "3") as node:
         done = run_command("backup", "restore", str(backup), "--url", node.url)
 
         assert done.returncode == 0, done.stderr
-        assert_reads(node.url, release.restored_reads())
+        changed = OF_0_1 if release.folder.name == "0.1" else frozenset[str]()
+        assert_reads(node.url, release.restored_reads(), OF_ONE_CLUSTER | changed)
 
 
 @pytest.mark.slow
@@ -215,6 +294,8 @@ def test_b6_a_volume_of_another_release_is_refused_and_left_unchanged(
     for done in (started, rescued):
         assert done.returncode == 2
         assert f"was written by {writer}, and this is {__version__} (" in done.stderr.decode()
+        is_too_old = changes.get("format", DATA_FORMAT) in range(FIRST_FORMAT)
+        assert (f"git checkout {COMMITS['0.4']}" in done.stderr.decode()) == is_too_old
     assert files_in(data) == before
 
 

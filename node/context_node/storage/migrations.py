@@ -3,8 +3,8 @@
 Add a `Migration` whenever you change a SQLite table or the encoding of a stored value.
 
 A database is migrated when it is opened, in one transaction. It also stores the SQL that undoes the
-migration. So a node can go back to an older release until the upgrade is finalized, and a node that
-is not upgraded yet can install a snapshot from one that is.
+migration. So a node can go back to the previous release until the upgrade is finalized, and a node
+that is not upgraded yet can install a snapshot from one that is.
 
 Backups and the archive are never migrated, so old values must stay readable:
 
@@ -61,12 +61,21 @@ FIRST_FORMAT: Final = 5
 DATA_FORMAT: Final = FIRST_FORMAT + len(MIGRATIONS)
 """The version of the on-disk data format that this release writes."""
 
+PREVIOUS_RELEASE: Final = "0.5"
+"""The oldest release whose nodes may run with this one. Its feature level is
+`PREVIOUS_REVISION`."""
+
+PREVIOUS_FORMAT: Final = 6
+"""The data format of the previous release."""
+
 OLDEST_RELEASE: Final = "0.4"
 """The oldest release whose volumes open. Its feature level is `OLDEST_REVISION`."""
 
+WHERE_OLDEST_IS: Final = f"To get {OLDEST_RELEASE}, run `git checkout bd5bd744` in a clone"
+
 THROUGH_OLDEST: Final = (
     f"Go through release {OLDEST_RELEASE} first: run it on this data, finalize the upgrade if"
-    " this is a cluster, and stop it with SIGTERM"
+    f" this is a cluster, and stop it with SIGTERM. {WHERE_OLDEST_IS}"
 )
 """The remedy for a data directory that is too old."""
 
@@ -146,7 +155,7 @@ def unfinalized_cluster(level: int) -> str:
         f" level {OLDEST_REVISION}. Run release {OLDEST_RELEASE} on all nodes, run `contextstore"
         " cluster finalize`, and then start this release again. If the cluster is finalized"
         f" already, this node stopped before it had saved that: run {OLDEST_RELEASE} on it for"
-        " ten more seconds"
+        f" ten more seconds. {WHERE_OLDEST_IS}"
     )
 
 

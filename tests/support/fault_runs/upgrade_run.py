@@ -36,7 +36,7 @@ class UpgradeRun(ClientRun):
         """The number of streamed answers, by the release and the way of their client."""
         self._folder, self._old, self._first = folder, old_python, first_python
         self._past_windows: dict[tuple[str, int], Any] = {}
-        self._has_turns, self._finalized = asyncio.Event(), asyncio.Event()
+        self._has_turns = asyncio.Event()
 
     async def upgrade(self) -> Report:
         urls = [machine.url for machine in self.machines]
@@ -101,7 +101,6 @@ class UpgradeRun(ClientRun):
         status = await self._command(sys.executable, "cluster", "status")
         assert "windows and features wait" in status
         await self._raise_level(sys.executable)
-        self._finalized.set()
         await self._check(store, "new")
         await self._kill_leader()
         await self._check(store, "new")
@@ -124,8 +123,8 @@ class UpgradeRun(ClientRun):
         self.report.compared += compared
 
     async def _answer(self, chat: AsyncContext, question: str) -> None:
-        """The new client appends and reads throughout, but its turns need a finalized cluster."""
-        if self._finalized.is_set():
+        """The new client appends and reads throughout, but its turns need the previous release."""
+        if self._has_turns.is_set():
             await super()._answer(chat, question)
 
     async def _hold_long_chats(self, store: AsyncStore, kind: str) -> None:
@@ -157,9 +156,6 @@ class UpgradeRun(ClientRun):
         urls = ",".join(machine.url for machine in self.machines)
         async with running_worker(way, urls, **build) as worker:
             await self._has_turns.wait()
-            if release != PREVIOUS:  # Apps are upgraded last. One that comes early is told so.
-                assert "finalize" in str((await worker.ask(f"early-{way}").done()).error)
-                await self._finalized.wait()
             while not self._stop.is_set():
                 chat = store.context(f"answer-{next(self._names)}")
                 asked = await worker.ask(chat.id, words=20, pause_s=0.3).shown()

@@ -232,6 +232,8 @@ class PlainNode:
             *(("--join", join) if join else ()),
             *flags,
         )
+        self.program: Sequence[str] = ()
+        """The `contextstore` command of another build, if the next start is to run that."""
         self._fresh, self._environment = fresh, environment
         self._life = ExitStack()
         self._process: RunningNode | None = None
@@ -248,9 +250,12 @@ class PlainNode:
     def begin(self, *more: str) -> "PlainNode":
         """Start the process, without waiting until it is ready."""
         words = (*self.flags, *more)
-        run = running_node(
-            self.data, *words, command="serve", ready=False, fresh=self._fresh, **self._environment
-        )
+        words = ("serve", "--host", "127.0.0.1", "--data-dir", str(self.data), *words)
+        if self.program:
+            command = (*self.program, *words)
+            run = running_process(command, ready=False, cwd=None, **self._environment)
+        else:
+            run = running_command(words, ready=False, fresh=self._fresh, **self._environment)
         self._process = self._life.enter_context(run)
         return self
 

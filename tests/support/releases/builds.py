@@ -12,7 +12,8 @@ from support.nodes.processes import clean_environment
 
 ROOT = Path(__file__).resolve().parents[3]
 COMMITS = {"0.2": "802e0222", "0.3": "c4bf7215", "0.4": "bd5bd744", "0.5": "ef1784ac"}
-PREVIOUS = "0.5"
+OLDEST, PREVIOUS = "0.4", "0.5"
+"""The oldest release whose volumes open, and the one from which a cluster rolls without a stop."""
 
 
 def source_of(release: str) -> Path:
@@ -44,6 +45,11 @@ def built_release(release: str, target: str = ".venv/.node") -> Path:
 def python_of(release: str) -> str:
     """The Python of an environment in which a release is installed."""
     return str(built_release(release) / ".venv/bin/python")
+
+
+def program_of(release: str) -> tuple[str, ...]:
+    """The `contextstore` command of a release."""
+    return python_of(release), "-m", "context_node"
 
 
 def typescript_of(release: str) -> Path:

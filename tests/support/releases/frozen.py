@@ -17,6 +17,10 @@ RELEASES = Path(__file__).parents[2] / "releases"
 OF_ONE_CLUSTER = frozenset({"incarnation", "archived_seq"})
 """Fields that a restore changes."""
 
+OF_0_1 = frozenset({"earlier_sources", "strategy"})
+"""Fields of 0.1 that 0.2 has changed. The first became a part of `sources`, and a context without a
+policy of its own got another default strategy."""
+
 QUOTING = "quoting"
 """The context whose window quotes other chats. Backups and the archive leave such quotes out."""
 
@@ -34,6 +38,10 @@ class Release:
 
     folder: Path
 
+    @property
+    def export(self) -> Path:
+        return self.folder / "export.jsonl.gz"
+
     def json(self, name: str) -> Any:
         return json.loads((self.folder / f"{name}.json").read_text("utf-8"))
 
@@ -43,7 +51,8 @@ class Release:
         return {path: each for path, each in reads if QUOTING not in path or "/messages" in path}
 
     def unpack(self, name: str, parent: Path) -> Path:
-        """Unpack the data directory `data` or the destination `backup`."""
+        """Unpack the data directory `data`, the destination `backup`, or `cluster`, which has the
+        data directories of three nodes and their `reads.json`."""
         with tarfile.open(self.folder / f"{name}.tar.xz") as packed:
             # Python has filters since 3.11.4, and warns since 3.12 if none is set.
             packed.extraction_filter = getattr(tarfile, "data_filter", None)
@@ -55,8 +64,11 @@ class Release:
         subprocess.run([*words, "-f", self.folder / "archive.sql"], check=True, capture_output=True)
 
 
-def releases() -> list[Release]:
-    return [Release(path.parent) for path in sorted(RELEASES.glob("*/formats.json"))]
+def releases(having: str = "formats.json") -> list[Release]:
+    """The releases whose folder has this file, the oldest first. Those before 0.4 have only a
+    backup and its reads."""
+    found = [Release(path.parent) for path in RELEASES.glob(f"*/{having}")]
+    return sorted(found, key=lambda each: [*map(int, each.folder.name.split("."))])
 
 
 def files_in(folder: Path) -> dict[Path, bytes]:
@@ -78,10 +90,14 @@ def read(url: str, path: str) -> Any:
     return body if status == 200 else {"status": status}
 
 
-def assert_reads(url: str, expected: dict[str, Any]) -> None:
-    """Check the response for each path. A later release may add fields."""
+def assert_reads(
+    url: str, expected: dict[str, Any], ignored: frozenset[str] = OF_ONE_CLUSTER
+) -> None:
+    """Check the response for each path, except for the `ignored` fields. A later release may add
+    fields."""
     for path, response in expected.items():
-        now, then = (_lines(_within(each, response)) for each in (read(url, path), response))
+        both = read(url, path), response
+        now, then = (_lines(_within(each, response, ignored)) for each in both)
         assert now == then, "\n".join(unified_diff(then, now, path, "now", lineterm=""))
 
 
@@ -89,11 +105,11 @@ def _lines(value: Any) -> list[str]:
     return json.dumps(value, indent=1, sort_keys=True).splitlines()
 
 
-def _within(value: Any, shape: Any) -> Any:
-    """`value` without the fields that `shape` lacks."""
+def _within(value: Any, shape: Any, ignored: frozenset[str]) -> Any:
+    """`value` without the fields that `shape` lacks, and without the `ignored` ones."""
     if isinstance(value, dict) and isinstance(shape, dict):
-        names = shape.keys() - OF_ONE_CLUSTER
-        return {name: _within(value.get(name, "missing"), shape[name]) for name in names}
+        names = shape.keys() - ignored
+        return {name: _within(value.get(name, "missing"), shape[name], ignored) for name in names}
     if isinstance(value, list) and isinstance(shape, list) and len(value) == len(shape):
-        return [_within(*pair) for pair in zip(value, shape, strict=True)]
+        return [_within(*pair, ignored) for pair in zip(value, shape, strict=True)]
     return value

@@ -8,6 +8,7 @@ import asyncio
 import errno
 import os
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 
 from context_node.base.config.settings import ClusterOptions, listen_host
 from context_node.base.security.cluster_secrets import ClusterSecrets
@@ -92,13 +93,15 @@ class MemberConnections:
         self.advertised = self.options.peer_address or f"{host}:{port}"
 
     def _new_transport(self, store: str) -> Transport:
+        members = self._members
         return self._make_transport(
-            PeerIdentity(self._members.cluster_id, self._members.number, store, self._members.name),
+            PeerIdentity(members.cluster_id, members.number, store, members.name, members.revision),
             self.secrets,
             random_bytes=self._random_bytes,
             on_message=self._on_message,
             on_request=self._handle_request,
             on_peer=self._on_peer,
+            release_error=members.release_error,
             tls=self._tls,
         )
 
@@ -147,7 +150,7 @@ class MemberConnections:
         cluster, and connect to the other members."""
         self._members.become(number, cluster_id)
         old = self.transport.identity
-        self.transport.identity = PeerIdentity(cluster_id, number, old.store, old.name)
+        self.transport.identity = replace(old, cluster_id=cluster_id, node=number)
         self.connect_all()
 
     def connect_all(self) -> None:

@@ -18,8 +18,8 @@ from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.cluster.transport.handshake import PeerIdentity
 from context_node.state.api.errors import Unavailable
 from context_node.state.shard.cluster_state import ClusterState, NodeRecord
-from context_node.storage.migrations import unfinalized_cluster
-from context_windows.compaction.revisions import OLDEST_REVISION
+from context_node.storage.migrations import PREVIOUS_RELEASE, unfinalized_cluster
+from context_windows.compaction.revisions import OLDEST_REVISION, PREVIOUS_REVISION
 
 logger = logging.getLogger("contextstore.cluster")
 _node_lists = msgspec.msgpack.Decoder(tuple[NodeRecord, ...])
@@ -238,6 +238,21 @@ class Members:
             )
         if level < OLDEST_REVISION and self._is_level_confirmed:
             raise RuntimeError(f"This node {unfinalized_cluster(level)}.")
+
+    def release_error(self, peer: PeerIdentity) -> str:
+        """Return why `peer` may be too old to run with this node, or an empty string. Both nodes
+        log the text, and the handshake carries at most 255 characters."""
+        # Releases 0.4 and 0.5 look alike in a handshake, so the cluster's level vouches for them.
+        level = self.level()
+        if (peer.revision or level) >= PREVIOUS_REVISION:
+            return ""
+        if level < OLDEST_REVISION:
+            return "the newer of these nodes has not learned the cluster's feature level yet"
+        return (
+            f"these nodes' releases cannot share a cluster at feature level {level}. Go through"
+            f" release {PREVIOUS_RELEASE}: run it on all nodes, and run `contextstore cluster"
+            " finalize`. Or stop all nodes, and start them with the newer release"
+        )
 
     def keep(self) -> bool:
         """Save the cluster's member list and protocol version to disk, so that they are known right

@@ -38,8 +38,12 @@ from context_node.storage.errors import StorageFailed
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.metadata import LogNotes
 from context_node.storage.log.records import RecoveredShard
+from context_windows.compaction.revisions import PREVIOUS_REVISION
 
 logger = logging.getLogger("contextstore.cluster")
+
+LEVEL_POLL_S = 0.5
+"""How often a node asks for the feature level, while that is too low to connect to older nodes."""
 
 
 class StoreRemoved(RuntimeError):
@@ -249,6 +253,25 @@ class Membership:
             level = await self.endpoint.call_leader(SYSTEM_SHARD, rpc.feature_level)
         self.members.hear_level(level, is_current=True)
         return level
+
+    async def run_level_poll(self) -> None:
+        """Ask the members that are not connected for the feature level, until it admits the nodes
+        of the previous release. Until then this node refuses their connections, so it would not
+        hear that the cluster has been finalized."""
+        store = self.connections.transport.identity.store
+        while self.members.level() < PREVIOUS_REVISION:
+            await asyncio.sleep(LEVEL_POLL_S)
+            peers = [
+                self.members.peer_address(node)
+                for node in self.members.others()
+                if not self.connections.is_connected(node.number)
+            ]
+            if not peers:
+                continue
+            request = rpc.feature_level.encode()
+            for response in await self.connections.ask_once(store, peers, request):
+                with suppress(ApiError):
+                    self.members.hear_level(rpc.feature_level.decode_response(response))
 
     # --- calls of other nodes -----------------------------------------------------------------
 

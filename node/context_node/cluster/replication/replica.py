@@ -100,7 +100,7 @@ from context_node.storage.databases.state_store import StateStore
 from context_node.storage.disk import DiskSpace
 from context_node.storage.errors import StorageError
 from context_windows.compaction.plan import Plan
-from context_windows.compaction.revisions import OLDEST_REVISION
+from context_windows.compaction.revisions import PREVIOUS_REVISION
 from context_windows.window.ranges import Range
 
 logger = logging.getLogger("contextstore.node")
@@ -836,8 +836,9 @@ class Replica:
 
 
 def _rules_at(level: int, rules: Rules) -> Rules:
-    # The level is below the oldest revision only while it is unknown.
-    revision = max(OLDEST_REVISION, level)
+    # The level is lower while it is unknown, and after a stopped cluster has skipped a release. No
+    # older node is connected then, and the previous release's features rely on its rules.
+    revision = max(PREVIOUS_REVISION, level)
     if rules.compaction_revision <= revision:
         return rules
     return msgspec.structs.replace(rules, compaction_revision=revision)

@@ -16,6 +16,7 @@ including the nodes' names and ids.
 """
 
 import hmac
+from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Annotated
@@ -51,6 +52,8 @@ class PeerIdentity:
     """The UUID of the node's data directory, in hex."""
     name: str
     """The node's human-readable name."""
+    revision: int = 0
+    """The newest feature level that the node supports. Releases up to 0.5 do not state it."""
 
     def __post_init__(self) -> None:
         if not 0 <= self.node < NODE_NUMBERS:
@@ -98,6 +101,7 @@ class _Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     # The UUID of the data directory that the dialer expects the other node to have. Empty if any
     # node will do, and in the listener's hello.
     expects: _Name
+    revision: int = 0
 
 
 class _Proof(msgspec.Struct, frozen=True, array_like=True, tag="proof"):
@@ -127,13 +131,20 @@ class Handshake:
         roots: A key for each secret that this side accepts. The connecting side passes just one.
         nonce: Fresh random bytes.
         expects: None on the listening side. On the connecting side, the UUID of the other node's
-            data directory, or an empty string to accept any node.
+            data directory, or an empty string to accept any node, of any release.
+        release_error: Returns why the other node's release is refused, or an empty string.
     """
 
     def __init__(
-        self, me: PeerIdentity, roots: tuple[bytes, ...], nonce: bytes, expects: str | None
+        self,
+        me: PeerIdentity,
+        roots: tuple[bytes, ...],
+        nonce: bytes,
+        expects: str | None,
+        release_error: Callable[[PeerIdentity], str],
     ) -> None:
         self._me = me
+        self._release_error = release_error
         self.roots = roots
         """The keys with which the other node may authenticate, one for each accepted cluster
         secret. After authentication, this holds only the key that was used."""
@@ -164,9 +175,11 @@ class Handshake:
     def _on_hello(self, body: _Body) -> bytes:
         if not isinstance(body, _Hello):
             raise self._rejection("a hello was expected")
-        self._peer = PeerIdentity(body.cluster_id, body.node, body.store, body.name)
+        self._peer = PeerIdentity(body.cluster_id, body.node, body.store, body.name, body.revision)
         if self._me.cluster_id and body.cluster_id and self._me.cluster_id != body.cluster_id:
             raise self._rejection("these nodes belong to different clusters")
+        if self._expects != "" and (error := self._release_error(self._peer)):
+            raise self._rejection(error)
         if self._expects is None:
             if body.expects and body.expects != self._me.store:
                 raise self._rejection("the node here has another data directory than expected")
@@ -195,8 +208,8 @@ class Handshake:
         self.session = Session(self._peer, *keys, bytes(self._buffer))
 
     def _hello(self) -> _Hello:
-        me = self._me
-        return _Hello(me.cluster_id, me.node, me.store, me.name, self._nonce, self._expects or "")
+        me, expects = self._me, self._expects or ""
+        return _Hello(me.cluster_id, me.node, me.store, me.name, self._nonce, expects, me.revision)
 
     def _rejection(self, reason: str) -> HandshakeRefused:
         """Build the error that refuses an authenticated peer and tells it the reason."""

@@ -97,6 +97,8 @@ class Transport:
     - `await on_request(peer, payload)` returns the response to a request. If it raises, the caller
       gets `PeerRefused`. It keeps running if the caller disconnects, but `close` cancels it.
     - `on_peer(node, connected)` is called when an outgoing connection opens or closes.
+    - `release_error(peer)` returns why a peer's release is refused, or an empty string. Only
+      `request_address` still reaches such a peer.
 
     Nodes authenticate each other with the shared `secrets`. Call `take_secrets` when those change.
     If `tls` is given, connections also use mutual TLS.
@@ -112,6 +114,7 @@ class Transport:
         on_message: Callable[[PeerIdentity, bytes], None],
         on_request: RequestHandler,
         on_peer: Callable[[int, bool], None],
+        release_error: Callable[[PeerIdentity], str] = lambda _peer: "",
         tls: Credentials | None = None,
     ) -> None:
         self.identity = identity
@@ -123,6 +126,7 @@ class Transport:
         self._on_message = on_message
         self._on_request = on_request
         self._on_peer = on_peer
+        self._release_error = release_error
         self._links: dict[int, _Link] = {}
         self._open: set[PeerConnection] = set()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -420,8 +424,9 @@ class Transport:
             link.renew()
 
     def _new_connection(self, roots: tuple[bytes, ...], expects: str | None) -> PeerConnection:
+        nonce = self._random_bytes(NONCE_BYTES)
         return PeerConnection(
-            Handshake(self.identity, roots, self._random_bytes(NONCE_BYTES), expects),
+            Handshake(self.identity, roots, nonce, expects, self._release_error),
             self.limits,
             self.counters,
             self._open,

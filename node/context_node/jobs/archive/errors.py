@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import asyncpg  # type: ignore[import-untyped]
 
 from context_node.jobs.archive import schema as sql
-from context_node.storage.migrations import OLDEST_RELEASE, both_versions
+from context_node.storage.migrations import OLDEST_RELEASE, WHERE_OLDEST_IS, both_versions
 
 
 class ArchiveError(Exception):
@@ -58,7 +58,8 @@ def check_version(meta: Mapping[str, str], schema: str) -> int:
         raise ArchiveError(
             "foreign",
             f"{text}: go through release {OLDEST_RELEASE}, which updates the archive when its"
-            " cluster starts and can restore it, or give another archive_schema",
+            " cluster starts and can restore it, or give another archive_schema."
+            f" {WHERE_OLDEST_IS}",
         )
     return found
 

@@ -20,13 +20,13 @@ from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.shard.commands import NEWEST
 from context_node.state.shard.file_state import HeldFile
 from context_node.storage.databases.rows import ContextRow, PolicyRow, RewriteRow
-from context_node.storage.migrations import (
-    DATA_FORMAT,
-    FIRST_FORMAT,
-    OLDEST_RELEASE,
-    both_versions,
-)
+from context_node.storage.migrations import DATA_FORMAT, PREVIOUS_FORMAT, both_versions
+from context_windows.compaction.revisions import PREVIOUS_REVISION
 from context_windows.window.ranges import Range
+
+FIRST_BACKUP_FORMAT: Final = 2
+"""The oldest data format that can be restored, which is that of release 0.1. Format 1 was used only
+during development, and had no fixed layout."""
 
 PackedMessage = tuple[int, bytes]
 """A message's seq, and the message in its stored encoding."""
@@ -119,21 +119,17 @@ class Versions(msgspec.Struct, frozen=True):
 
 OWN_VERSIONS: Final = Versions(__version__, DATA_FORMAT, NEWEST)
 
-_EARLIER_FORMATS: Final = {4: 5, 5: 6}
-"""The storage formats of earlier releases, as `{cluster's feature level: format version}`.
-
-A cluster keeps writing the old format until its upgrade is finalized. Backups made meanwhile are
-labelled with that format, so that the previous release can restore them.
-"""
-
 
 def versions_at(level: int) -> Versions:
     """Return the version numbers to record in a new backup, which determine the releases that can
     read it.
 
-    `level` is the version of the feature set that the cluster has enabled.
+    `level` is the cluster's feature level. Until its upgrade is finalized, a cluster writes what
+    the previous release writes, also if it has skipped that release.
     """
-    return Versions(__version__, _EARLIER_FORMATS.get(level, DATA_FORMAT), level)
+    if level <= PREVIOUS_REVISION:
+        return Versions(__version__, PREVIOUS_FORMAT, PREVIOUS_REVISION)
+    return Versions(__version__, DATA_FORMAT, level)
 
 
 class Restored(msgspec.Struct, frozen=True):
@@ -249,21 +245,17 @@ def decode_manifest(data: bytes, path: str) -> Manifest:
 def check_versions(versions: Versions, what: str) -> None:
     """Raise `BackupRefused` if the data to restore is in a format that this release cannot read.
 
-    `what` names the data in the error message.
+    The formats of all earlier releases are supported. `what` names the data in the error message.
     """
-    if not FIRST_FORMAT <= versions.data_format <= DATA_FORMAT:
+    if not FIRST_BACKUP_FORMAT <= versions.data_format <= DATA_FORMAT:
         numbers = "data format", versions.data_format, DATA_FORMAT
     elif versions.feature_level > NEWEST:
         numbers = "feature level", versions.feature_level, NEWEST
     else:
         return
-    remedy = "Run the command with that version."
-    if versions.data_format < FIRST_FORMAT:
-        remedy = (
-            f"Go through release {OLDEST_RELEASE}: restore it into a finalized cluster of that"
-            " release, and make a new backup there."
-        )
-    raise BackupRefused(f"{what} {both_versions(versions.release, *numbers)}. {remedy}")
+    raise BackupRefused(
+        f"{what} {both_versions(versions.release, *numbers)}. Run the command with that version."
+    )
 
 
 class BackupCursor(msgspec.Struct, frozen=True, array_like=True, gc=False):

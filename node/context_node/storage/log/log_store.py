@@ -154,6 +154,8 @@ class LogStore:
         """
         self._file.check_usable()
         checked = self._checked(records)
+        if any(last_index for _, last_index, _ in checked):
+            self.notes.note_written()
         number = self._next_batch
         row = pack_batch(
             number, [(shard, self._rows[shard].replica_id, record) for shard, record in records]
@@ -222,6 +224,7 @@ class LogStore:
         with all entries up to `index` applied (rule P6 in docs/internals/rules.md).
         """
         self._file.check_usable()
+        self.notes.note_written()
         newest = self._next_batch - 1
         row = ShardRow(replica_id, generation, hard_state, index, term, newest, newest)
         self._write_row(shard, row)

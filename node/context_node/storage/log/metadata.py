@@ -12,6 +12,7 @@ from typing import Any
 import apsw
 import msgspec
 
+from context_node import __version__
 from context_node.storage.disk import DiskAccess, with_checksum, without_checksum
 from context_node.storage.errors import OtherVersion
 from context_node.storage.log.log_file import LogFile, LogOptions
@@ -20,6 +21,7 @@ from context_node.storage.migrations import (
     DATA_FORMAT,
     FIRST_FORMAT,
     LOG_SCRIPTS,
+    PREVIOUS_FORMAT,
     migrate,
     note_format,
     other_version,
@@ -50,6 +52,7 @@ class LogNotes:
         `identity_if_new`. Raises `StorageError` if the file cannot be opened or comes from an
         incompatible release."""
         self._disk, self._options = options.disk, options
+        self._is_written = False
         self.file = LogFile(
             path, options, lambda database: self._read(database, path, identity_if_new)
         )
@@ -92,6 +95,16 @@ class LogNotes:
         releases that do not support this version refuse to open the Raft log."""
         self._note("level", level)
         self.level = level
+
+    def note_written(self) -> None:
+        """Record that this release has put entries or a snapshot into the log. From then on,
+        releases before the previous one refuse to open it, because they might misread those.
+
+        A node that was only started among nodes of such a release can still go back to it.
+        """
+        if not self._is_written:
+            self.file.bind("DELETE FROM meta WHERE key=?", (f"down/{PREVIOUS_FORMAT}",))
+            self._is_written = True
 
     def note_removed(self) -> None:
         """Record that this node has been removed from its cluster."""
@@ -199,7 +212,8 @@ def _first_commit(
             raise OtherVersion(path, unfinalized_cluster(level))
         options.before_upgrade(database)
     migrate(database, path, meta, LOG_SCRIPTS)
-    note_format(database, LOG_SCRIPTS)  # The release may be new although the format is not.
+    # The release may be new although the format is not.
+    database.execute("INSERT OR REPLACE INTO meta VALUES('release', ?)", (__version__,))
     # How this run will end is not known yet.
     database.execute("DELETE FROM meta WHERE key='scrubbed'")
     database.execute("COMMIT")
