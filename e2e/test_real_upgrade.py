@@ -1,7 +1,8 @@
 """The previous release's chart, operator and nodes are upgraded to this build under load (S4).
 
-Meanwhile, the previous release's client streams answers, and each must end whole. The test gets a
-Kubernetes of its own, because it installs the old resource definitions.
+Meanwhile, the previous release's client streams answers, and each must end whole. A cluster of 0.4
+gets here by a stop. Each test gets a Kubernetes of its own, because it installs the old resource
+definitions.
 """
 
 import os
@@ -12,14 +13,14 @@ from unittest.mock import patch
 
 import pytest
 
-from context_windows.compaction.revisions import PREVIOUS_REVISION, REVISION
+from context_windows.compaction.revisions import OLDEST_REVISION, PREVIOUS_REVISION, REVISION
 from drivers.environments import IMAGE, ROOT, Kind, Localkube, local
 from drivers.images import NEXT_VERSION, next_dockerfile
-from drivers.kubernetes_cli import Unavailable, kubectl, run, until
+from drivers.kubernetes_cli import Unavailable, apply, kubectl, run, until
 from drivers.postgres_pod import PostgresPod
 from drivers.store_cluster import ANSWERS, Cluster
 from support.machine.missing import skip_outside_ci
-from support.releases.builds import PREVIOUS, built_release
+from support.releases.builds import OLDEST, PREVIOUS, built_release
 from test_archive import acknowledged, archived
 
 pytestmark = pytest.mark.full
@@ -83,6 +84,77 @@ def test_s4_the_previous_release_rolls_to_this_one(kubernetes: Kind | Localkube)
     kubectl("exec", cluster.pod(0), "-c", "node", "--", "contextstore", "cluster", "compare")
     written = acknowledged(cluster, "upgrade").items()
     until("Postgres has every message", lambda: written <= archived(cluster, postgres).items())
+
+
+def test_b5_a_cluster_of_0_4_refuses_a_roll_and_is_upgraded_by_hibernation(
+    kubernetes: Kind | Localkube,
+) -> None:
+    old_source, old_version = built_release(OLDEST, "wheel"), f"{OLDEST}.0"
+    kubernetes.build_release(f"{REPOSITORY}:{old_version}", old_source)
+    kubernetes.build(f"{REPOSITORY}:{NEXT_VERSION}", next_dockerfile(IMAGE, levels=0))
+    install_chart(old_source, old_version)
+    cluster = Cluster("default", "chats", IMAGE, {"shards": {"count": 4}})
+    cluster.apply(version=old_version)
+    cluster.wait_ready(3)
+    message = {"message": {"role": "user", "content": "Hello."}}
+    assert cluster.ask("POST", "/contexts/c/messages?create=true", message)[0] == 201
+    install_chart(ROOT, NEXT_VERSION)
+    pods = cluster.pods()
+
+    cluster.apply(version=NEXT_VERSION)
+    until("the advice", lambda: f"Go through release {PREVIOUS}" in str(cluster.get()["status"]))
+    print(cluster.wait_condition("Degraded", "True")["message"])
+    assert len(cluster.pods().items() & pods.items()) == 2
+    assert cluster.ask("POST", "/contexts/c/messages", message)[0] == 201
+    cluster.apply(version=old_version)
+    cluster.wait_ready(3)
+
+    cluster.apply(hibernate=True)
+    until("all pods are gone", lambda: not cluster.pods())
+    cluster.apply(version=NEXT_VERSION, hibernate=False)
+    cluster.wait_ready(3)
+    assert feature_level(cluster) == OLDEST_REVISION
+    advice = cluster.wait_condition("UpgradeFinalized", "False")["message"]
+    run(*re.findall("`(.+?)`", advice)[0].split())
+    cluster.wait_condition("UpgradeFinalized", "True")
+    assert feature_level(cluster) == REVISION
+    assert cluster.ask("GET", "/contexts/c")[1]["last_seq"] == 2
+    kubectl("exec", cluster.pod(0), "-c", "node", "--", "contextstore", "cluster", "compare")
+
+
+def test_no_cluster_loses_the_default_policy_that_a_removed_field_has_named(
+    kubernetes: Kind | Localkube,
+) -> None:
+    old_source = built_release("0.5", "wheel")
+    kubernetes.build_release(f"{REPOSITORY}:0.5.0", old_source)
+    kubernetes.build(f"{REPOSITORY}:{NEXT_VERSION}", next_dockerfile(IMAGE, levels=0))
+    install_chart(old_source, "0.5.0")
+    small = {"replicas": 1, "shards": {"count": 2}, "version": "0.5.0"}
+    named = {"defaults": {"policyRef": {"name": "support"}}}
+    cluster = Cluster("default", "chats", IMAGE, small | named)
+    policy = {"apiVersion": "contextstore.dev/v1alpha1", "kind": "ContextPolicy"}
+    spec = {"clusterRef": {"name": "chats"}, "strategy": "last_n"}
+    apply({**policy, "metadata": {"name": "support"}, "spec": spec}, namespace="default")
+    cluster.apply()
+    cluster.wait_ready(1)
+    pods = cluster.pods()
+
+    install_chart(ROOT, NEXT_VERSION)
+
+    assert "config.default_policy" in cluster.wait_stalled("RemovedField")
+    cluster.apply(version=NEXT_VERSION)  # The same manifest, with a change that needs a restart.
+    cluster.wait_stalled("RemovedField")
+    assert cluster.ask("PUT", "/contexts/a", {})[1]["policy"]["ref"] == "support"
+    new = Cluster("default", "new", IMAGE, small | named)
+    new.apply()
+    new.wait_stalled("RemovedField")
+    assert (cluster.pods(), new.pods()) == (pods, {})
+
+    cluster.spec = small | {"config": {"default_policy": "support"}}
+    cluster.apply()
+    cluster.wait_ready(1)
+    assert cluster.pods() == pods
+    assert cluster.ask("PUT", "/contexts/b", {})[1]["policy"]["ref"] == "support"
 
 
 def install_chart(source: Path, version: str) -> None:

@@ -33,7 +33,6 @@ BAD: list[tuple[dict[str, Any], str]] = [
     ({"defaults": {"tokenBudget": 0}}, "spec.defaults.tokenBudget"),
     ({"defaults": {"tokenizer": "words"}}, "Unsupported value"),
     ({"defaults": {"triggerRatio": 2}}, "spec.defaults.triggerRatio"),
-    ({"defaults": {"policyRef": {}}}, "Required value"),
     ({"auth": {"apiKeysSecretRef": {}}}, "Required value"),
     ({"version": "not a tag"}, "spec.version"),
     ({"rebalance": {"maxConcurrentMoves": 0}}, "maxConcurrentMoves"),

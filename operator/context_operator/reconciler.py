@@ -262,7 +262,8 @@ class ClusterReconciler:
         image, image_stall = upgrade.usable_image(cluster, observed, image)
         desired = build_desired(cluster, image, self._pod_to_replace(cluster))
         cluster, desired, scaling_stall = keep_factor(cluster, desired, observed)
-        stalls = find_lost_majority(observed), image_stall, scaling_stall
+        removed = upgrade.removed_field(cluster)
+        stalls = find_lost_majority(observed), removed, image_stall, scaling_stall
         refusal = self._probe.refusal or self._executor.refused_move
         observed = replace(observed, probes=self._probe.tries, move_refusal=refusal)
         probe = _wanted_probe(cluster, desired, observed, stateful_set) if credentials else None
@@ -305,6 +306,8 @@ class ClusterReconciler:
         with _collect_rejection(progress.errors):
             waiting = await self._deliver_credentials(cluster, credentials, observed, state.pods)
             progress.outcome = replace(progress.outcome, credentials=waiting)
+        if upgrade.removed_field(cluster):
+            return
         try:
             await self._record_image_levels(observed)
             await self._apply_objects(state, progress)
@@ -348,7 +351,6 @@ class ClusterReconciler:
             await admin.raise_level(level)
         # A backup brings its own policies, so the ContextPolicies wait until it is restored.
         await self._policies.reconcile(cluster, None if observed.is_restoring else admin)
-        progress.errors += map(Problem, self._policies.problems)
 
     async def _run_jobs(self, state: _ClusterState, progress: _Progress) -> None:
         """Start and track the Jobs that restore and back up the cluster."""
@@ -675,7 +677,9 @@ def _wanted_probe(
 def _plan(state: _ClusterState, errors: list[Problem]) -> ReconcileOutcome:
     """Choose the operator's next action for a cluster, such as adding pods, without carrying it
     out. `errors` lists what has gone wrong so far in this reconcile."""
-    if state.credentials is not None or state.desired.paused:
+    if removed := upgrade.removed_field(state.cluster):
+        decision = Decision(steps.Wait(), message=removed.message)
+    elif state.credentials is not None or state.desired.paused:
         decision = plan.plan(state.desired, state.observed)
     else:
         # The first error says why the credentials could not be prepared.

@@ -296,7 +296,7 @@ def expect_stalled(world: World, kind: str, name: str) -> None:
 
 
 def test_a_stalled_cluster_gets_an_alert_and_a_red_tile(world: World) -> None:
-    world.apply("ContextCluster", "demo", defaults={"policyRef": {"name": "suport"}})
+    world.apply("ContextCluster", "demo", defaults={"policyRef": {"name": "support"}})
     try:
         expect_stalled(world, "ContextCluster", "demo")
     finally:

@@ -43,11 +43,12 @@ def test_a_refused_network_policy_fails_closed(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_a_misspelled_default_policy_reaches_a_condition_and_a_metric(run: Run) -> None:
+def test_a_removed_field_reaches_a_condition_and_a_metric(run: Run) -> None:
     async def check(operator: Operator) -> None:
-        operator.wish(replicas=1, defaults={"policyRef": {"name": "suport"}})
+        operator.wish(replicas=1, defaults={"policyRef": {"name": "support"}})
         await operator.reconcile_for(300, step_s=15)
-        assert "suport" in operator.condition("Stalled")["message"]
+        assert "default: true" in operator.condition("Stalled")["message"]
+        assert operator.kubernetes.all("StatefulSet") == []
 
         manager = Manager(operator.environment, None)
         running = asyncio.create_task(manager.run())
@@ -63,6 +64,30 @@ def test_a_misspelled_default_policy_reaches_a_condition_and_a_metric(run: Run) 
             await asyncio.gather(running, return_exceptions=True)
         operator.wish(defaults={"policyRef": None})
         await operator.rest(1)
+
+    run(check)
+
+
+def test_a_removed_field_never_takes_the_default_policy_from_running_nodes(run: Run) -> None:
+    async def check(operator: Operator) -> None:
+        def pods() -> list[object]:
+            template = operator.kubernetes.get("StatefulSet", "apps", "demo")["spec"]["template"]
+            found = operator.kubernetes.all("Pod")
+            return [template, *(pod["metadata"]["uid"] for pod in found)]
+
+        # These are the pods that the previous release made for the field.
+        operator.wish(replicas=1, config={"default_policy": "support"})
+        await operator.rest(1)
+        before = pods()
+
+        operator.wish(config=None, defaults={"policyRef": {"name": "support"}})
+        await operator.reconcile_for(30, step_s=15)
+        assert operator.stall().startswith("RemovedField: spec.defaults.policyRef")
+        assert pods() == before
+
+        operator.wish(config={"default_policy": "support"}, defaults=None)
+        await operator.rest(1)
+        assert pods() == before
 
     run(check)
 

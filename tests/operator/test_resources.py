@@ -85,9 +85,9 @@ def test_the_operator_reads_the_fields_and_defaults_of_the_crd() -> None:
 
 def test_nodes_know_every_setting_from_the_operator() -> None:
     spec = {
-        "defaults": {"tokenBudget": 5, "model": "gpt-5.2", "policyRef": {"name": "p"}},
+        "defaults": {"tokenBudget": 5, "model": "gpt-5.2"},
         "limits": {"partsMax": 9, "streamsMax": 1},
-        "config": {"log_level": "debug"},
+        "config": {"log_level": "debug", "default_policy": "p"},
     }
     given = settings.settings(cluster(spec))
     assert set(given) <= {row.name for row in SPECS}

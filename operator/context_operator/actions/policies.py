@@ -51,12 +51,6 @@ class PolicyKeeper:
         self._is_outdated = False
         """Whether a ContextPolicy has changed since the last sync to the nodes began, so that
         another sync is needed."""
-        self._default = ""
-        """The default policy's name as of the last sync to the nodes. A change of name triggers
-        another sync."""
-        self.problems: list[str] = []
-        """Policy errors to show in the cluster's status. The only such error is that the default
-        policy named in the cluster's spec does not exist."""
 
     def forget(self) -> None:
         """Mark the cached policies as outdated, so that the next reconcile reads them again."""
@@ -66,10 +60,9 @@ class PolicyKeeper:
         """Send the ContextPolicies to the nodes, and write the results to each resource's status.
         Does nothing if this was done recently and no policy has changed. Raises `KubeError`,
         `AdminError`."""
-        default = ref.name if (ref := cluster.spec.defaults.policy_ref) else ""
-        if self._clock() < self._due and not self._is_outdated and default == self._default:
+        if self._clock() < self._due and not self._is_outdated:
             return
-        self._due, self._is_outdated, self._default, self.problems = 0.0, False, default, []
+        self._due, self._is_outdated = 0.0, False
         policies = await self._policies()
         if admin is None:
             await self._report_silence(policies)
@@ -95,17 +88,7 @@ class PolicyKeeper:
             await self._delete(admin, name)
         if set(known) != set(wanted):
             await self._kube.apply(identity.policy_list(cluster, wanted))
-        reports = newest(await admin.node_policies()) if policies or default else []
-        # An app may have stored the policy through the API, without a resource.
-        if (
-            default
-            and default not in wanted
-            and not any(default in one.policies for one in reports)
-        ):
-            self.problems.append(
-                f"spec.defaults.policyRef names the policy {default}, which does not exist. Remove"
-                " this deprecated field, and set default: true in a ContextPolicy."
-            )
+        reports = newest(await admin.node_policies()) if policies else []
         is_settled = True
         for policy, response in responses:
             is_settled &= response is not None and await self._report(

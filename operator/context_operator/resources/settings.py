@@ -69,9 +69,6 @@ def settings(cluster: Cluster) -> dict[str, str]:
         "default_tokenizer": spec.defaults.tokenizer,
         "default_model": spec.defaults.model,
         "retention": spec.retention and stored_retention(spec.retention),
-        "default_policy": spec.defaults.policy_ref.name
-        if spec.defaults.policy_ref is not None
-        else None,
     }
     limits = {name: getattr(spec.limits, name) for name in spec.limits.__struct_fields__}
     chosen = {
