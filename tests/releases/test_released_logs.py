@@ -1,9 +1,10 @@
-"""This build applies the previous release's log entries exactly as that release did (W5).
+"""This build applies the log entries of each release since 0.4 exactly as that release did (W5).
 
 If a change fails here, it needs a gate: see "Change a rule" in CONTRIBUTING.md.
 """
 
 import json
+import re
 import subprocess
 import sys
 from random import Random
@@ -11,7 +12,6 @@ from typing import get_args
 
 import pytest
 
-from context_node import __version__
 from context_node.cluster.transport import handshake
 from context_node.state.shard.commands import (
     NEWEST,
@@ -19,13 +19,13 @@ from context_node.state.shard.commands import (
     Command,
     decode_command,
 )
+from context_node.storage.migrations import PREVIOUS_FORMAT, PREVIOUS_RELEASE
 from context_windows.compaction import previous_rules
-from context_windows.compaction.revisions import OLDEST_REVISION, REVISION
+from context_windows.compaction.revisions import OLDEST_REVISION, PREVIOUS_REVISION, REVISION
 from support.contexts.planted import module_with
 from support.releases.builds import PREVIOUS, ROOT
-from support.releases.frozen import RELEASES
+from support.releases.frozen import RELEASES, Release, releases
 from support.releases.logs import (
-    FILE_NAME,
     FrozenLog,
     differences,
     digests,
@@ -34,12 +34,16 @@ from support.releases.logs import (
 )
 
 GATES = [
-    (str(path), number)
+    (str(path), number, int(re.findall(r"up_to=(\d+)", line)[0]))
     for folder in ("library/context_windows", "node/context_node/state")
     for path in sorted((ROOT / folder).rglob("*.py"))
     for number, line in enumerate(path.read_text("utf-8").splitlines(), 1)
     if "previous_rules.apply_to(" in line
 ]
+"""The file and the line of each gate, and the last revision of its old rule."""
+
+BY_REVISION = {each.json("formats")["feature_level"]: each for each in releases()}
+each_release = pytest.mark.parametrize("release", releases(), ids=lambda each: each.folder.name)
 
 UNGATED_CHANGES = {
     "pauses": ("PAUSE_TARGET = 0.84, 0.7", "PAUSE_TARGET = 0.5, 0.4"),
@@ -81,40 +85,37 @@ def first_difference(*edits: tuple[str, str]) -> str:
 
 
 @pytest.mark.slow
-def test_w5_the_logs_of_a_release_replay_byte_for_byte(logs: list[FrozenLog]) -> None:
-    assert list(differences(logs)) == []
+@each_release
+def test_w5_the_logs_of_a_release_replay_byte_for_byte(release: Release) -> None:
+    assert list(differences(read_logs(release.folder))) == []
 
 
-@pytest.mark.slow
-def test_w5_the_frozen_logs_of_this_version_replay_too() -> None:
-    """A patch release shares a cluster with its predecessor, under the same revision."""
-    folder = RELEASES / ".".join(__version__.split(".")[:2])
-    if not (folder / FILE_NAME).exists():
-        pytest.skip(f"{folder} has no logs yet; `support.releases.freeze_logs` writes them")
-    assert list(differences(read_logs(folder))) == []
-
-
-def test_the_logs_have_every_type_of_command(logs: list[FrozenLog]) -> None:
-    released = {kind for kind in get_args(Command) if SINCE.get(kind, 1) <= OLDEST_REVISION}
-    found = {type(decode_command(data)) for log in logs for _, data in log.entries}
-    assert found == released
+@each_release
+def test_the_logs_have_every_type_of_command(release: Release) -> None:
+    level = release.json("formats")["feature_level"]
+    released = {kind for kind in get_args(Command) if SINCE.get(kind, 1) <= level}
+    entries = [entry for log in read_logs(release.folder) for entry in log.entries]
+    assert {type(decode_command(data)) for _, data in entries} == released
 
 
 def test_s4_the_previous_release_can_connect_and_finalizing_gives_the_newest_rules() -> None:
     assert (handshake.VERSION, NEWEST) == (2, REVISION)
+    previous = BY_REVISION[PREVIOUS_REVISION]
+    assert previous.folder.name == PREVIOUS == PREVIOUS_RELEASE
+    assert previous.json("formats")["data_format"] == PREVIOUS_FORMAT
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("gate", GATES, ids=lambda gate: f"{gate[0].rpartition('/')[2]}:{gate[1]}")
 def test_removing_any_gate_fails_the_replay(
-    gate: tuple[str, int], logs: list[FrozenLog], monkeypatch: pytest.MonkeyPatch
+    gate: tuple[str, int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def apply_elsewhere(revision: int, *, up_to: int) -> bool:
         caller = sys._getframe(1)
-        return revision <= up_to and (caller.f_code.co_filename, caller.f_lineno) != gate
+        return revision <= up_to and (caller.f_code.co_filename, caller.f_lineno, up_to) != gate
 
     monkeypatch.setattr(previous_rules, "apply_to", apply_elsewhere)
-    assert any(differences(logs))
+    assert any(differences(read_logs(BY_REVISION[gate[2]].folder)))
 
 
 @pytest.mark.slow
@@ -138,8 +139,8 @@ def test_w5_a_new_field_of_a_record_changes_no_byte_until_it_is_used() -> None:
 def test_w5_a_restart_changes_nothing_while_leaders_name_different_revisions(
     logs: list[FrozenLog],
 ) -> None:
-    """A new leader may hear late that the upgrade is finalized."""
-    rng, revisions = Random(1), (OLDEST_REVISION, REVISION)
+    """A new leader may hear late that the upgrade is finalized, and a cluster may go back."""
+    rng, revisions = Random(1), range(OLDEST_REVISION, REVISION + 1)
     for log in [log for log in logs if log.name.startswith("long")]:
         entries = [under_revision(entry, rng.choice(revisions)) for entry in log.entries]
         assert digests(entries) == digests(entries, restarts=True), log.name

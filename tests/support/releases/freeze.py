@@ -3,7 +3,8 @@
     PYTHONPATH=tests .venv/bin/python -m support.releases.freeze
 
 A node with an archive and a gateway get conversations that use every feature. The node is killed,
-so that its last writes are only in its log.
+so that its last writes are only in its log. `freeze_export`, `freeze_cluster` and `freeze_logs`
+store the other kinds of data.
 """
 
 import base64

@@ -1,4 +1,4 @@
-"""Stores Raft logs of this release in `tests/releases`, where the next one must replay them.
+"""Stores Raft logs of this release in `tests/releases`, where each later one must replay them.
 
     PYTHONPATH=tests .venv/bin/python -m support.releases.freeze_logs
 
@@ -14,12 +14,12 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from types import FrameType
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
 
 from context_node import __version__
-from context_node.state.shard.commands import decode_command, encode_command
+from context_node.state.shard.commands import Command, decode_command, encode_command
 from context_node.state.shard.file_state import MoveFile, StoreChunk
 from context_windows.compaction.revisions import REVISION
 from support.releases.frozen import RELEASES
@@ -32,7 +32,9 @@ def main() -> None:
     if path.exists():
         raise SystemExit(f"{path} exists. The data of a release never changes.")
     with tempfile.TemporaryDirectory() as folder:
-        command = ["make", "test", "ARGS=-p support.releases.log_recorder --ignore tests/releases"]
+        # Only slow tests use some types of command.
+        options = "-m 'not full' -p support.releases.log_recorder --ignore tests/releases"
+        command = ["make", "test", f"ARGS={options}"]
         subprocess.run(command, env={**os.environ, "RECORDED_LOGS": folder}, check=True)
         freeze(Path(folder), path)
 
@@ -47,6 +49,8 @@ def freeze(recorded: Path, path: Path) -> None:
         )
         logs[name] = entries
         reached |= branches
+    if missing := set(get_args(Command)) - reached:
+        raise SystemExit(f"No test has applied these commands: {missing}")
     frozen = [FrozenLog(name, entries, digests(entries)) for name, entries in logs.items()]
     path.write_bytes(lzma.compress(msgspec.msgpack.encode(frozen)))
     print(f"Wrote {len(logs)} logs with {sum(map(len, logs.values()))} entries to {path}.")
