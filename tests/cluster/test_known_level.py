@@ -5,16 +5,19 @@ import re
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from context_node.cluster.nodes.members import Members
 from context_node.cluster.replication.shards import SYSTEM_SHARD
+from context_node.cluster.transport.handshake import Handshake, HandshakeRefused, PeerIdentity
 from context_node.state.api.errors import Unavailable, Unprocessable
 from context_node.state.shard.commands import NEWEST, NEWEST_RULES, Rules
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.errors import OtherVersion, StorageFailed
 from context_node.storage.sqlite import connect
-from context_windows.compaction.revisions import OLDEST_REVISION
+from context_windows.compaction.revisions import OLDEST_REVISION, PREVIOUS_REVISION
 from support.api.service_calls import append
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.in_process import BY_HAND, NodeLife, http_api, life, run
@@ -155,8 +158,40 @@ def test_a_start_without_the_secret_does_not_raise_a_members_level(tmp_path: Pat
     run(check())
 
 
+@pytest.mark.parametrize(
+    ("revision", "level", "error"),
+    [
+        (NEWEST, OLDEST_REVISION, ""),
+        (PREVIOUS_REVISION - 1, OLDEST_REVISION, "Go through release"),
+        (0, PREVIOUS_REVISION, ""),
+        (0, OLDEST_REVISION, "Go through release"),
+        (0, 1, "has not learned"),
+    ],
+)
+def test_b6_a_node_that_may_be_older_than_the_previous_release_is_refused(
+    revision: int, level: int, error: str
+) -> None:
+    members = Members(Mock(**{"shards.held.return_value": None}), "new", NEWEST)
+    members.hear_level(level)
+    old, new = PeerIdentity("c", 1, "a", "old", revision), PeerIdentity("c", 2, "b", "new", NEWEST)
+    for dialer, listener in (old, new), (new, old):
+        sides = [
+            Handshake(me, (b"key",), bytes(32), expects, members.release_error)
+            for me, expects in ((listener, None), (dialer, listener.store))
+        ]
+        said, errors = sides[1].start(), []
+        for side in sides * 2:
+            try:
+                said = side.receive(said)
+            except HandshakeRefused as refused:
+                said = refused.response
+                errors.append(str(refused))
+        assert [error in each for each in errors] == [True, True] * bool(error)
+        assert all(side.session for side in sides) == (not error)
+
+
 @pytest.mark.slow
-def test_b6_a_cluster_that_was_not_finalized_under_the_previous_release_is_refused(
+def test_b6_a_cluster_that_was_not_finalized_under_0_4_is_refused(
     tmp_path: Path,
 ) -> None:
     async def check() -> None:

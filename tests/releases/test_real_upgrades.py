@@ -188,6 +188,12 @@ def test_b6_a_running_cluster_of_0_4_refuses_this_release_until_it_has_gone_thro
         assert history_and_windows(f"{early.url}/v1/contexts/chat") == before
         assert cluster.differing_shards() == []
 
+        # A node with an empty volume knows no level at first.
+        early.stop()
+        early.wipe()
+        cluster.begin(early).process.wait_ready()
+        wait_until(lambda: call(f"{early.url}/v1/contexts/chat")[0] == 200, "a connection")
+
 
 def assert_are_apart(old: PlainNode, new: PlainNode) -> None:
     """Both nodes log the advice, and the old one's status shows it."""
