@@ -126,6 +126,8 @@ def test_b5_a_stopped_cluster_of_0_4_skips_a_release_and_can_go_back_only_to_tha
             cluster.replace(node, program_of(OLDEST))
         cluster.finalize(4, program_of(OLDEST))
         before = history_and_windows(chat)
+        run_release((), "backup", "create", str(tmp_path / "before"), "--url", first.url)
+        run_release(program_of(OLDEST), "backup", "verify", str(tmp_path / "before"))
         for node in cluster.nodes:
             node.stop()
 

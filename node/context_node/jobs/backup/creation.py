@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from context_node import __version__
 from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.jobs.backup import catalog
 from context_node.jobs.backup.catalog import Entry, absent_objects, noted_damage
@@ -34,7 +35,6 @@ from context_node.jobs.backup.format import (
     StoredObject,
     check_versions,
     encode_manifest,
-    versions_at,
 )
 from context_node.jobs.backup.layers import (
     OBJECT_BYTES,
@@ -137,7 +137,7 @@ class Creation:
             name=catalog.name_in(backup_id),
             cluster_id=origin.cluster_id,
             restored=origin.restored,
-            versions=versions_at(origin.versions.feature_level),
+            versions=replace(origin.versions, release=__version__),
             started_at_ms=origin.now_ms,
             warnings=list(warnings),
             shards=[ShardBackup()] * origin.shards,
