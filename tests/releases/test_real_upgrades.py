@@ -173,7 +173,8 @@ def test_b6_a_running_cluster_of_0_4_refuses_this_release_until_it_has_gone_thro
         assert_are_apart(first, early)
         converse(chat)
         before = history_and_windows(chat)
-        assert call(f"{early.url}/v1/contexts/chat")[0] == 503
+        for path in "/v1/contexts/chat", "/health/ready":
+            assert call(early.url + path)[0] == 503
 
         # It has taken no part in the cluster, so it can go back.
         cluster.replace(early, program_of(OLDEST))
@@ -187,6 +188,7 @@ def test_b6_a_running_cluster_of_0_4_refuses_this_release_until_it_has_gone_thro
         assert_are_apart(second, early)
         cluster.finalize(5, program_of(PREVIOUS))
         cluster.settle()
+        assert call(f"{early.url}/health/ready")[0] == 200
         assert history_and_windows(f"{early.url}/v1/contexts/chat") == before
         assert cluster.differing_shards() == []
 

@@ -280,6 +280,9 @@ class Service:
 
     def ready(self) -> Readiness:
         """Return whether the node is ready for requests, and the reason if it is not."""
+        # Unlike a lost quorum, this lasts until somebody acts, so the node must get no requests.
+        if self._router is not None and (isolation := self._router.members.isolation()):
+            return Readiness(False, isolation)
         return self._node.ready()
 
     @property

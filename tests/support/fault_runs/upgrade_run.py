@@ -8,7 +8,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from contextstore import AsyncContext, AsyncStore
+from contextstore import AsyncStore
 from support.clients.answer_workers import WAYS, running_worker, said
 from support.fault_runs.client_run import ClientRun
 from support.fault_runs.cluster_run import CLIENTS, SETTLE_S, Report
@@ -36,7 +36,6 @@ class UpgradeRun(ClientRun):
         """The number of streamed answers, by the release and the way of their client."""
         self._folder, self._old, self._first = folder, old_python, first_python
         self._past_windows: dict[tuple[str, int], Any] = {}
-        self._has_turns = asyncio.Event()
 
     async def upgrade(self) -> Report:
         urls = [machine.url for machine in self.machines]
@@ -45,12 +44,14 @@ class UpgradeRun(ClientRun):
                 machine.python = self._first
                 await machine.start()
             await self._settled()
+            chats = [self._hold_long_chats(store, kind) for kind in KINDS]
+            clients += map(asyncio.create_task, chats)
+            await self._roll_to_old()
+
+            # The clients' streams and turns need the previous release.
             loads = [*map(self._client, range(CLIENTS)), self.typescript._client(0)]
-            loads += [self._hold_long_chats(store, kind) for kind in KINDS]
             loads += [self._stream_answers(store, *each) for each in self._writers_of_answers()]
             clients += map(asyncio.create_task, loads)
-
-            await self._roll_to_old()
             await self._roll(store)
             await self._finalize(store)
 
@@ -67,7 +68,6 @@ class UpgradeRun(ClientRun):
             await machine.start(self._someone_else(machine).peer)
             await self._settled()
         await self._raise_level(self._old)
-        self._has_turns.set()
 
     async def _raise_level(self, python: str) -> None:
         await self._command(python, "cluster", "finalize")
@@ -122,11 +122,6 @@ class UpgradeRun(ClientRun):
         assert not differing
         self.report.compared += compared
 
-    async def _answer(self, chat: AsyncContext, question: str) -> None:
-        """The new client appends and reads throughout, but its turns need the previous release."""
-        if self._has_turns.is_set():
-            await super()._answer(chat, question)
-
     async def _hold_long_chats(self, store: AsyncStore, kind: str) -> None:
         """Keep compacting windows, with tools, pauses, erasures and changes of the budget."""
         rng = Random(kind)
@@ -155,7 +150,6 @@ class UpgradeRun(ClientRun):
         agree."""
         urls = ",".join(machine.url for machine in self.machines)
         async with running_worker(way, urls, **build) as worker:
-            await self._has_turns.wait()
             while not self._stop.is_set():
                 chat = store.context(f"answer-{next(self._names)}")
                 asked = await worker.ask(chat.id, words=20, pause_s=0.3).shown()

@@ -25,6 +25,11 @@ logger = logging.getLogger("contextstore.cluster")
 _node_lists = msgspec.msgpack.Decoder(tuple[NodeRecord, ...])
 _encode = msgspec.msgpack.Encoder().encode
 
+_SKIPPING = (
+    f"Go through release {PREVIOUS_RELEASE}: run it on all nodes, and run `contextstore cluster"
+    " finalize`. Or stop all nodes, and start them with the newer release"
+)
+
 
 def address(text: str) -> tuple[str, int]:
     """Split `host:port` or `[IPv6 address]:port` into host and port. Raises ValueError if the text
@@ -248,10 +253,17 @@ class Members:
             return ""
         if level < OLDEST_REVISION:
             return "the newer of these nodes has not learned the cluster's feature level yet"
+        return f"these nodes' releases cannot share a cluster at feature level {level}. {_SKIPPING}"
+
+    def isolation(self) -> str:
+        """Return why this node is not ready, if it may be the only one that has skipped a release.
+        Otherwise return an empty string."""
+        level = self.level()
+        if self._is_level_confirmed or not OLDEST_REVISION <= level < PREVIOUS_REVISION:
+            return ""
         return (
-            f"these nodes' releases cannot share a cluster at feature level {level}. Go through"
-            f" release {PREVIOUS_RELEASE}: run it on all nodes, and run `contextstore cluster"
-            " finalize`. Or stop all nodes, and start them with the newer release"
+            f"The cluster is at feature level {level}, and this node has found no leader of its own"
+            f" release. {_SKIPPING}."
         )
 
     def keep(self) -> bool:
