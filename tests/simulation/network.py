@@ -119,6 +119,7 @@ class SimulatedTransport(Transport):
         on_message: Callable[[PeerIdentity, bytes], None],
         on_request: RequestHandler,
         on_peer: Callable[[int, bool], None],
+        release_error: object = None,  # All simulated releases may run together.
         tls: None = None,
     ) -> None:
         owner = OWNER.get()

@@ -46,18 +46,16 @@ def find_shortfall(observed: Observed) -> Diagnosis | None:
         return Diagnosis("DiskFull", f"{message} Runbook: {DISK_RUNBOOK}")
     if unavailable := _unavailable_pods(observed):
         said = next((pod.error for pod in errors if pod.ordinal in unavailable), "")
-        return _unready(unavailable, said)
+        # If the container runs, only the nodes know why, such as a release that they refuse.
+        node = members_by_ordinal(observed).get(unavailable[0])
+        return _unready(unavailable, said or (node.reason if node is not None else ""))
     if silent := [
-        node
+        node.name
         for ordinal, node in members_by_ordinal(observed).items()
         if ordinal < (observed.set_replicas or 0) and not (node.is_alive and node.is_ready)
     ]:
-        names = [node.name for node in silent]
-        message = f"{', '.join(names)} {wording.agree(names, 'does', 'do')} not respond."
-        # Their pods are ready, so only the nodes know why, such as a release that they refuse.
-        if reason := silent[0].reason:
-            message += f" {names[0]}: {reason.removesuffix('.')}."
-        return Diagnosis("NodesUnreachable", message + error)
+        verb = wording.agree(silent, "does", "do")
+        return Diagnosis("NodesUnreachable", f"{', '.join(silent)} {verb} not respond.{error}")
     return _shard_shortfall(view)
 
 
