@@ -154,6 +154,7 @@ main()
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_the_replicas_of_a_killed_cluster_differ_without_its_rules(tmp_path: Path) -> None:
     with release_cluster(FIRST.unpack("cluster", tmp_path)) as cluster:
         cluster.start((sys.executable, "-c", WITHOUT_OLD_RULES))
