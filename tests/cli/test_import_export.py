@@ -610,3 +610,13 @@ def test_a_dry_run_needs_no_node_and_reports_what_would_fail() -> None:
     assert explained.stdout == b"Would import 2 contexts with 3 messages.\n"
     assert b"Roles 'Support' read as assistant: 1\n" in explained.stderr
     assert b"Fields 'ip' kept as message metadata: 1\n" in explained.stderr
+
+
+@pytest.mark.slow
+def test_h11_an_imported_chat_remembers_which_tools_need_an_approval(node: RunningNode) -> None:
+    send(f"{node.url}/v1/contexts/a", "PUT", {"needs_approval": [], "may_need_approval": ["pay"]})
+    exported = run_command("export", "--url", node.url, "--prefix", "a").stdout
+
+    assert imported(node, "-", "--prefix", "b", stdin=exported).returncode == 0
+
+    assert json.loads(download(f"{node.url}/v1/contexts/ba"))["may_need_approval"] == ["pay"]

@@ -90,6 +90,9 @@ CONFIG_FIELDS = (
 )
 """The fields of an exported conversation that are imported as the context's settings."""
 
+APPROVAL_FIELDS = "needs_approval", "may_need_approval"
+"""An export has both or neither."""
+
 PREAMBLE_FIELDS: dict[str, tuple[Any, Callable[[Any], None]]] = {
     "instructions": (str | list[dict[str, Any]], check_instructions),
     "tools": (list[dict[str, Any]] | dict[str, Any], lambda tools: check_tools(unwrapped(tools))),
@@ -683,6 +686,9 @@ def _pop_config(fields: dict[str, Any]) -> dict[str, Any]:
         with suppress(KeyError, msgspec.ValidationError, FormatError):
             check(msgspec.convert(fields[key], shape))
             config[key] = fields.pop(key)
+    with suppress(KeyError, msgspec.ValidationError):
+        msgspec.convert([fields[key] for key in APPROVAL_FIELDS], list[list[str]])
+        config |= {key: fields.pop(key) for key in APPROVAL_FIELDS}
     return config
 
 

@@ -595,6 +595,8 @@ def exported_fields(view: Mapping[str, Any]) -> dict[str, Any]:
     if view["head_seq"] != view["last_seq"]:
         fields["head_seq"] = view["head_seq"]
     fields |= {name: view[name] for name in ("withheld_seq", "cleared_seq") if name in view}
+    approvals = {name: view.get(name, []) for name in ("needs_approval", "may_need_approval")}
+    fields |= approvals if any(approvals.values()) else {}
     return fields | {"deleted": True} if view["status"] == "tombstoned" else fields
 
 
