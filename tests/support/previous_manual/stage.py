@@ -1,7 +1,6 @@
 """The checks of a manual against a later product. Each returns its problems, as sentences."""
 
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from support.previous_manual.blocks import Block, Manual
@@ -16,8 +15,8 @@ RUN, CHECKED, UNACCOUNTED = "run", "checked statically", "unaccounted"
 
 def static_failures(manual: Manual, source: Path, product: Path) -> dict[str, str]:
     """The details of each failure. `source` is that of the manual's own release."""
-    with ThreadPoolExecutor() as threads:
-        old, new = threads.map(describe, (source, product), (manual, manual))
+    # Not in two threads: `ast.parse` is not thread-safe in Python 3.11.
+    old, new = describe(source, manual), describe(product, manual)
     return removals(manual, old, new) | refusals(manual, product)
 
 
