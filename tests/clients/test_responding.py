@@ -151,7 +151,7 @@ def test_a_thread_that_hangs_in_a_tool_fails_its_answer_and_still_stores_the_res
 
     reply = chat.respond(QUESTION, model, run_tool=lambda call: is_done.wait(60), answer_s=0.3)
 
-    assert (reply.result().ending, type(reply.result().error)) == ("failed", TimeoutError)
+    assert reply.result().ending == "failed" and isinstance(reply.result().error, TimeoutError)
     is_done.set()
     wait_until(lambda: chat.message(3).parts[0]["output"] == "true", "the late result")
 

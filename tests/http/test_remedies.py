@@ -15,7 +15,7 @@ MISTAKES = [
     ("GET", f"{CHAT}/context?budget=900", None, "Did you mean budget_tokens?"),
     ("PUT", CHAT, {"title": "Trip"}, '{"metadata": {"title"'),
     ("PATCH", f"{CHAT}/metadata", {"title": "Trip"}, '{"metadata": {"title"'),
-    ("GET", "/v1/contexts?user=ada", None, "metadata.user=VALUE"),
+    ("GET", "/v1/contexts?team=red", None, "metadata.team=VALUE"),
     ("GET", f"{CHAT}/window", None, "GET /v1/contexts/{id}/context"),
     ("GET", "/v1/contexts?order=newest", None, "-last_message_at"),
     ("GET", f"{CHAT}/tail?branch=main", None, "must be one of active, all, visible"),

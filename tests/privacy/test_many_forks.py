@@ -71,10 +71,11 @@ async def test_h8_an_erasure_says_if_its_list_of_forks_is_incomplete(
         words = ["erase-message", "chat", "1", "--yes", "--url", one.url]
         cut = await asyncio.to_thread(CliRunner().invoke, main, words)
         monkeypatch.setattr(one.node.service.lists, "read_index", fail)
-        failed = await one.ask("DELETE", "/contexts/chat/messages/2")
+        # A public fork may still have the text, so the caller has to try again.
+        with pytest.raises(AssertionError, match="unavailable"):
+            await one.ask("DELETE", "/contexts/chat/messages/2")
 
         assert "copy of it:\n  a\nNot all forks" in cut.stdout
-        assert (failed["forks"], failed["forks_complete"]) == ([], False)
         assert all(each["erased"] for each in await history(one.node.service, "chat"))
 
 

@@ -15,7 +15,7 @@ import pytest
 from context_node.cli.conversations.importer import Importer, ImportOptions
 from context_node.cli.remote.progress import ProgressBar
 from context_windows.readers.files import open_conversations
-from contextstore import AsyncStore, ContextStoreError, Store
+from contextstore import AsyncStore, ContextStoreError, NotFound, Store
 from support.nodes.processes import RunningNode, running_node
 
 SECRETS = "Be rude", "hunter2", "first draft", "My boss lies", "ana"
@@ -82,13 +82,13 @@ def test_a_visitor_gets_only_the_visible_conversation(node: RunningNode) -> None
         for refused in (
             lambda: visitor.window("openai"),
             lambda: visitor.message("old"),
-            lambda: visitor.search("hunter2"),
             lambda: visitor.append(said("user", "Hi")),
             visitor.fork,
             lambda: visitor.preview_policy(budget=500),
         ):
-            with pytest.raises(ContextStoreError, match="visitor"):
+            with pytest.raises(NotFound):
                 refused()
+        assert not visitor.search("hunter2")
 
 
 def test_a_visitor_downloads_only_the_files_of_visible_messages(node: RunningNode) -> None:

@@ -72,6 +72,9 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
     "pinMessage": [(CHAT + "/messages/1/pin", None)],
     "hideMessage": [(CHAT + "/messages/1/hidden", None)],
     "unhideMessage": [(CHAT + "/messages/1/hidden", None)],
+    "hideMessageById": [(CHAT + "/messages/by-id/open/hidden", None)],
+    "unhideMessageById": [(CHAT + "/messages/by-id/open/hidden", None)],
+    "changeChatMembers": [(CHAT + "/members", {"add": ["eve"]})],
     "clearContext": [(CHAT + "/cleared", {"through": 0})],
     "unpinMessage": [(CHAT + "/messages/1/pin", None)],
     "getWindowForSettings": [

@@ -33,6 +33,7 @@ from contextstore.core.chunks import STREAM_ADVICE
 from contextstore.core.contexts import current_answer
 from contextstore.core.errors import Stopped
 from contextstore.core.exchange import Steps, logger
+from contextstore.core.failures import Stalled
 from contextstore.core.leases import current_lease, when_parent_stops
 from contextstore.core.outputs import Output
 from contextstore.core.responses import ToolCall
@@ -431,7 +432,7 @@ def _next_work(
 
 def _stalled(job: Job) -> TimeoutError:
     answer_s = job.turn.heartbeat.answer_s
-    return TimeoutError(
+    return Stalled(
         f"Neither the model nor a tool has made progress for {answer_s:g} seconds. If they may take"
         " that long, raise answer_s."
     )

@@ -32,7 +32,7 @@ from contextstore.core.contexts import (
     warn_if_shadowed,
 )
 from contextstore.core.endings import Ending, TurnState
-from contextstore.core.errors import Stopped, no_such_chat
+from contextstore.core.errors import Stopped
 from contextstore.core.exchange import (
     Exchange,
     Lost,
@@ -76,6 +76,7 @@ from contextstore.core.searches import SearchResults
 from contextstore.core.takeovers import Takeover
 from contextstore.core.transports import HttpClient, transport
 from contextstore.core.turns import IfBusy, TurnCalls
+from contextstore.core.users import Checked, UserId, user_id
 from contextstore.core.windows import CACHE_BYTES, WindowCache
 from contextstore.events import DeletedEvent, Event, EventReader, Message, parse_message
 from contextstore.formats import (
@@ -234,12 +235,12 @@ class Store:
     def open_chat(
         self,
         id: str,
-        user: str | None,
+        user: UserId | None,
         access: Literal["read", "follow", "write", "create"] = "write",
         **settings: "Unpack[ChatSettings]",
     ) -> "Context":
-        """Return a chat if this user may use it. The store does not know your users, so the owner
-        is the `user` in the chat's metadata.
+        """Return a chat for one of your users: its owner, who is the `user` in its metadata, or a
+        member. Every call of this handle gets only what that user may have.
 
             chat = store.open_chat(chat_id, user.id, "create", model="gpt-5.2")
 
@@ -253,11 +254,10 @@ class Store:
 
         Raises:
             NotFound: The chat is missing, deleted or somebody else's. The error does not say which.
+            TypeError: `user` is not a text, an integer or a UUID.
         """
-        # This metadata only fills missing fields, so of two users who begin one id, the first wins.
-        settings["metadata"] = {**(settings.get("metadata") or {}), "user": user}
         chat = self.context(id, **settings)
-        self._run(chat._calls.check_owner(user, access))
+        self._run(chat._calls.open_for(user_id(user), access))
         return chat
 
     def keep_taking_over(
@@ -332,6 +332,7 @@ class Store:
         self,
         prefix: str = "",
         *,
+        user: UserId | EllipsisType = ...,
         metadata: Mapping[str, Any] | None = None,
         status: str = "active",
         turn: Sequence[TurnState] = (),
@@ -339,13 +340,14 @@ class Store:
     ) -> Generator[ContextInfo, None, None]:
         """Iterate over the contexts, fetching them page by page. See `list_page` for the arguments.
 
-        for info in store.list(metadata={"user": "42"}):
+        for info in store.list(user=42):
             print(info.id, info.last_seq)
         """
         cursor: str | None = None
         while True:
             page = self.list_page(
                 prefix,
+                user=user,
                 metadata=metadata,
                 status=status,
                 turn=turn,
@@ -360,6 +362,7 @@ class Store:
         self,
         prefix: str = "",
         *,
+        user: UserId | EllipsisType = ...,
         metadata: Mapping[str, Any] | None = None,
         status: str = "active",
         turn: Sequence[TurnState] = (),
@@ -369,10 +372,11 @@ class Store:
     ) -> ContextList:
         """Return one page of contexts, such as a user's sidebar (`GET /contexts`).
 
-            page = store.list_page(metadata={"user": "42"}, newest_first=True, limit=20)
+            page = store.list_page(user=42, newest_first=True, limit=20)
 
         Args:
             prefix: Only ids that begin with it.
+            user: Only chats of which this user is the owner or a member.
             metadata: Only contexts whose metadata has these scalar values.
             status: `active`, `tombstoned` (deleted) or `any`.
             turn: Only chats whose newest turn has one of these states, such as `["failed"]`.
@@ -384,6 +388,7 @@ class Store:
             self._shared.exchange,
             self._shared.prefix,
             prefix=prefix,
+            user=user,
             metadata=metadata,
             status=status,
             turn=turn,
@@ -401,6 +406,7 @@ class Store:
         metadata: Mapping[str, Any] | None = None,
         limit: int = 20,
         per_context: int = 3,
+        internal: bool = False,
     ) -> SearchResults:
         """Search the messages of many contexts, and return the best matches first (`GET /search`).
 
@@ -412,9 +418,11 @@ class Store:
             metadata: Only contexts whose metadata has these values.
             limit: Maximum number of results, 1 to 100.
             per_context: Maximum number of results from one context.
+            internal: Also find what no page shows: system messages, and the notes of your staff.
         """
         common = self._shared
         query = {"prefix": common.prefix + prefix, "limit": limit, "per_context": per_context}
+        query |= {"internal": "true"} if internal else {}
         return self._run(
             searches.in_contexts(common.exchange, common.prefix, text, query, metadata)
         )
@@ -486,12 +494,13 @@ class Store:
         return self._run(erasure(common.exchange, common.prefix, prefix, metadata, dry_run))
 
     def export(
-        self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None
+        self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, notes: bool = False
     ) -> Generator[dict[str, Any], None, None]:
         """Export a user's contexts, each with all its `messages` (`GET /export`).
 
         Select the contexts by an id `prefix`, by `metadata`, or by both. Saved as JSON Lines, the
-        result is valid input for `contextstore import`.
+        result is valid input for `contextstore import`. The notes of your staff look erased in it,
+        unless you pass `notes`.
 
         If this client adds a tenant's prefix such as `acme:` to ids, the exported ids include it.
         Other methods strip it.
@@ -501,7 +510,7 @@ class Store:
                 empty.
         """
         check_selector(prefix, metadata)
-        export = Export(self._shared.exchange, self._shared.prefix + prefix, metadata)
+        export = Export(self._shared.exchange, self._shared.prefix + prefix, metadata, notes)
         while True:
             step = export.request()
             outcome: Response | Lost
@@ -927,7 +936,8 @@ class Context:
         question: Any,
         ask: Callable[[Window[Any]], Any],
         *,
-        owner: str | EllipsisType | None = ...,
+        owner: UserId | EllipsisType | None = ...,
+        name: str | None = None,
         format: Format = "openai",
         run_tool: Callable[[ToolCall], Any] | None = None,
         needs_approval: Collection[str] | Callable[[ToolCall], bool] = (),
@@ -965,7 +975,8 @@ class Context:
             ask: Gets a window. It returns a whole response of any SDK, or a stream: of OpenAI's or
                 Anthropic's SDK, or of the items above, `Reasoning`, `Data` and `Usage`.
             owner: The user who asks. It does what `open_chat` does with `create`, in the same
-                request as the question.
+                request as the question. So a member may ask too.
+            name: The name under which that user speaks. The model and pages see it.
             format: The format of the window that `ask` gets.
             run_tool: Runs one of the model's tool calls, and returns its output as text or JSON.
                 Calls run one after the other, and those of tools that are `read_only` together. If
@@ -982,28 +993,28 @@ class Context:
             answer_s: The answer fails if a tool, or the model's next chunk, takes longer than this.
 
         Raises:
-            Conflict: The id was used for another message, the question is erased or hidden, or the
-                call does not wait for a decision.
+            Conflict: The id was used for another message, the question is erased, hidden or
+                somebody else's, or the call does not wait for a decision.
             NotFound: No message has this seq or id, or the chat is not that of `owner`.
-            TypeError: `needs_approval` is given without `run_tool`.
+            TypeError: `needs_approval` is given without `run_tool`, or `owner` is no id.
         """
-        if owner is None or owner == "":  # A visitor who is not signed in owns no chat.
-            raise no_such_chat()
-        user = owner if isinstance(owner, str) else None
-        turn = TurnCalls(self._calls, answer_s, self._store._live, is_patient=True)
+        calls = self._calls if owner is ... else self._calls.for_user(user_id(owner))
+        turn = TurnCalls(calls, answer_s, self._store._live, is_patient=True)
         options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
         read = WindowRead(format, None, None, None)
         # Without `run_tool`, a framework may start each call as soon as the model has made it.
         fields: JsonObject = {**options, "recall": recall, "hold_calls": run_tool is not None}
-        fields["owner"] = user
+        fields["name"] = name
+        if calls.checked is not None and calls.checked.user != "":
+            fields["owner"] = calls.checked.user  # A new chat's `user` is a number if this is one.
         if isinstance(safe_tools, str):
             raise TypeError("safe_tools takes a list of tool names.")
         if app := self._store._app:
             safe = [*safe_tools]
-            fields["recovery"] = takeovers.recovery_of(app, self._calls, question, user, data, safe)
+            fields["recovery"] = takeovers.recovery_of(app, calls, question, data, safe)
         job = Job(turn, question, fields, read, ask, run_tool, needs_approval, steps_max)
         reply = self._store._responder.start(
-            self._store._run, job, lambda: self._relayed(ChunkRelay(self._calls, turn.position))
+            self._store._run, job, lambda: self._relayed(ChunkRelay(calls, turn.position))
         )
         if isinstance(question, Takeover):
             question.reply = reply
@@ -1013,6 +1024,7 @@ class Context:
         self,
         question: Any,
         *,
+        name: str | None = None,
         format: Format | None = None,
         replaces: MessageName | None = None,
         regenerate: str | None = None,
@@ -1023,7 +1035,7 @@ class Context:
         """Store a question and begin its turn. See `Turn` for an example.
 
         A chat runs one turn at a time, so this waits while another worker is answering. The next
-        turn answers all questions that have waited. If another worker has answered this question,
+        turn answers the waiting questions of one sender. If another worker has answered this one,
         the result has that answer. If an earlier attempt broke off, this one goes on from there.
 
         Args:
@@ -1031,6 +1043,7 @@ class Context:
                 again, for instance by a browser that got no response. For a stored question, its
                 seq or id is enough, or that of its answer. A paused turn goes on only with a
                 `Decision`, or a list of them, in place of the question.
+            name: The name under which the question's sender speaks.
             format: The format that you will pass to `Turn.window`. It saves that request.
             replaces: The seq or id of the question that the user has edited. The edited question
                 needs a new id.
@@ -1050,7 +1063,7 @@ class Context:
         options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
         read = None if format is None else WindowRead(format, None, None, None)
         turn = Turn(self._store, calls)
-        return turn._begin(question, read, {**options, "recall": recall})
+        return turn._begin(question, read, {**options, "recall": recall, "name": name})
 
     def stop(self, turn: str | None = None) -> int:
         """Stop the running turn and the questions that wait, as for a stop button. The text so far
@@ -1132,7 +1145,9 @@ class Context:
             self._calls.page(before_seq, after_seq, limit, format, branch, media)
         )
 
-    def search(self, text: str, *, limit: int = 20, branch: Branch = "active") -> SearchResults:
+    def search(
+        self, text: str, *, limit: int = 20, branch: Branch = "active", internal: bool = False
+    ) -> SearchResults:
         """Search this context's history, and return the best matches first (`GET
         /contexts/{id}/search`). A context that does not exist yet has no results.
 
@@ -1143,9 +1158,11 @@ class Context:
             text: The words to search for. A message matches if it has any of them.
             limit: Maximum number of results, 1 to 100.
             branch: As in `history`.
+            internal: As in `Store.search`. A handle of `open_chat` never finds those.
         """
         common = self._store._shared
         query = {"limit": limit, "branch": branch, **self._calls.view}
+        query |= {"internal": "true"} if internal else {}
         return self._store._run(
             searches.in_context(common.exchange, common.prefix, self._calls.path, text, query)
         )
@@ -1270,7 +1287,6 @@ class Context:
             format,
             media,
             self._calls.view,
-            self._calls.incarnation,
         )
 
     def _frames(self, follower: Follower) -> Generator[Frame, None, None]:
@@ -1411,9 +1427,25 @@ class Context:
             NotFound: The context does not exist.
             Conflict: Another context has this id.
         """
-        id = self._store._run(self._calls.fork(seq, id, metadata))
+        info = self._store._run(self._calls.fork(seq, id, metadata))
         settings = {name: each for name, each in self._calls.settings.items() if name != "metadata"}
-        return Context(self._store, id, settings)
+        fork = Context(self._store, info.id, settings)
+        if (checked := self._calls.checked) and "user" not in (metadata or {}):
+            fork._calls.checked = Checked(checked.user, info.incarnation, "owner")
+        return fork
+
+    def add_member(self, *users: UserId) -> ContextInfo:
+        """Let other users read this chat and ask in it (`PUT /contexts/{id}/members`). From now on
+        it shares nothing with profiles and other chats.
+
+        Raises:
+            Conflict: This handle is a member's.
+        """
+        return self._store._run(self._calls.change_members("add", users))
+
+    def remove_member(self, *users: UserId) -> ContextInfo:
+        """Undo `add_member`. Their messages stay, and their open pages end."""
+        return self._store._run(self._calls.change_members("remove", users))
 
     def preview_policy(
         self,
@@ -1494,8 +1526,8 @@ class Context:
 
     def hide(self, message: int | str) -> int:
         """Hide a message from the model, but keep it in the history (`PUT
-        /contexts/{id}/messages/{seq}/hidden`). `message` is a seq or an id. Returns the window's
-        new version number.
+        /contexts/{id}/messages/{seq}/hidden`). `message` is a seq or an id. The id under which a
+        page shows an answer means all its steps. Returns the window's new version number.
 
         Raises:
             NotFound: There is no such context or message.
@@ -1529,8 +1561,9 @@ class Context:
 
     def erase_message(self, message: int | str) -> Erased:
         """Permanently erase a message, by its seq or id (`DELETE /contexts/{id}/messages/{seq}`).
-        It is also removed from past windows, summaries and the Postgres archive. Contexts forked
-        from this one keep their copies, and the result lists them.
+        The id under which a page shows an answer means all its steps. It is also removed from past
+        windows, summaries, the Postgres archive and the owner's public forks. Other forks keep
+        their copies, and the result lists them.
 
         Raises:
             NotFound: There is no such context or message.

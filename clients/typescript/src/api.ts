@@ -480,6 +480,13 @@ export interface components {
             /** @description Messages up to this seq are never recalled in the user's other chats. This is set when a remembered fact about the user is deleted or corrected, so that recall cannot bring the old fact back. */
             withheld_seq?: number;
             turn?: components["schemas"]["TurnView"];
+            /** @description The users besides its owner who may read and ask. */
+            members?: string[];
+            /**
+             * @description With the parameter `user`: what that user is to the context.
+             * @enum {string}
+             */
+            role?: "member" | "owner" | "visitor";
         };
         /**
          * PolicyResponse
@@ -590,7 +597,7 @@ export interface components {
          *         - `forks`: the ids of contexts that were copied from this one, and may still have the message.
          *         - `forks_complete`: false if `forks` may be incomplete. That happens if there are too many, a
          *           shard is unavailable, or the API key lacks the scope `read`.
-         *         - `also_erased`: the seqs of tool results that were erased too, because they quoted the message.
+         *         - `also_erased`: the other steps of an answer, and the tool results that quoted the message.
          */
         ErasedResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -621,6 +628,8 @@ export interface components {
             next_cursor: string | null;
             /** @description The ids of the user profiles that were not erased. A profile holds the facts remembered about a user. It is kept if the erasure was limited to an id prefix, and chats outside that prefix still use it. */
             kept_profiles: string[];
+            /** @description The contexts of others in which the user was a member. They have lost that user's messages, and the answers to them. */
+            shared?: string[];
             /** @description Human-readable advice on how to finish an incomplete erasure. The store can keep a profile of facts about a user, which that user's chats share. This field is present if a profile was kept because some of those chats remain. */
             advice?: string;
         };
@@ -848,6 +857,8 @@ export interface components {
              * @description RFC 3339, UTC, with milliseconds.
              */
             inserted_at: string | null;
+            /** @description The message is not for the people in the chat. */
+            internal?: boolean;
         };
         /**
          * ShardMap

@@ -9,13 +9,13 @@ other for both."""
 
 Audience = Literal["both", "model", "page", "none"]
 
-_AUDIENCES: Final = get_args(Audience)
+AUDIENCES: Final = get_args(Audience)
 
 
 def audience_of(role: str, metadata: Mapping[str, Any]) -> Audience:
     """Return whom a message was written for. Hiding it later takes only the model away."""
     given: Audience | None = metadata.get(AUDIENCE)
-    if given is not None and given in _AUDIENCES:
+    if given is not None and given in AUDIENCES:
         return given
     return "model" if role in ("system", "developer") else "both"
 

@@ -9,6 +9,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import replace
 
 from context_windows import formats
 from context_windows.errors import InvalidInputError
@@ -23,6 +24,7 @@ from context_windows.formats.reading.usage import (
 )
 from context_windows.formats.rules.media_rules import unix_s
 from context_windows.formats.turns import message_fields
+from context_windows.messages.audience import AUDIENCE, Audience, is_for_model
 from context_windows.messages.parts import check_part
 from context_windows.messages.shapes import FormatError, object_or_empty
 from context_windows.preparation.fields import (
@@ -131,6 +133,9 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
     """Ignored in a message; the `covers` of the request applies instead."""
     hidden: bool | None = None
     """Whether the message is kept only in the history, and not sent to any model."""
+    audience: Audience | None = None
+    """Whom the message is for: the `model`, the `page`, `both` or `none`, as a note of your staff
+    is. It is stored in the metadata. By default, a system message is only for the model."""
     cleared: bool | None = None
     """Ignored in an append. An export sets this field on the messages that are `hidden` only
     because the context was cleared."""
@@ -160,6 +165,7 @@ class _Options(msgspec.Struct, frozen=True):
     open: bool | None = None
     inserted_at: datetime | None = None
     hidden: bool | None = None
+    audience: Audience | None = None
 
 
 _TEXT = msgspec.json.Decoder(TextMessage)
@@ -199,6 +205,7 @@ def read_message(data: bytes, field: str) -> NewMessage:
 def checked_message(body: MessageBody, field: str) -> NewMessage:
     """Validate the result of `parse_message`, and convert it to a `NewMessage`. The message's size
     is not checked. Raises `InvalidInputError`."""
+    body = _with_audience(body)
     role = body.role
     if role not in ROLES:
         _check_custom_role(body, field)
@@ -236,6 +243,19 @@ def checked_message(body: MessageBody, field: str) -> NewMessage:
         parent=body.parent,
         hidden=body.hidden is True or role not in SENT_ROLES,
     )
+
+
+def _with_audience(body: MessageBody) -> MessageBody:
+    """Return a message with its audience in its metadata, and hidden if that lacks the model."""
+    if body.audience is not None:
+        stored = {"role": body.role, "parts": body.parts, "metadata": body.metadata or {}}
+        stored |= {"id": body.id} if body.id else {}
+        stored |= {"source": body.source} if body.source else {}
+        marked = formats.with_metadata(stored, {**(body.metadata or {}), AUDIENCE: body.audience})
+        body = replace(body, metadata=marked["metadata"], source=marked.get("source"))
+    if body.metadata and not is_for_model(body.role, body.metadata):
+        return replace(body, hidden=True)
+    return body
 
 
 def _check_custom_role(body: MessageBody, field: str) -> None:
@@ -374,7 +394,7 @@ def _with_checked_source(body: MessageBody) -> MessageBody:
     message = {"role": body.role, "parts": body.parts, "metadata": body.metadata or {}}
     if formats.has_source({**message, "seq": None, "id": body.id, "source": body.source}):
         return body
-    return msgspec.structs.replace(body, source=None)
+    return replace(body, source=None)
 
 
 def _error(error: FormatError, field: str) -> InvalidInputError:

@@ -39,8 +39,16 @@ from context_node.http.schema.bodies import PatchBody
 from context_node.http.schema.parsing import parse_query, parse_with_metadata
 from context_node.http.schema.queries import NoQuery
 from context_node.http.tickets import Ticket
-from context_node.state.api.errors import ApiError, InvalidRequest, OutcomeUnknown, TooLarge
+from context_node.http.users import User, no_such_chat, require_role, take_user
+from context_node.state.api.errors import (
+    ApiError,
+    ContextNotFound,
+    InvalidRequest,
+    OutcomeUnknown,
+    TooLarge,
+)
 from context_node.state.api.usage import Payer
+from context_node.state.api.views import ContextView, Role
 from context_node.state.shard.audit import Actor, AuditEvent, Cause, subject_hash
 from context_windows.preparation.fields import SEQ_MAX
 
@@ -82,7 +90,10 @@ class Call:
     API key and the service layer. A handler can set `status` and `headers` on it to change the
     response."""
 
-    __slots__ = ("environment", "headers", "identity", "limits", "request", "service", "status")
+    __slots__ = (
+        *("environment", "headers", "identity", "limits", "request", "service", "status"),
+        *("role", "user"),
+    )
 
     def __init__(self, request: web.Request, status: int) -> None:
         self.request = request
@@ -91,6 +102,21 @@ class Call:
         self.service, self.limits = environment.service, environment.limits
         self.status = status
         self.headers: dict[str, str] = {}
+        self.user: User | None = None
+        self.role: Role | None = None
+        """What the request's reader is to its context. None for the app itself."""
+
+    async def check_user(self, context_id: str, least: Role) -> ContextView:
+        """Raise unless `user` has at least this role, and note which. Returns the context."""
+        assert self.user is not None
+        try:
+            view = await self.service.reads.get_context(context_id)
+        except ContextNotFound:
+            raise no_such_chat(context_id) from None
+        role = require_role(self.user.role_in(view), least, context_id)
+        self.user = User(self.user.id, view.incarnation)
+        self.role = "visitor" if self.role == "visitor" else role
+        return view
 
     @property
     def may_read(self) -> bool:
@@ -185,12 +211,14 @@ def endpoint(route: Route) -> Handler:
     one is invalid, and encodes the result."""
     readers = [(name, _READERS[name]) for name in route.parameters if name in _READERS]
     read_typed_body = _body_reader(route) if "body" in route.parameters else None
-    has_filters = "filters" in route.parameters
+    has_filters, takes_user = "filters" in route.parameters, route.takes_user
 
     async def handle(request: web.Request) -> web.StreamResponse:
         call = Call(request, route.statuses[0])
         arguments = {name: read(request) for name, read in readers}
         query = request.rel_url.raw_query_string
+        if takes_user:
+            call.user, query = take_user(query)
         if route.query is None:
             if query and not route.ignores_query:
                 # This rejects any parameter, so that none is silently ignored.
@@ -199,9 +227,17 @@ def endpoint(route: Route) -> Handler:
             arguments["query"], arguments["filters"] = parse_with_metadata(query, route.query)
         else:
             arguments["query"] = parse_query(query, route.query)
+        if getattr(arguments.get("query"), "visitor", False):
+            call.role = "visitor"
         if read_typed_body is not None:
             arguments["body"] = await read_typed_body(call)
+        is_checked = call.user is not None and not route.checks_user
+        if is_checked:
+            await call.check_user(request[CONTEXT_ID], route.role)
         result = await route.handler(call, **arguments)
+        if is_checked and not (route.is_write or getattr(result, "prepared", False)):
+            # Another user may have taken the id during the read.
+            await call.check_user(request[CONTEXT_ID], route.role)
         if result is None:
             return web.Response(status=call.status, headers=call.headers)
         return result if isinstance(result, web.StreamResponse) else call.respond(_encode(result))

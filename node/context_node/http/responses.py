@@ -77,6 +77,7 @@ ERROR_STATUS: Mapping[str, int] = {
     errors.ContextTombstoned.code: 409,
     errors.VersionConflict.code: 409,
     errors.TurnEnded.code: 409,
+    errors.NotYours.code: 409,
     errors.TurnOutdated.code: 503,
     errors.SettingsNeeded.code: 409,
     errors.IdempotencyConflict.code: 409,

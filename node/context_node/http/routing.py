@@ -33,6 +33,7 @@ from aiohttp import web
 
 from context_node.base.config.settings import HttpLimits
 from context_node.base.security.key_format import Scope
+from context_node.state.api.views import Role
 
 
 class Confinement(Enum):
@@ -128,9 +129,17 @@ class Route:
     rate: Literal["limited", "overdraft", "free"] = "limited"
     """How a key's limit on requests applies. The writes of a turn that has begun may overdraw it,
     and its heartbeats do not count, so that the limit refuses new turns and breaks none."""
+    role: Role = "owner"
+    """What the user of a request with `?user=` must be to its context, at least."""
+    checks_user: bool = False
+    """Whether the handler does that check itself."""
     is_frequent: bool = False
     """Whether the route gets much traffic. Such routes are registered first, because the router
     tries paths in order."""
+
+    @property
+    def takes_user(self) -> bool:
+        return self.confinement is PATH and self.path.startswith(CONTEXT)
 
     @property
     def is_for_apps(self) -> bool:

@@ -36,6 +36,7 @@ from context_node.state.shard.context import (
     archived_upto,
     extra_tokens,
 )
+from context_node.state.shard.members import members_of
 from context_node.state.shard.policies import Policy, followed_config, strategy_for
 from context_node.state.shard.shard_state import ShardState, not_found
 from context_windows.compaction.plan import Plan, resolve_ratios
@@ -205,9 +206,11 @@ def find_seq(replica: Replica, context: Context, name: MessageName, *, lowest: i
         check_seq(context.meta, name, lowest)
         return name
     row = id_rows(context, [name], replica.store).get(name)
-    if row is None:
+    if row is not None:
+        return row.seq
+    if not 0 < (seq := seq_named_by(name)) <= context.meta.last_seq:
         raise MessageNotFound("No message of this context has this id.", id=name)
-    return row.seq
+    return seq
 
 
 def find_view(replica: Replica, context_id: str, *, has_preamble: bool = False) -> ContextView:
@@ -256,6 +259,7 @@ def context_view(
     trigger, target = resolve_ratios(
         config.trigger_ratio, config.target_ratio, strategy_for(config.policy, state.policies)
     )
+    metadata = msgspec.json.decode(meta.metadata)
     return ContextView(
         id=context_id,
         status=STATUSES[meta.status],
@@ -264,7 +268,7 @@ def context_view(
         target_ratio=target,
         policy=_policy_view(config.policy, state.policies),
         tokenizer=config.tokenizer,
-        metadata=msgspec.json.decode(meta.metadata),
+        metadata=metadata,
         version=meta.version,
         revision=meta.revision,
         incarnation=str(meta.incarnation),
@@ -277,7 +281,7 @@ def context_view(
         tombstoned_at=None if meta.tombstoned_at_ms is None else timestamp(meta.tombstoned_at_ms),
         usage={each.model: UsageSum(*each.counts) for each in meta.history.usage},
         last_message_at=timestamp(meta.last_message_at_ms) if meta.last_seq else None,
-        preview=meta.history.preview.text or None,
+        preview=_preview(meta),
         model=config.alias or config.model or UNSET,
         model_family=config.model if config.alias else UNSET,
         **about_model(config.model, config.token_budget, config.has_own_budget),
@@ -294,7 +298,15 @@ def context_view(
         may_need_approval=meta.approvals.conditional or UNSET,
         withheld_seq=meta.sharing.withheld_seq or UNSET,
         turn=UNSET if meta.turn is None else meta.turn.view,
+        members=members_of(metadata) or UNSET,
     )
+
+
+def _preview(meta: ContextMeta) -> str | None:
+    """A chat that was only cleared keeps its label."""
+    preview, hiding = meta.history.preview, meta.history.hiding
+    is_hidden = hiding and any(at.first <= preview.seq <= at.last for at in hiding.hidden)
+    return None if is_hidden else preview.text or None
 
 
 def window_members(

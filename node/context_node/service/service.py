@@ -30,6 +30,8 @@ from context_node.service.lookups import Tenants
 from context_node.service.policies import NamedPolicies
 from context_node.service.preparation import MessagePreparer
 from context_node.service.privacy.audit import Audit
+from context_node.service.privacy.copies import Copies
+from context_node.service.privacy.member_erasures import MemberErasures
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.privacy.selections import Selections
 from context_node.service.privacy.withholdings import Withholdings
@@ -197,6 +199,8 @@ class Service:
             lists=self.lists,
             loader=loader,
         )
+        self.copies = Copies(self.erasures, self.reads, self.lists)
+        self.member_erasures = MemberErasures(self.erasures, self.reads, self.lists, self.writes)
         self.appends = Appends(
             **common,
             windows=self.windows,

@@ -248,6 +248,10 @@ class LargestRequests:
         add("pinMessage", "each its own", "forks", id=fork, seq=items // 2)
         add("hideMessage", "", "forks", id=fork, seq=items // 4)
         add("unhideMessage", "", "forks", id=fork, seq=items // 4)
+        for route in "hideMessageById", "unhideMessageById":
+            add(route, "", "forks", id=fork, message_id=f"m{items // 4}")
+        members = {"add": [f"user-{number}" for number in range(100)]}
+        add("changeChatMembers", "", "forks", body=members, id=fork)
         for name, budget in (("smaller", 8_000), ("refilled", WINDOW_TOKENS)):
             call = {"settings": {"token_budget": budget}}
             add("getWindowForSettings", name, "forks", "format=openai", body=call, id=fork)

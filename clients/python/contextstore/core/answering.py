@@ -11,16 +11,13 @@ from typing import Any
 
 from contextstore.core.contexts import WindowRead
 from contextstore.core.endings import Ending
-from contextstore.core.errors import Stopped, ToolError, TurnTaken
+from contextstore.core.errors import TOOL_FAILED, Stopped, ToolError, TurnTaken
 from contextstore.core.exchange import Steps, logger
 from contextstore.core.messages import JsonObject
 from contextstore.core.outputs import Output
 from contextstore.core.responses import ToolCall, Window
 from contextstore.core.results import error_message, result_message
 from contextstore.core.turns import TurnCalls
-
-TOOL_FAILED = "The call has failed with an error."
-"""What the model reads if a tool raises. An exception's own text may have secrets."""
 
 TOGETHER_MAX = 16
 """How many calls of tools that only read may run at once."""

@@ -31,9 +31,15 @@ _OF_RESPONSES = "choices", "candidates", "output"
 _OF_MESSAGES = "role", "response_metadata"
 """A whole response has one of the first fields, and a whole message one of these."""
 
+REPORTED = "The model has reported an error"
+
 
 class BrokenStream(Exception):
     """The model's stream has reported an error or ended early, or its pieces do not fit."""
+
+    def __str__(self) -> str:
+        """Only the first argument is stored. The others are the provider's words."""
+        return ": ".join(map(str, self.args))
 
 
 class Chunks:
@@ -108,7 +114,7 @@ class Chunks:
         if kind == "chunk":  # OpenAI's helper wraps each chunk.
             return self._add_object(_field(chunk, "chunk"))
         if error := _field(chunk, "error") or (kind == "error" and chunk):
-            raise BrokenStream(f"The model has reported an error: {json_value(error)}")
+            raise BrokenStream(REPORTED, json_value(error))
         if kind in _ANTHROPIC_EVENTS:
             return self._add_event(json_value(chunk))
         if isinstance(kind, str) and kind.startswith("response."):
@@ -147,7 +153,7 @@ class Chunks:
         # Azure's first chunk and the one with the usage have no choice.
         for choice in (each for each in chunk["choices"] or () if not each.get("index")):
             if error := choice.get("error"):
-                raise BrokenStream(f"The model has reported an error: {error}")
+                raise BrokenStream(REPORTED, error)
             self._repeated = choice.get("message") or self._repeated
             delta = choice.get("delta") or {}
             if not isinstance(delta.get("content"), str | list | None):
@@ -181,7 +187,7 @@ class Chunks:
 
     def _with_items(self, response: JsonObject) -> JsonObject:
         if error := response.get("error"):
-            raise BrokenStream(f"The model has reported an error: {error}")
+            raise BrokenStream(REPORTED, error)
         # ChatGPT's backend for Codex does not repeat the items in its last event.
         output = max(response.get("output") or [], self._items, key=len)
         lacking = (self._begun | _types(self._items)) - _types(output)

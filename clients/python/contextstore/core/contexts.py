@@ -1,5 +1,6 @@
 """Builds the requests for one context and parses their responses, without doing I/O."""
 
+import copy
 import json
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -8,7 +9,7 @@ from contextvars import ContextVar
 from functools import lru_cache, partial
 from hashlib import blake2b
 from types import EllipsisType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote, urlencode
 
 from contextstore.core.errors import (
@@ -34,6 +35,7 @@ from contextstore.core.responses import (
     parse_page,
     parse_response,
 )
+from contextstore.core.users import Checked, UserId, required_user_id
 from contextstore.core.windows import Held, Key, WindowCache
 from contextstore.policies import SIMPLE_STRATEGIES, policy_named
 
@@ -41,6 +43,8 @@ Instructions = str | Sequence[Mapping[str, Any]]
 """A system prompt: a text, or text blocks such as Anthropic's with `cache_control`."""
 Tools = Sequence[Any] | Mapping[str, Any]
 """Definitions of tools, as dictionaries or objects of any SDK."""
+
+T = TypeVar("T")
 
 MessageName = int | str
 """The seq or the id of a message."""
@@ -164,10 +168,8 @@ class ContextCalls:
         self._prefix = prefix
         self._id = context_id
         self._windows = windows
-        self.incarnation: str | None = None
-        """The context whose owner `check_owner` has checked. Its id may be reused after a purge."""
-        self.view: dict[str, str] = {}
-        """The query parameters of all requests. With a visitor's, the node refuses most calls."""
+        self.checked: Checked | None = None
+        """The user for whom the node checks every request. None for the app itself."""
         self._has_read = False
         """Whether the app has read a window through this object, which proves that the chat
         existed.
@@ -176,6 +178,19 @@ class ContextCalls:
         must not recreate it.
         """
         self._use(settings)
+
+    @property
+    def view(self) -> dict[str, str]:
+        """The query parameters of all requests."""
+        return {} if self.checked is None else self.checked.query
+
+    def for_user(self, user: str | int) -> "ContextCalls":
+        """Return these calls for a user whom the next request is to check."""
+        if self.checked is not None and str(self.checked.user) != str(user):
+            raise no_such_chat()
+        calls = copy.copy(self)
+        calls.checked = self.checked or Checked(user)
+        return calls
 
     def _use(self, settings: Mapping[str, Any]) -> None:
         self.settings, data = settings, encode(settings)
@@ -362,6 +377,7 @@ class ContextCalls:
         branch: str = "active",
         media: str = "inline",
         other_context: str | None = None,
+        internal: bool = True,
     ) -> Steps[Page]:
         """Read a page of the history, by default the newest. A missing context gives an empty
         page."""
@@ -378,6 +394,7 @@ class ContextCalls:
                     "format": format,
                     "media": media,
                     "other_context": other_context,
+                    "internal": None if internal else "false",
                 },
             )
         except NotFound as error:
@@ -406,28 +423,36 @@ class ContextCalls:
         self._use({name: each for name, each in self.settings.items() if name not in stale})
         return parse_info(response.json(), self._prefix)
 
-    def check_owner(self, user: str | None, access: str) -> Steps[None]:
+    def open_for(self, user: str | int, access: str) -> Steps[None]:
         """See `Store.open_chat`."""
         if access not in ("read", "follow", "write", "create"):
             raise ValueError('access must be "read", "follow", "write" or "create".')
-        info = None
-        with suppress(NotFound):
-            info = yield from self.info()
-        if info is None and user and access == "create":
-            with suppress(Deleted):
-                info = yield from self.update({})
-        if info is None and access == "follow":
-            # Only the routes for pages take this, so the node refuses every other call.
-            self.incarnation, self.view = "none", {"incarnation": "none"}
+        unchecked, self.checked = copy.copy(self), Checked(user)
+        info = yield from self._found(self.info())
+        # To a user, the chat of another looks missing too.
+        if info is None and access == "follow" and not (yield from self._found(unchecked.info())):
+            self.checked = Checked(user, "none")
             return
-        if info is not None and info.status == "active":
-            self.incarnation = info.incarnation
-            if user and info.metadata.get("user") == user:
-                return
-            if access in ("read", "follow") and info.metadata.get("visibility") == "public":
-                self.view = {"visitor": "true"}
-                return
-        raise no_such_chat()
+        if info is None and user != "" and access == "create":
+            first = {"default_metadata": {**self.settings.get("metadata", {}), "user": user}}
+            response = yield from self._found(self.send("PUT", body=first, key=new_key()))
+            info = None if response is None else parse_info(response.json(), self._prefix)
+        if info is None or info.status != "active":
+            raise no_such_chat()
+        if info.role == "visitor" and access in ("write", "create"):
+            raise no_such_chat()
+        self.checked = Checked(user, info.incarnation, info.role)
+
+    @staticmethod
+    def _found(steps: Steps[T]) -> Steps[T | None]:
+        with suppress(NotFound, Deleted):
+            return (yield from steps)
+        return None
+
+    def change_members(self, change: str, users: Iterable[UserId]) -> Steps[ContextInfo]:
+        body = {change: [*map(required_user_id, users)]}
+        response = yield from self.send("PUT", "/members", body=body)
+        return parse_info(response.json(), self._prefix)
 
     def restore(self) -> Steps[ContextInfo]:
         yield from self.info()  # A PUT would create a purged context again.
@@ -465,17 +490,22 @@ class ContextCalls:
 
     def fork(
         self, seq: int | None, id: str | None, metadata: Mapping[str, Any] | None
-    ) -> Steps[str]:
+    ) -> Steps[ContextInfo]:
         name = {"prefix": self._prefix or None} if id is None else {"id": self._prefix + id}
         body = _given({"seq": seq, "metadata": metadata, **name})
         response = yield from self.send("POST", "/fork", body=body, key=new_key())
-        return parse_info(response.json(), self._prefix).id
+        return parse_info(response.json(), self._prefix)
 
     def preview_policy(self, settings: Mapping[str, Any]) -> Steps[PolicyPreview]:
         body = encode({"context": self._prefix + self._id, **settings})
-        path = "/v1/policies/preview" + ("?visitor=true" if self.view else "")
-        response = yield from self.exchange.send(Request("POST", path, body))
+        yield from self.require_member()
+        response = yield from self.exchange.send(Request("POST", "/v1/policies/preview", body))
         return parse_response(PolicyPreview, response.json())
+
+    def require_member(self) -> Steps[None]:
+        """Check the user before a request that takes none."""
+        if self.checked is not None and (yield from self.info()).role == "visitor":
+            raise no_such_chat()
 
     def message(self, message: MessageName, media: str = "inline") -> Steps[JsonObject]:
         """Fetch one message by its seq or id, even if an edit has since replaced it. Raises
@@ -505,11 +535,8 @@ class ContextCalls:
         return int(response.json()["version"])
 
     def hide(self, message: MessageName, is_hidden: bool) -> Steps[int]:
-        if isinstance(message, str):
-            found = yield from self.get(_message_path(message), {"media": "reference"})
-            message = found.json()["seq"]
         method = "PUT" if is_hidden else "DELETE"
-        response = yield from self.send(method, f"/messages/{message}/hidden")
+        response = yield from self.send(method, f"{_message_path(message)}/hidden")
         return int(response.json()["version"])
 
     def clear(self, through: MessageName | None) -> Steps[int]:
@@ -534,7 +561,8 @@ class ContextCalls:
         try:
             yield from self.send("DELETE", query={"purge": "true" if purge else None})
         except NotFound:
-            pass
+            if self.checked is not None and self.checked.role == "visitor":
+                raise
         self._has_read = False
         self._windows.forget(self.path)
 

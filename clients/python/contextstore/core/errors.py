@@ -1,6 +1,7 @@
 """The exceptions that the client raises, and how HTTP error responses map to them."""
 
 import json
+from collections import deque
 from collections.abc import Mapping
 from typing import Any
 
@@ -80,12 +81,32 @@ class Stopped(Conflict):
     chat.turn(...)` catches this error, and keeps the text so far."""
 
 
-class AnswerError(Exception):
+TOOL_FAILED = "The call has failed with an error."
+"""What the model reads if a tool raises. An exception's own text may have secrets."""
+
+_marked_texts: deque[str] = deque(maxlen=1_000)
+
+
+class _Marked(Exception):
+    """An error whose text the app has written for others to read."""
+
+    def __init__(self, *arguments: object) -> None:
+        super().__init__(*arguments)
+        _marked_texts.append(str(self))
+
+
+def was_marked(text: object) -> bool:
+    """Whether a recent `AnswerError` or `ToolError` had this text. A framework passes on only the
+    text of what it has caught."""
+    return text in _marked_texts.copy()
+
+
+class AnswerError(_Marked):
     """Raise this in `ask` to tell the user why the answer has failed. Pages show the text. The text
     of any other exception is only logged."""
 
 
-class ToolError(Exception):
+class ToolError(_Marked):
     """Raise this in a tool to tell the model why its call has failed. The model reads the text, and
     pages may show it. The text of any other exception is only logged."""
 

@@ -5,7 +5,7 @@ import json
 from collections.abc import Iterable, Iterator, Mapping
 from copy import deepcopy
 from typing import Any, NamedTuple
-from urllib.parse import quote
+from urllib.parse import urlencode
 
 from contextstore.core.errors import Unavailable, parse_error
 from contextstore.core.exchange import Exchange, Lost, Response, RetryBudget, Send
@@ -39,7 +39,6 @@ class Follower:
         format: str,
         media: str,
         view: Mapping[str, str],
-        incarnation: str | None = None,
     ) -> None:
         self.is_over = False
         """Whether the stream has ended for good, because its context was permanently deleted."""
@@ -66,9 +65,8 @@ class Follower:
         its changes, which are applied to this copy."""
         self._format = format
         self._media = media
-        self._view = "".join(f"&{name}={value}" for name, value in view.items())
-        self._incarnation = incarnation
-        """The context that was followed so far. After its purge, another user may take its id."""
+        self._view = dict(view)
+        """Gains the `incarnation` that was followed. After its purge, another may take its id."""
         self._lines = Lines()
 
     def request(self) -> Send:
@@ -77,14 +75,12 @@ class Follower:
         self.is_behind = False
         self._lines = Lines()
         self._node = self._exchange.nodes.current
-        query = f"cursor={self.cursor}&format={quote(self._format)}&media={quote(self._media)}"
-        if self._incarnation is not None:
-            query += f"&incarnation={self._incarnation}"
+        options = {"cursor": self.cursor, "format": self._format, "media": self._media}
         # The leader has live text first. If that connection fails, any node will do.
         leader = self._exchange.leader_url(self._path) if self._is_first else None
         self._is_first, self._is_direct = False, leader is not None
         node = leader or self._exchange.nodes.urls[self._node]
-        url = f"{node}{self._path}/stream?{query}{self._view}"
+        url = f"{node}{self._path}/stream?{urlencode(options | self._view)}"
         headers = {**self._exchange.headers, "Accept": "text/event-stream"}
         return Send("GET", url, headers, None)
 
@@ -134,7 +130,8 @@ class Follower:
         return True
 
     def _note_state(self, state: dict[str, Any]) -> None:
-        self._incarnation = self._incarnation or state.get("incarnation")
+        if "incarnation" in state:
+            self._view.setdefault("incarnation", state["incarnation"])
         # Replace -1 by a real seq, so that a reconnection skips no messages.
         if self.cursor < 0:
             self.cursor = self._sealed_seq = head = state["head_seq"]

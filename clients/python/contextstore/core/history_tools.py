@@ -95,13 +95,14 @@ def run(history: History, name: str, given: Any, chars_max: int) -> Steps[str]:
     if chars_max < 1:
         raise ValueError("chars_max must be positive.")
     try:
-        if history.calls.view:
+        if history.calls.checked and history.calls.checked.role == "visitor":
             raise _Mistake("A visitor of a shared chat cannot use this tool.")
         if name == SEARCH:
             return (yield from _search(history, _arguments(given)))
         if name == READ:
             return (yield from _read(history, _arguments(given), chars_max))
         if name in (REMEMBER, FORGET):
+            yield from history.calls.require_member()
             return (yield from _change(history.profile, name, _arguments(given)))
         raise _Mistake("There is no tool with this name. Use one of those that you were given.")
     except _Mistake as mistake:
@@ -153,7 +154,9 @@ def _search(history: History, arguments: Mapping[str, Any]) -> Steps[str]:
     if not isinstance(query, str) or not query.strip():
         raise _Mistake("`query` must be a text with the words to look for. Call the tool again.")
     limit = min(max(_number(arguments, "limit", RESULTS), 1), RESULTS_MAX)
-    results = yield from history.search(query, {"limit": limit, "scope": "true"})
+    results = yield from history.search(
+        query, {"limit": limit, "scope": "true", **history.calls.view}
+    )
     note = "" if results.complete else " Some messages could not be searched yet."
     if not results:
         return f"[history: no match] Try other or fewer words.{note}"
@@ -172,9 +175,10 @@ def _read(history: History, arguments: Mapping[str, Any], chars_max: int) -> Ste
     seq, start = _number(arguments, "seq"), _number(arguments, "offset", 0)
     other = str(arguments.get("conversation") or "")[:256].removeprefix(history.prefix) or None
     other = other and history.prefix + other
-    # Every stored shape can be read in this format.
+    # Every stored shape can be read in this format. Pages show the result, so it must not quote
+    # what is only for the model.
     page = yield from history.calls.page(
-        None, max(0, seq - 1), 1, "openai", "visible", "reference", other
+        None, max(0, seq - 1), 1, "openai", "visible", "reference", other, internal=False
     )
     if seq in page.erased:
         raise _Mistake(f"Message #{seq} was erased. Go on without it.")

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Mapping, Sequence
+from types import EllipsisType
 from typing import Any
 from urllib.parse import urlencode
 
@@ -13,6 +14,7 @@ from contextstore.core.responses import (
     parse_response,
     parse_time,
 )
+from contextstore.core.users import UserId, required_user_id
 
 
 def list_page(
@@ -20,6 +22,7 @@ def list_page(
     store_prefix: str,
     *,
     prefix: str,
+    user: UserId | EllipsisType,
     metadata: Mapping[str, Any] | None,
     status: str,
     turn: Sequence[str],
@@ -30,6 +33,7 @@ def list_page(
     """Return a page of contexts. The arguments are those of `Store.list_page`."""
     query = {
         "prefix": store_prefix + prefix or None,
+        "user": None if user is ... else required_user_id(user),
         "status": status,
         "turn": (turn if isinstance(turn, str) else ",".join(turn)) or None,
         "order": "-last_message_at" if newest_first else "id",

@@ -10,8 +10,9 @@ from typing import Any
 from contextstore.core.chunks import Chunks
 from contextstore.core.drafts import Draft
 from contextstore.core.endings import Ending, reasons_in
-from contextstore.core.errors import AnswerError, Stopped
+from contextstore.core.errors import Stopped
 from contextstore.core.exchange import Steps
+from contextstore.core.failures import error_of_chunk
 from contextstore.core.items import (
     Data,
     Reasoning,
@@ -51,7 +52,7 @@ class Output:
         self._has_stored = False
         self._is_resuming = is_resuming
         """Whether `ask` was given approved calls, and the model has said nothing since."""
-        self._error: AnswerError | None = None
+        self._error: Exception | None = None
         self._asks_again = False
         self._is_empty = True
         self._has_news = False
@@ -224,7 +225,7 @@ class Output:
             ui.reset_step()
             yield from self._save(is_urgent=True)
         elif kind == "error":
-            self._error = self._error or AnswerError(chunk["errorText"])
+            self._error = self._error or error_of_chunk(chunk["errorText"])
         elif kind == "abort":
             raise Stopped("The framework has aborted its run.")
         elif kind in ("start", "finish", "finish-step", "message-metadata"):

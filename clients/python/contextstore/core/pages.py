@@ -55,6 +55,8 @@ class ChatRequest:
     server_tools: Collection[str] = ()
     """With UI chunks, a page may give the result of any call that has none when they end. Name the
     tools here for which it must not."""
+    metadata: Mapping[str, Any] | None = None
+    """The metadata to store with a question. What the page has posted as metadata is dropped."""
 
     def fields(self) -> JsonObject:
         """Return what the node needs of it. Raises `InvalidRequest`."""
@@ -68,6 +70,8 @@ class ChatRequest:
             fields["path"] = [
                 str(each.get("id")) for each in messages[:-1] if isinstance(each, dict)
             ]
+        if self.metadata:
+            fields["metadata"] = self.metadata
         return {**fields, "message": message, "server_tools": list(self.server_tools)}
 
 
@@ -88,7 +92,7 @@ class _Stream:
     def __init__(self, context: ContextCalls, path: str, query: JsonObject) -> None:
         self.is_over = False
         self._exchange = exchange = context.exchange
-        self._path = f"{context.path}/ui/{path}?{urlencode(query | _view(context))}"
+        self._path = f"{context.path}/ui/{path}?{urlencode(query | context.view)}"
         self._retries = RetryBudget(exchange.nodes, exchange.retry_s)
         # The leader has live text first. If that connection fails, any node will do.
         self._leader = exchange.leader_url(context.path)
@@ -183,13 +187,13 @@ def serve(
 
 
 def _json(context: ContextCalls, path: str, query: JsonObject) -> Steps[Served]:
-    response = yield from context.send("GET", f"/ui/{path}", query=query | _view(context))
+    response = yield from context.send("GET", f"/ui/{path}", query=query | context.view)
     return Served(response.body, 200, dict(_JSON_HEADERS))
 
 
 def _file(context: ContextCalls, sha256: str, given: Mapping[str, str]) -> Steps[Served]:
     """The node's headers keep a browser from running the file as a page of the app."""
-    if not re.fullmatch("[0-9a-f]{64}", sha256) or context.incarnation == "none":
+    if not re.fullmatch("[0-9a-f]{64}", sha256):
         raise NotFound("There is no such file.", code="file_not_found", status=404)
     names = "if-none-match", "range", "if-range"
     conditions = {name: given[name] for name in names if name in given and given[name].isascii()}
@@ -202,8 +206,3 @@ def _file(context: ContextCalls, sha256: str, given: Mapping[str, str]) -> Steps
         return Served(b"", error.status, {})
     kept = {name: response.headers[name] for name in _FILE_HEADERS if name in response.headers}
     return Served(response.body, response.status, kept | {"X-Content-Type-Options": "nosniff"})
-
-
-def _view(context: ContextCalls) -> JsonObject:
-    """The app has checked the owner of one context. After its purge, another may take its id."""
-    return context.view | ({"incarnation": context.incarnation} if context.incarnation else {})

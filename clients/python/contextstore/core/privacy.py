@@ -33,6 +33,9 @@ class Receipt:
 
         store.erase(metadata={"user": "42"})
     """
+    shared: list[str]
+    """The chats of others in which the user was a member. They have lost that user's messages, and
+    the answers to them."""
 
 
 @dataclass(frozen=True)
@@ -89,8 +92,9 @@ def erasure(
     contexts, messages = (sum(part[name] for part in parts) for name in ("contexts", "messages"))
     ids = sorted(one.removeprefix(store_prefix) for part in parts for one in part["ids"])
     kept = {one.removeprefix(store_prefix) for part in parts for one in part["kept_profiles"]}
+    shared = [one.removeprefix(store_prefix) for one in parts[-1].get("shared", ())]
     request_ids = [part["request_id"] for part in parts]
-    return Receipt(dry_run, contexts, messages, ids, request_ids, sorted(kept))
+    return Receipt(dry_run, contexts, messages, ids, request_ids, sorted(kept), shared)
 
 
 def audit_page(
@@ -106,8 +110,10 @@ class Export:
     """Tracks the download of a user's chats from `GET /export`. A failed download starts over, but
     no chat is returned twice."""
 
-    def __init__(self, exchange: Exchange, prefix: str, metadata: Mapping[str, Any] | None) -> None:
-        query = {"prefix": prefix}
+    def __init__(
+        self, exchange: Exchange, prefix: str, metadata: Mapping[str, Any] | None, notes: bool
+    ) -> None:
+        query = {"prefix": prefix} | ({"notes": "true"} if notes else {})
         for name, value in (metadata or {}).items():
             query[f"metadata.{name}"] = value if isinstance(value, str) else json.dumps(value)
         self._exchange = exchange

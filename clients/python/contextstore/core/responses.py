@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from contextstore.core.endings import TurnState
+from contextstore.core.users import Role
 
 A = TypeVar("A")
 
@@ -137,6 +138,10 @@ class ContextInfo:
     """The newest turn, or None if the chat has had none."""
     incarnation: str | None = None
     """Tells this context from others that have had, or will have, the same id."""
+    members: list[str] = dataclasses.field(default_factory=list)
+    """The users whom the owner has added. The owner is the `user` in `metadata`."""
+    role: Role | None = None
+    """What the user of `open_chat` is to this chat. None for any other handle."""
 
 
 @dataclass(frozen=True)

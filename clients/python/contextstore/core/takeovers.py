@@ -30,7 +30,7 @@ class Takeover:
     """The chat, with the settings of the call that has begun the answer: its model, instructions,
     tools and so on."""
     user: Any
-    """The user for whom `open_chat` had opened it."""
+    """The user who has asked: the `owner` of that call, or the user of `open_chat`."""
     data: Any
     """The `data` of that call of `respond`."""
     settings: Mapping[str, Any]
@@ -44,12 +44,12 @@ def recovery_of(
     app: str,
     context: ContextCalls,
     question: object,
-    owner: str | None,
     data: Any,
     safe_tools: list[str],
 ) -> JsonObject:
     """Return what a request tells the node, so that another worker can take its turn over."""
-    user = owner or context.settings.get("metadata", {}).get("user")
+    checked = context.checked
+    user = checked.user if checked else context.settings.get("metadata", {}).get("user")
     if isinstance(question, Takeover):
         user, data = question.user, question.data if data is None else data
     # The node has the instructions and tools already, and the metadata is stored.

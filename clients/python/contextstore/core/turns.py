@@ -15,7 +15,6 @@ from contextstore.core.contexts import ContextCalls, MessageName, WindowRead, ne
 from contextstore.core.drafts import Bill, Draft
 from contextstore.core.endings import Ending, reasons_in, word_of
 from contextstore.core.errors import (
-    AnswerError,
     Conflict,
     ContextStoreError,
     NotFound,
@@ -23,6 +22,7 @@ from contextstore.core.errors import (
     Unavailable,
 )
 from contextstore.core.exchange import Pause, Response, Steps, logger
+from contextstore.core.failures import failure_fields
 from contextstore.core.heartbeats import REFUSALS, Heartbeat
 from contextstore.core.items import is_by_model, is_response
 from contextstore.core.leases import Lease, Role
@@ -47,7 +47,7 @@ WAITING_TURN_BYTES = 64 << 10
 
 T = TypeVar("T")
 
-_POLL_FIELDS = "token", "regenerate", "hold_calls", "may_need_approval", "recovery", "owner"
+_POLL_FIELDS = "token", "regenerate", "hold_calls", "may_need_approval", "recovery"
 
 
 class HandOver(BaseException):
@@ -151,7 +151,8 @@ class TurnCalls:
         self.question_seq = response["question_seq"]
         self.guarded = response.get("needs_approval", [])
         self._is_writer_silent = "silent" in response
-        self._context.incarnation = response.get("incarnation", self._context.incarnation)
+        if (checked := self._context.checked) and "incarnation" in response:
+            self._context.checked = checked._replace(incarnation=response["incarnation"])
         self.position = self.position or response.get("position", {"seq": self.question_seq})
         if "draft" in response:  # It has steps that must not be lost, such as an approved call.
             self.draft = Draft(held=[_to_send_again(response["draft"])], live=None)
@@ -370,8 +371,8 @@ class TurnCalls:
         is_refused = isinstance(error, (*REFUSALS.values(),))
         if role != "writing" and not is_refused and (rest := self._rest(ending)):
             body["messages"] = rest
-        if ending == "failed" and (reason := _reason_for_user(error)):
-            body["error"] = reason
+        if ending == "failed":
+            body |= failure_fields(error)
         try:
             self._note((yield from self._send_last(body, timeout_s)).json())
         except Conflict as refusal:
@@ -447,17 +448,6 @@ def _call_of(part: JsonObject) -> ToolCall:
     """Return a tool part that waits for an approval, with the id that a `Decision` has to name."""
     name = part.get("toolName") or part["type"].removeprefix("tool-")
     return ToolCall(part["approval"]["id"], name, part.get("input"))
-
-
-def _reason_for_user(error: object) -> str | None:
-    """Return why an answer has failed, as far as that can hold no secret."""
-    if isinstance(error, AnswerError):
-        return str(error)[:2_000]
-    if isinstance(error, TimeoutError):
-        return "The answer has taken too long. Try again."
-    if isinstance(status := getattr(error, "status_code", None), int):
-        return f"The model's provider has responded with the status {status}. Try again."
-    return None
 
 
 def _named(question: Any) -> JsonObject:

@@ -8,6 +8,8 @@ Source: https://ai-sdk.dev/docs/ai-sdk-ui/stream-protocol
 from contextlib import suppress
 from typing import Any
 
+from contextstore.core.errors import TOOL_FAILED, was_marked
+from contextstore.core.exchange import logger
 from contextstore.core.messages import JsonObject
 
 STEP_START = {"type": "step-start"}
@@ -147,6 +149,9 @@ def _update_call(part: JsonObject, chunk: JsonObject) -> None:
         if (name, kind) != ("rawInput", "tool-output-error"):
             part.pop(name, None)
     part |= _fields(chunk, "errorText", "preliminary")
+    if kind == "tool-output-error" and not was_marked(chunk.get("errorText")):
+        logger.error("A tool has failed inside a framework: %s", chunk.get("errorText"))
+        part["errorText"] = TOOL_FAILED
     if kind == "tool-output-available":
         part["output"] = chunk.get("output")
 

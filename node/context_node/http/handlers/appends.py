@@ -5,8 +5,8 @@ the request before its JSON is parsed, and leaves short placeholders ("stubs") i
 """
 
 import secrets
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from hashlib import sha256
 from typing import Any, TypeVar
 
@@ -21,6 +21,7 @@ from context_node.http.auth import require
 from context_node.http.calls import Call, check_content_type, read_body
 from context_node.http.handlers.contexts import call_settings
 from context_node.http.handlers.media import window_with_files
+from context_node.http.handlers.senders import as_user
 from context_node.http.routing import CONTEXT, JSON, PATH, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import AppendBody, WindowBody
@@ -29,11 +30,14 @@ from context_node.http.schema.parsing import check_size, new_messages, read_mess
 from context_node.http.schema.queries import AppendQuery
 from context_node.http.schema.responses import AppendResponse, Problem, TurnResponse
 from context_node.service.appends.appends import Stepped
+from context_node.service.pages.shown_ids import last_shown
 from context_node.service.service import Service
 from context_node.state.api.errors import (
     ApiError,
+    ContextNotFound,
     FileNotFound,
     InvalidRequest,
+    MessageNotFound,
     TooLarge,
     Unprocessable,
 )
@@ -85,7 +89,15 @@ _ANY = msgspec.json.Decoder()
 _encode = msgspec.json.Encoder().encode
 
 
-@routes.add("POST", CONTEXT + "/messages", WRITE, PATH, body=AppendBody, returns=AppendResponse)
+@routes.add(
+    "POST",
+    CONTEXT + "/messages",
+    WRITE,
+    PATH,
+    body=AppendBody,
+    returns=AppendResponse,
+    role="member",
+)
 async def append_messages(
     call: Call, context_id: str, query: AppendQuery, key: str | None
 ) -> AppendResponse | web.Response:
@@ -99,7 +111,13 @@ async def append_messages(
     upload = await read_upload(call, context_id)
     body, is_repaired = parsing.decode_repaired(upload.json, _APPEND, limits.json_depth_max)
     messages = await _new_messages(body, query.format, upload)
+    if isinstance(body.parent, str):
+        with suppress(ContextNotFound, MessageNotFound):  # The append itself says so.
+            parent = await last_shown(service.reads, context_id, body.parent)
+            body = msgspec.structs.replace(body, parent=parent)
     operation = _operation(call, context_id, query, body, messages, key)
+    if call.user is not None:
+        operation = await as_user(call, context_id, operation)
     read = None if body.window is None else window_read(call, body.window)
     async with upload.stored_files(call, context_id):
         if read is None:
@@ -286,24 +304,29 @@ class Upload:
         *("contents", "json"),
     )
 
-    def __init__(self, json: bytes, limits: HttpLimits, is_replacement: bool) -> None:
+    def __init__(
+        self,
+        json: bytes,
+        limits: HttpLimits,
+        is_replacement: bool,
+        found: Mapping[bytes, bytes] | None = None,
+        key: str = "",
+    ) -> None:
         self.json = json
         self.contents: dict[bytes, bytes] = {}
         """The attached files that must be stored along with the request's messages, keyed by
         SHA-256 digest. This fills up as the messages are parsed."""
         self._limits = limits
         self._is_replacement = is_replacement
-        self._found: dict[bytes, bytes] = {}
-        self._key = ""
+        self._found = dict(found or {})
+        self._key = key
         self._text_bytes = 0
         self._whole_results: dict[bytes, Part] = {}
         """The file of each result that was cut, by its digest."""
 
     def with_json(self, json: bytes) -> "Upload":
         """Return an upload with the same files, of which no message was read yet."""
-        upload = Upload(json, self._limits, self._is_replacement)
-        upload._found, upload._key = dict(self._found), self._key
-        return upload
+        return Upload(json, self._limits, self._is_replacement, self._found, self._key)
 
     async def with_cut_results(self, plans: Iterator[Plan]) -> "Upload | None":
         """Return the upload as the next of these plans leaves it that cuts anything, or None."""
@@ -313,11 +336,15 @@ class Upload:
                 continue
             upload = self.with_json(cut.json)
             for digest, (media_type, content) in cut.results.items():
-                stub = await upload._stub_of([content])
-                url = f"data:{media_type};base64,{stub.text}"
-                upload._whole_results[digest] = {"mediaType": media_type, "url": url}
+                await upload.add_whole_result(digest, media_type, content)
             return upload
         return None
+
+    async def add_whole_result(self, digest: bytes, media_type: str, content: bytes) -> None:
+        """Keep the whole of a result that was cut, as a file."""
+        stub = await self._stub_of([content])
+        url = f"data:{media_type};base64,{stub.text}"
+        self._whole_results[digest] = {"mediaType": media_type, "url": url}
 
     async def checked(self, service: Service, context_id: str | None) -> "Upload":
         """Check the size of the JSON, and resolve its references to the files of a context."""

@@ -21,7 +21,7 @@ from context_node.base.durations import (
 from context_node.base.security.key_format import Identity
 from context_node.http import auth
 from context_node.http.calls import Call, valid_id
-from context_node.http.handlers.visitors import context_for_visitor
+from context_node.http.handlers.audiences import context_for_visitor
 from context_node.http.routing import (
     CONTEXT,
     HANDLER,
@@ -36,6 +36,7 @@ from context_node.http.routing import (
 from context_node.http.schema.bodies import (
     BranchBody,
     CallBody,
+    ChatMembersBody,
     ContextBody,
     ForkBody,
     PatchBody,
@@ -45,8 +46,10 @@ from context_node.http.schema.bodies import (
 from context_node.http.schema.parsing import check_metadata
 from context_node.http.schema.queries import ContextQuery, DeleteQuery, ListQuery
 from context_node.http.schema.responses import ContextsResponse
+from context_node.http.users import User, no_such_chat, require_role
 from context_node.service.contexts.writes import GENERATED_ID_BYTES
-from context_node.state.api.errors import InvalidRequest, TooLarge, Unavailable
+from context_node.service.pages.shown_ids import last_shown
+from context_node.state.api.errors import ContextNotFound, InvalidRequest, TooLarge, Unavailable
 from context_node.state.api.requests import (
     FOLLOW_POLICY,
     CallSettings,
@@ -60,6 +63,7 @@ from context_node.state.api.requests import (
 from context_node.state.api.searches import Recall
 from context_node.state.api.views import ContextView, TurnState
 from context_node.state.shard.approvals import TOOLS_LEVEL
+from context_node.state.shard.members import MEMBER, MEMBERS_LEVEL, role_of, with_owner
 from context_windows.compaction.strategies import DEFAULT_NAME
 from context_windows.formats.writing.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.parts import encode_json
@@ -68,7 +72,9 @@ from context_windows.messages.shapes import FormatError
 routes = Routes("Contexts", errors=WRITE_ERRORS)
 
 
-@routes.add("PUT", CONTEXT, WRITE, PATH, statuses=(200, 201), is_body_optional=True)
+@routes.add(
+    "PUT", CONTEXT, WRITE, PATH, statuses=(200, 201), is_body_optional=True, checks_user=True
+)
 async def put_context(
     call: Call, context_id: str, body: ContextBody, key: str | None
 ) -> ContextView:
@@ -76,20 +82,41 @@ async def put_context(
 
     Omitted fields keep their values. A PUT without changes writes nothing. A PUT on a deleted
     context restores it."""
-    is_created, view = await call.service.writes.put_context(
-        context_id, await _put(call, body, key)
-    )
+    operation = await _put(call, body, key)
+    if call.user is not None:
+        operation = await _for_user(call, call.user, context_id, operation)
+    is_created, view = await call.service.writes.put_context(context_id, operation)
+    if call.user is not None:  # Of two users who create it at once, the first owns it.
+        call.role = require_role(call.user.role_in(view), "owner", context_id)
     if is_created:
         call.report_created(context_id)
     return shown_context(call, await _withheld(call, view, body))
 
 
-@routes.add("GET", CONTEXT, READ, PATH, errors=(404,))
+async def _for_user(call: Call, user: User, context_id: str, operation: PutContext) -> PutContext:
+    """Let a user create a missing context, or change their own. Only a request that names the
+    incarnation restores a deleted one."""
+    try:
+        view = await call.service.reads.get_context(context_id)
+    except ContextNotFound:
+        if user.incarnation is not None or not user.id:
+            raise no_such_chat(context_id) from None
+        metadata = with_owner(operation.default_metadata or {}, user.id)
+        return msgspec.structs.replace(operation, default_metadata=metadata)
+    is_known = view.status == "active" or user.incarnation is not None
+    require_role(user.role_in(view) if is_known else None, "owner", context_id)
+    return operation
+
+
+@routes.add("GET", CONTEXT, READ, PATH, errors=(404,), checks_user=True)
 async def get_context(call: Call, context_id: str, query: ContextQuery) -> ContextView:
     """Show a context."""
     view = await call.service.reads.get_context(context_id, query.local)
     check_min_version(query.min_version, view.version)
-    return context_for_visitor(view) if query.visitor else shown_context(call, view)
+    if call.user is not None:
+        role = require_role(call.user.role_in(view), "visitor", context_id)
+        call.role = call.role or role
+    return shown_context(call, view)
 
 
 @routes.add("DELETE", CONTEXT, WRITE, PATH, errors=(404,))
@@ -117,6 +144,21 @@ async def patch_metadata(
     return shown_context(call, view)
 
 
+@routes.add("PUT", CONTEXT + "/members", WRITE, PATH)
+async def change_chat_members(call: Call, context_id: str, body: ChatMembersBody) -> ContextView:
+    """Let other users read the context and ask in it, or take that right away.
+
+    A context that has had members shares nothing with profiles and other contexts. The messages of
+    a removed member stay."""
+    await call.service.feature_level.require(MEMBERS_LEVEL, "Members")
+    known = (await call.service.reads.get_context(context_id)).metadata
+    patch = {f"{MEMBER}{user}": False for user in body.remove if f"{MEMBER}{user}" in known}
+    patch |= {f"{MEMBER}{user}": True for user in body.add if role_of(known, str(user)) != "owner"}
+    check_metadata(patch, "add", call.limits.metadata_bytes_max)
+    view = await call.service.writes.patch_metadata(context_id, PatchMetadata(patch))
+    return shown_context(call, view)
+
+
 @routes.add("GET", "/v1/contexts", READ, HANDLER, errors=())
 async def list_contexts(call: Call, query: ListQuery, filters: dict[str, str]) -> ContextsResponse:
     """List contexts.
@@ -132,6 +174,8 @@ async def list_contexts(call: Call, query: ListQuery, filters: dict[str, str]) -
     if not {*states} <= {*get_args(TurnState)}:
         known = ", ".join(get_args(TurnState))
         raise InvalidRequest(f"turn takes one or more of {known}, with commas.", field="turn")
+    if query.user is not None:  # A node of 0.5 would list everybody's.
+        await call.service.feature_level.require(MEMBERS_LEVEL, "Lists by user")
     given = msgspec.structs.asdict(query) | {"prefix": prefix, "turn": states}
     operation = ListContexts(**given, metadata=filters)
     views, next_cursor = await call.service.lists.list_contexts(operation)
@@ -180,7 +224,7 @@ async def fork_context(call: Call, context_id: str, body: ForkBody, key: str | N
     return shown_context(call, view)
 
 
-@routes.add("PUT", CONTEXT + "/branch", WRITE, PATH)
+@routes.add("PUT", CONTEXT + "/branch", WRITE, PATH, role="member")
 async def switch_branch(
     call: Call, context_id: str, body: BranchBody, key: str | None
 ) -> ContextView:
@@ -193,7 +237,8 @@ async def switch_branch(
     options = body.if_version, body.if_seq, key
     match body.head, body.before, body.through:
         case int() | str() as name, None, None:
-            operation = ChooseBranch("head", name, *options)
+            last = await last_shown(call.service.reads, context_id, name)
+            operation = ChooseBranch("head", last, *options)
         case None, int() | str() as name, None:
             operation = ChooseBranch("before", name, *options)
         case None, None, int() | str() as name:
@@ -346,8 +391,13 @@ def shown_context(call: Call, view: ContextView) -> ContextView:
     """Remove the metadata, message preview, instructions and tools from a context's description if
     the API key lacks read permission. Write requests return this description, so a write-only key
     could otherwise read those fields."""
+    if call.role == "visitor":
+        view = context_for_visitor(view)
+    if call.user is not None and call.role is not None:
+        view = msgspec.structs.replace(view, role=call.role)
     if call.may_read:
         return view
+    view = msgspec.structs.replace(view, members=UNSET)
     return msgspec.structs.replace(view, metadata={}, preview=None, instructions=UNSET, tools=UNSET)
 
 

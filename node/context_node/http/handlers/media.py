@@ -12,7 +12,7 @@ import asyncio
 import logging
 import re
 from bisect import bisect_right
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from dataclasses import replace
 from itertools import accumulate
 from typing import Final
@@ -24,7 +24,7 @@ from msgspec import UNSET
 from context_node.admission.scheduler import COPIES, hold_body, in_thread, wait_to_hold
 from context_node.http.calls import Call, pre_encoded
 from context_node.http.environment import STREAMED_BYTES
-from context_node.http.handlers.visitors import sees_file
+from context_node.http.handlers.audiences import sees_file
 from context_node.http.responses import RangeNotSatisfiable, error_response
 from context_node.http.routing import CONTEXT, PATH, READ, Routes
 from context_node.http.schema.queries import FileQuery
@@ -69,7 +69,13 @@ _window = msgspec.json.Decoder(_Window).decode
 
 
 @routes.add(
-    "GET", CONTEXT + "/files/{sha256}", READ, PATH, statuses=(200, 206, 304), errors=(404, 416)
+    "GET",
+    CONTEXT + "/files/{sha256}",
+    READ,
+    PATH,
+    statuses=(200, 206, 304),
+    errors=(404, 416),
+    role="visitor",
 )
 async def get_file(
     call: Call, context_id: str, digest: bytes, query: FileQuery
@@ -81,7 +87,9 @@ async def get_file(
     """
     request = call.request
     found = await call.service.files.find_files(context_id, [digest])
-    if not found or (query.visitor and not await sees_file(call.service, context_id, digest)):
+    if not found or (
+        call.role and not await sees_file(call.service, call.role, context_id, digest)
+    ):
         raise file_not_found(digest)
     size, headers = found[0].size_bytes, _file_headers(found[0])
     known = request.headers.get("If-None-Match", "")
@@ -273,6 +281,7 @@ async def exported(
     format: str,
     media: str,
     has_omitted: bool = False,
+    redact: Callable[[bytes], bytes] | None = None,
 ) -> AsyncIterator[bytes]:
     """Export a context's messages as JSON Lines, in chunks that may end in the middle of a line.
 
@@ -281,12 +290,15 @@ async def exported(
         format: The message format, such as "openai".
         media: "inline" to embed attached files as base64, or "reference" for download paths.
         has_omitted: Fill any gaps in the seqs with empty placeholder messages.
+        redact: Returns a message as the export's reader may have it.
     """
     # An export can take a long time, so count its current chunk and prefetched files towards the
     # client's memory limit.
     await wait_to_hold(COPIES * EXPORT_BYTES)
     async for chunk in service.reads.export(context_id, has_all, has_omitted):
         hold_body(held := COPIES * len(chunk))
+        if redact is not None:
+            chunk = await in_thread(_redacted, chunk, redact)
         if format == "parts" and not may_have_files(chunk):
             yield chunk
             continue
@@ -301,6 +313,10 @@ async def exported(
         chunk = await json_for_clients(chunk, keys, context_id, "inline")
         async for piece in await service.files.inline_files([(context_id, chunk)], keys):
             yield piece
+
+
+def _redacted(chunk: bytes, redact: Callable[[bytes], bytes]) -> bytes:
+    return b"".join([redact(line) + b"\n" for line in chunk.splitlines()])
 
 
 def message_as(message: bytes, format: str) -> bytes:

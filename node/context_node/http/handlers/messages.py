@@ -2,7 +2,9 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Sequence
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -14,6 +16,7 @@ from msgspec import UNSET
 from context_node.admission.scheduler import in_thread, in_thread_if
 from context_node.http import auth
 from context_node.http.calls import Call, pre_encoded
+from context_node.http.handlers.audiences import message_for, page_for, tombstone, without_note
 from context_node.http.handlers.contexts import checked_patch
 from context_node.http.handlers.media import (
     exported,
@@ -22,7 +25,7 @@ from context_node.http.handlers.media import (
     metadata_keys,
     with_fitting_files,
 )
-from context_node.http.handlers.visitors import page_for_visitor
+from context_node.http.handlers.senders import require_own, require_seen
 from context_node.http.routing import (
     CONTEXT,
     HANDLER,
@@ -53,14 +56,23 @@ from context_node.http.schema.responses import (
     MessagesResponse,
     VersionResponse,
 )
-from context_node.state.api.errors import ApiError, InvalidRequest
+from context_node.service.pages.shown_ids import other_attempts, shown_group, shown_seq
+from context_node.state.api.errors import (
+    ApiError,
+    ContextTombstoned,
+    InvalidRequest,
+    MessageNotFound,
+)
+from context_node.state.api.marks import CAUSE, MARKS
 from context_node.state.api.requests import PatchMetadata, Shown
 from context_node.state.api.searches import Hits, SearchContexts
-from context_node.state.api.views import Page
+from context_node.state.api.views import Page, Role
 from context_node.state.messages.histories import trace_history
 from context_node.state.messages.texts import plain_text
 from context_node.state.search.secrets import all_masked
 from context_node.state.shard.derived import named_sources
+from context_windows.formats.senders import SENT_BY
+from context_windows.messages.audience import AUDIENCE, AUDIENCES
 from context_windows.messages.file_stubs import file_keys
 
 logger = logging.getLogger("contextstore.http")
@@ -73,18 +85,20 @@ _PATCH: dict[str, Any] = {
     "body_types": (JSON, MERGE_PATCH),
     "returns": MessageMetadataResponse,
     "errors": WRITE_ERRORS,
+    "role": "member",
 }
+RESULTS_MAX, SPARE_RESULTS = 100, 10
 
 
-@routes.add("GET", CONTEXT + "/messages", READ, PATH, returns=AnyPage)
+@routes.add("GET", CONTEXT + "/messages", READ, PATH, returns=AnyPage, role="visitor")
 async def get_messages(call: Call, context_id: str, query: PageQuery) -> web.Response:
     """List a context's messages, one page at a time."""
     call.check_page_limit(query.limit)
     from_seq, is_descending = _page_start(query)
-    branch = _shown_branch(query)
+    branch = _shown_branch(call, query)
     other = query.other_context or context_id
     is_other = other != context_id
-    if is_other and query.visitor:
+    if is_other and call.role == "visitor":
         raise InvalidRequest("A visitor reads only the chat that is shared.", field="visitor")
     if is_other:
         peers = await call.service.searches.check_in_scope(context_id, other)
@@ -104,66 +118,96 @@ async def get_messages(call: Call, context_id: str, query: PageQuery) -> web.Res
     return await _page_response(call, context_id, page, query, is_from_end)
 
 
-@routes.add("GET", CONTEXT + "/tail", READ, PATH, returns=AnyPage)
+@routes.add("GET", CONTEXT + "/tail", READ, PATH, returns=AnyPage, role="visitor")
 async def get_tail(call: Call, context_id: str, query: TailQuery) -> web.Response:
     """Page backwards from the newest message.
 
     Within a page the order is chronological."""
     call.check_page_limit(query.limit)
-    branch = _shown_branch(query)
+    branch = _shown_branch(call, query)
     page = await call.service.reads.tail(context_id, query.offset, query.limit, query.local, branch)
     return await _page_response(call, context_id, page, query, is_from_end=True)
 
 
-@routes.add("GET", BY_ID, READ, PATH, returns=Message | FormattedMessage)
+@routes.add("GET", BY_ID, READ, PATH, returns=Message | FormattedMessage, role="member")
 async def get_message_by_id(
     call: Call, context_id: str, message_id: str, query: MessageQuery
 ) -> web.Response:
     """Find a message by the id that the client gave it."""
-    seq = await call.service.reads.find_seq(context_id, message_id, query.local)
+    seq = await shown_seq(call.service.reads, context_id, message_id, query.local)
     page = await call.service.reads.page(context_id, seq, 1, False, query.local, "all")
+    if call.role is not None and not (page := page_for(call.role, page)).messages:
+        raise MessageNotFound("No message of this context has this id.", id=message_id)
     (message,), keys = page.messages, file_keys(page.messages)
     if query.format != "parts":
         message = await in_thread(message_as, message, query.format)
     return await media_response(call, context_id, message, keys, query.media)
 
 
-@routes.add("GET", CONTEXT + "/export", READ, PATH, is_stream=True, content_type=JSON_LINES)
+@routes.add(
+    "GET", CONTEXT + "/export", READ, PATH, is_stream=True, content_type=JSON_LINES, role="member"
+)
 async def export_context(call: Call, context_id: str, query: ExportQuery) -> web.StreamResponse:
     """Stream the whole history as JSON Lines."""
     has_all = query.format == "parts" if query.branch is None else query.branch == "all"
-    chunks = exported(call.service, context_id, has_all, query.format, query.media, query.omitted)
+    redact: Callable[[bytes], bytes] | None = None if query.notes else without_note
+    if (role := call.role) is not None:
+        redact = partial(_exported_for, role)
+    options = query.format, query.media, query.omitted, redact
+    chunks = exported(call.service, context_id, has_all, *options)
     return await send_lines(call, chunks, context_id)
 
 
-@routes.add("DELETE", BY_ID, WRITE, PATH, errors=(404, 422))
+@routes.add("DELETE", BY_ID, WRITE, PATH, errors=(404, 422), role="member")
 async def erase_message_by_id(call: Call, context_id: str, message_id: str) -> ErasedResponse:
-    """Erase a message by the id that the client gave it."""
-    return await _erase(call, context_id, await call.service.reads.find_seq(context_id, message_id))
+    """Erase a message by its id. The id under which a page shows an answer means all its steps."""
+    reads = call.service.reads
+    group = await shown_group(reads, context_id, message_id)
+    await _check_may_erase(call, context_id, seq := group[0].seq)
+    if group[0].key is not None and group[-1].marks.ending is None:
+        with suppress(ContextTombstoned):  # Otherwise it might write another step meanwhile.
+            await call.service.turns.stop_turns(context_id, seq)
+        group = await shown_group(reads, context_id, message_id)
+    steps = [row.seq for row in group[1:] if not row.is_question]
+    return await _erase(
+        call, context_id, seq, [*steps, *await other_attempts(reads, context_id, group)]
+    )
 
 
-@routes.add("DELETE", BY_SEQ, WRITE, PATH, errors=(404, 422))
+@routes.add("DELETE", BY_SEQ, WRITE, PATH, errors=(404, 422), role="member")
 async def erase_message(call: Call, context_id: str, seq: int) -> ErasedResponse:
     """Permanently erase a message.
 
     An empty placeholder remains at the message's seq. Its text is also removed from windows,
     summaries and the Postgres archive, and its attached files are erased. A retry is safe.
 
-    Copies of this context (forks) are not changed. The response lists them, so that you can erase
-    the message there too.
+    It also leaves the public copies of this context (forks) that have the same owner. The response
+    lists the other forks, so that you can erase the message there too.
     """
+    await _check_may_erase(call, context_id, seq)
     return await _erase(call, context_id, seq)
 
 
-async def _erase(call: Call, context_id: str, seq: int) -> ErasedResponse:
-    erasures = call.service.erasures
-    result = await erasures.erase_message(context_id, seq, call.actor())
-    call.environment.renew_deadline()
-    forks, is_complete = await erasures.find_forks(context_id, seq, call.identity.prefix)
-    # The ids of other contexts are not shown to a write-only key.
-    if forks and not call.may_read:
+async def _check_may_erase(call: Call, context_id: str, seq: int) -> None:
+    await require_seen(call, context_id, seq)
+    if call.role == "member":
+        await require_own(call, context_id, seq)
+
+
+async def _erase(
+    call: Call, context_id: str, seq: int, steps: Sequence[int] = ()
+) -> ErasedResponse:
+    """Erase the message `seq` last, so that a retry still finds the other `steps` by it."""
+    service, prefix, renew = call.service, call.identity.prefix, call.environment.renew_deadline
+    seqs = [*sorted(steps, reverse=True), seq]
+    result, reached = await service.copies.erase(context_id, seqs, prefix, call.actor(), renew)
+    forks, is_complete = await service.erasures.find_forks(context_id, seq, prefix)
+    forks = [id for id in forks if id not in reached]
+    # The ids of other contexts are not shown to a write-only key, nor to a member.
+    if forks and (call.role == "member" or not call.may_read):
         forks, is_complete = [], False
-    return ErasedResponse(seq, result.version, forks, is_complete, result.derived or UNSET)
+    also = sorted({*steps, *result.derived})
+    return ErasedResponse(seq, result.version, forks, is_complete, also or UNSET)
 
 
 @routes.add("PATCH", BY_SEQ + "/metadata", WRITE, PATH, **_PATCH)
@@ -188,7 +232,7 @@ async def patch_message_metadata_by_id(
     `application/merge-patch+json`. The window does not change.
     """
     patch = checked_patch(call, body, key)
-    seq = await call.service.reads.find_seq(context_id, message_id)
+    seq = await shown_seq(call.service.reads, context_id, message_id)
     return await _patch(call, context_id, seq, patch)
 
 
@@ -219,6 +263,27 @@ async def unhide_message(call: Call, context_id: str, seq: int) -> VersionRespon
     return VersionResponse((await call.service.writes.hide(context_id, seq, False)).version)
 
 
+@routes.add("PUT", BY_ID + "/hidden", WRITE, PATH, errors=WRITE_ERRORS)
+async def hide_message_by_id(call: Call, context_id: str, message_id: str) -> VersionResponse:
+    """Hide a message from the model by its id, or all steps of the answer that a page shows so."""
+    return await _hide_shown(call, context_id, message_id, True)
+
+
+@routes.add("DELETE", BY_ID + "/hidden", WRITE, PATH, errors=WRITE_ERRORS)
+async def unhide_message_by_id(call: Call, context_id: str, message_id: str) -> VersionResponse:
+    """Show the same messages to the model again."""
+    return await _hide_shown(call, context_id, message_id, False)
+
+
+async def _hide_shown(call: Call, context_id: str, id: str, is_hidden: bool) -> VersionResponse:
+    first, *others = await shown_group(call.service.reads, context_id, id)
+    # A result is hidden and shown with its call.
+    for row in [*[each for each in others[::-1] if each.role == "assistant"], first]:
+        result = await call.service.writes.hide(context_id, row.seq, is_hidden)
+        call.environment.renew_deadline()
+    return VersionResponse(result.version)
+
+
 @routes.add("PUT", CONTEXT + "/cleared", WRITE, PATH, errors=WRITE_ERRORS)
 async def clear_context(
     call: Call, context_id: str, body: ClearBody, key: str | None
@@ -229,20 +294,30 @@ async def clear_context(
     hide, and `through: 0` makes the messages visible again. System messages at the start of the
     chat are not hidden.
     """
-    return VersionResponse((await call.service.writes.clear(context_id, body.through, key)).version)
+    through = body.through
+    if isinstance(through, str):
+        through = (await shown_group(call.service.reads, context_id, through))[-1].seq
+    return VersionResponse((await call.service.writes.clear(context_id, through, key)).version)
 
 
-@search_routes.add("GET", CONTEXT + "/search", READ, PATH, errors=(404, 422))
+@search_routes.add("GET", CONTEXT + "/search", READ, PATH, errors=(404, 422), role="member")
 async def search_context(call: Call, context_id: str, query: SearchQuery) -> Hits:
     """Search the history of a context.
 
     The search covers text, tool calls and tool results, even in messages that are no longer in the
     window or are stored only in the Postgres archive.
     """
-    branch = _shown_branch(query)
-    if query.scope:
-        return await call.service.other_contexts.search_scope(context_id, query.q, query.limit)
-    return await call.service.searches.search(context_id, query.q, query.limit, branch)
+    branch = _shown_branch(call, query)
+    service = call.service
+
+    async def search(limit: int, _: int) -> Hits:
+        if query.scope:
+            return await service.other_contexts.search_scope(context_id, query.q, limit)
+        return await service.searches.search(context_id, query.q, limit, branch)
+
+    if call.role is None and query.internal:
+        return await search(query.limit, query.limit)
+    return await _for_people(search, query.limit, query.limit)
 
 
 @search_routes.add("GET", "/v1/search", READ, HANDLER, errors=(422,))
@@ -255,8 +330,34 @@ async def search_contexts(call: Call, query: ContextsSearchQuery, filters: dict[
     prefix = auth.listed_prefix(call.identity, query.prefix)
     if prefix is None:
         return Hits([], True, "off")
-    operation = SearchContexts(query.q, prefix, filters, query.limit, query.per_context)
-    return await call.service.searches.search_contexts(operation)
+
+    async def search(limit: int, per_context: int) -> Hits:
+        operation = SearchContexts(query.q, prefix, filters, limit, per_context)
+        return await call.service.searches.search_contexts(operation)
+
+    if query.internal:
+        return await search(query.limit, query.per_context)
+    return await _for_people(search, query.limit, query.per_context)
+
+
+async def _for_people(
+    search: Callable[[int, int], Awaitable[Hits]], limit: int, per_context: int
+) -> Hits:
+    """Search without the messages that no page shows. They must not take the places of others."""
+    found = await search(limit, per_context)
+    if not any(hit.internal for hit in found.results):
+        return found
+    found = await search(RESULTS_MAX, min(RESULTS_MAX, per_context + SPARE_RESULTS))
+    counts, results = Counter[str](), []
+    for hit in found.results:
+        counts[hit.context_id] += not hit.internal
+        if not hit.internal and counts[hit.context_id] <= per_context:
+            results.append(hit)
+    return msgspec.structs.replace(found, results=results[:limit])
+
+
+def _exported_for(role: Role, body: bytes) -> bytes:
+    return message_for(role, body) or tombstone(body)
 
 
 def _page_start(query: PageQuery) -> tuple[int | None, bool]:
@@ -295,7 +396,7 @@ def _as_shared(bodies: Sequence[bytes], before: str) -> list[bytes]:
     return shown
 
 
-def _shown_branch(query: PageQuery | TailQuery | SearchQuery) -> Shown:
+def _shown_branch(call: Call, query: PageQuery | TailQuery | SearchQuery) -> Shown:
     """Return which branch of a chat a request wants to read. A chat has several branches if
     messages were edited or regenerated.
 
@@ -304,7 +405,7 @@ def _shown_branch(query: PageQuery | TailQuery | SearchQuery) -> Shown:
     """
     if query.through is not None and query.branch != "active":
         raise InvalidRequest("Give either through or branch, not both.", field="through")
-    if not isinstance(query, SearchQuery) and query.visitor:
+    if call.role == "visitor":
         if query.through:
             raise InvalidRequest("A visitor reads only the active branch.", field="visitor")
         return "active" if query.branch == "all" else query.branch
@@ -353,8 +454,8 @@ async def _page_response(
     If the attached files are too large for one response, the page is shortened. It keeps its first
     messages, or its last ones if `is_from_end` is true.
     """
-    if query.visitor:
-        page = await in_thread(page_for_visitor, page)
+    if role := call.role or (None if query.internal else "owner"):
+        page = await in_thread(page_for, role, page)
     keys = file_keys(page.messages)
     if keys and query.media == "inline":
         page = with_fitting_files(page, keys, is_from_end)
@@ -389,7 +490,15 @@ def encode_page(page: Page, format: str) -> bytes:
 
 
 async def _patch(call: Call, context_id: str, seq: int, patch: PatchMetadata) -> web.Response:
+    if patch.patch.get(AUDIENCE) in AUDIENCES:
+        raise InvalidRequest("A message gets its audience when it is appended.", field="metadata")
+    if call.user is not None and (own := patch.patch.keys() & {AUDIENCE, SENT_BY, *MARKS}):
+        raise InvalidRequest(f"A user cannot change the field {min(own)}.", field="metadata")
+    await require_seen(call, context_id, seq)
     metadata = await call.service.writes.patch_message_metadata(context_id, seq, patch)
+    if call.user is not None:
+        fields = msgspec.json.decode(metadata).items()
+        metadata = msgspec.json.encode({name: at for name, at in fields if name != CAUSE})
     if not call.may_read:
         # Otherwise a write-only key could read the metadata.
         metadata = b"{}"

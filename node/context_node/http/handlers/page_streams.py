@@ -4,6 +4,7 @@ import math
 import random
 from collections import deque
 from collections.abc import AsyncGenerator, Collection
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -11,8 +12,8 @@ import msgspec
 
 from context_node.admission.streams import StreamMemory
 from context_node.http.calls import Call
+from context_node.http.handlers.audiences import page_for
 from context_node.http.handlers.streams import Source, StreamEnd, with_files
-from context_node.http.handlers.visitors import page_for_visitor
 from context_node.http.schema.queries import StreamQuery, UiEventsQuery, UiQuery
 from context_node.http.schema.responses import ChatState, UiPageResponse
 from context_node.service.pages.answer_chunks import AnswerChunks
@@ -22,6 +23,7 @@ from context_node.service.pages.ui_chunks import Chunk
 from context_node.service.streams.subscriptions import Take
 from context_node.state.api.errors import ContextNotFound, Overloaded
 from context_node.state.api.views import ContextView, Frame, TurnView
+from context_node.state.shard.members import OWNER, VISIBILITY
 
 RETRY_MS, DELETED_RETRY_MS = 250, 60_000
 """How long a browser waits before it connects again."""
@@ -38,21 +40,35 @@ TIMER_STEP_S = 0.001
 EARLY_SHARE, ENDING_TOGETHER = 0.05, 32
 """See `_end_time`."""
 
-_ACCESS_FIELDS = "user", "visibility"
+_ACCESS_FIELDS = OWNER, VISIBILITY
 """The metadata by which an app decides who may read a chat."""
 
 
 async def find_chat(call: Call, context_id: str, query: UiQuery) -> ContextView | None:
-    """Return the context whose owner the app has checked, or None if it does not exist."""
+    """Return the context whose owner the app has checked, or that the request's user may read.
+    None if there is none."""
     try:
         view = await call.service.reads.get_context(context_id)
     except ContextNotFound:
         return None
-    return view if query.incarnation in (None, view.incarnation) else None
+    if call.user is None:
+        return view if query.incarnation in (None, view.incarnation) else None
+    role = call.user.role_in(view)
+    if role is None or call.role not in (None, "visitor", role):
+        return None
+    call.role = call.role or role
+    return view
 
 
-def viewer_of(query: UiQuery) -> Viewer:
-    return Viewer(query.files, page_for_visitor) if query.visitor else Viewer(query.files)
+def viewer_of(call: Call, query: UiQuery) -> Viewer:
+    """Call `find_chat` first. No page gets what its chat's owner would not."""
+    if call.role in (None, "owner"):
+        return Viewer(query.files)
+    return Viewer(query.files, partial(page_for, call.role, keeps_places=True))
+
+
+def _expected(call: Call, query: UiQuery) -> str | None:
+    return query.incarnation if call.user is None else call.user.incarnation
 
 
 def turn_of(view: ContextView | None) -> TurnView | None:
@@ -70,9 +86,9 @@ def _chat_state(view: ContextView | None) -> ChatState:
     return ChatState(metadata.get("title"), metadata.get("visibility"), cleared_seq)
 
 
-def frames_of(call: Call, view: ContextView, query: UiQuery, memory: StreamMemory) -> Source:
+def frames_of(call: Call, view: ContextView, memory: StreamMemory) -> Source:
     """Return the ordinary stream of a context. It ends if that is purged."""
-    bound = StreamQuery(visitor=query.visitor, incarnation=view.incarnation)
+    bound = StreamQuery(incarnation=view.incarnation)
     return Source(call, view.id, bound, memory)
 
 
@@ -103,7 +119,7 @@ class PageSource:
             await self._begin(frames, view, last_event_id)
             return
         self.close()
-        if view is None and self._query.incarnation in (None, "none"):
+        if view is None and _expected(self._call, self._query) in (None, "none"):
             self._queue(PageEvent("page", page_response(None, UiPage())))
         else:
             self._end_as_deleted()
@@ -143,7 +159,8 @@ class PageSource:
         """End the stream when the chat appears. Only the app can check who owns it."""
         service = self._call.service
         await service.streams.wait_for_context(self._context_id, timeout_s)
-        self._is_over = await find_chat(self._call, self._context_id, UiQuery()) is not None
+        with suppress(ContextNotFound):
+            self._is_over = bool(await service.reads.get_context(self._context_id))
         if self._is_over:
             raise StreamEnd("connect again")
 
@@ -188,8 +205,7 @@ class PageSource:
         """Subscribe before each read, so that no change falls between the two. The read then shows
         whether this is still the context whose owner the app has checked."""
         self.close()
-        query = StreamQuery(visitor=self._query.visitor)
-        self._frames = Source(self._call, self._context_id, query, self._memory)
+        self._frames = Source(self._call, self._context_id, StreamQuery(), self._memory)
         await self._frames.open(-1)
         return self._frames
 
@@ -198,7 +214,7 @@ class PageSource:
         if not frames.is_open:
             raise StreamEnd("connect again")  # The chat has appeared since the subscription.
         query, turn = self._query, turn_of(view)
-        page_id = f"{view.incarnation}-{view.revision}-{query.visitor:d}"
+        page_id = f"{view.incarnation}-{view.revision}-{self._call.role == 'visitor':d}"
         is_idle = turn is None or turn.state != "running"
         is_known = is_idle and page_id == last_event_id
         if is_known and (turn is None or turn.state not in ("waiting", "paused")):
@@ -207,7 +223,8 @@ class PageSource:
         else:
             with await self._memory.turn():
                 limit = 1 if is_known else query.limit
-                page = await read_page(self._call.service.reads, view.id, viewer_of(query), limit)
+                viewer = viewer_of(self._call, query)
+                page = await read_page(self._call.service.reads, view.id, viewer, limit)
                 if not is_known:
                     self._queue(PageEvent("page", page_response(view, page)))
             # Another user may have taken the id during the read. The error then ends the stream.
@@ -222,6 +239,10 @@ class PageSource:
         is_same = all(
             view.metadata.get(name) == known.metadata.get(name) for name in _ACCESS_FIELDS
         )
+        if (user := self._call.user) is None:
+            is_same &= view.members == known.members
+        else:
+            is_same &= user.role_in(view) == user.role_in(known)
         if not (is_same and (view.incarnation, view.status) == (known.incarnation, "active")):
             raise StreamEnd("connect again")
         return view

@@ -31,7 +31,7 @@ from context_node.service.pages.answer_reads import follow_answer
 from context_node.service.pages.page_reads import UiPage, read_page, read_tree
 from context_node.state.api.errors import InvalidRequest, Unavailable
 
-routes = Routes("Pages")
+routes = Routes("Pages", checks_user=True)
 UI = CONTEXT + "/ui"
 _STREAM: dict[str, Any] = {"content_type": EVENTS, "is_stream": True, "is_waiting": True}
 
@@ -44,7 +44,7 @@ async def get_ui_messages(call: Call, context_id: str, query: UiPageQuery) -> we
     """
     view, page = await find_chat(call, context_id, query), UiPage()
     if view is not None and view.status == "active":
-        reads, viewer = call.service.reads, viewer_of(query)
+        reads, viewer = call.service.reads, viewer_of(call, query)
         page = await read_page(reads, context_id, viewer, query.limit, query.before)
         if not await _is_same_chat(call, context_id, view.incarnation):
             view, page = None, UiPage()
@@ -56,12 +56,12 @@ async def get_ui_messages(call: Call, context_id: str, query: UiPageQuery) -> we
 @routes.add("GET", UI + "/tree", READ, PATH, returns=UiTreeResponse)
 async def get_ui_tree(call: Call, context_id: str, query: UiQuery) -> UiTreeResponse | web.Response:
     """Read the messages of all branches as a page shows them, as assistant-ui takes them."""
-    if query.visitor:
-        raise InvalidRequest("A visitor reads only the active branch.", field="visitor")
     view = await find_chat(call, context_id, query)
+    if call.role == "visitor":
+        raise InvalidRequest("A visitor reads only the active branch.", field="visitor")
     if view is None or view.status != "active":
         return UiTreeResponse(None, [])
-    tree = await read_tree(call.service.reads, context_id, viewer_of(query), turn_of(view))
+    tree = await read_tree(call.service.reads, context_id, viewer_of(call, query), turn_of(view))
     if not await _is_same_chat(call, context_id, view.incarnation):
         return UiTreeResponse(None, [])
     response = UiTreeResponse(tree.head_id, [UiNode(*each) for each in tree.messages])
@@ -75,7 +75,7 @@ async def stream_ui_events(call: Call, context_id: str, query: UiEventsQuery) ->
 
     The server-sent events are page, message, text, turn, chat and deleted. The stream ends whenever
     the app should check again who may read: after `duration_s`, when a missing chat appears, and
-    when its metadata gets another `user` or `visibility`.
+    when its owner, its `visibility` or the reader's membership changes.
     """
     with (
         call.environment.streams.slot(call.identity, None) as slot,
@@ -101,12 +101,12 @@ async def stream_ui_chunks(
         view, found = await find_chat(call, context_id, query), None
         if view is not None and view.status == "active":
             with await slot.memory.turn():
-                reads, viewer = call.service.reads, viewer_of(query)
+                reads, viewer = call.service.reads, viewer_of(call, query)
                 found = await follow_answer(reads, context_id, viewer, body.position)
         if view is None or found is None:
             return web.Response(status=204)
         answer, after_seq = found
-        with closing(frames := frames_of(call, view, query, slot.memory)):
+        with closing(frames := frames_of(call, view, slot.memory)):
             await frames.open(after_seq)
             source = ChunkSource(call, context_id, frames, answer, slot.memory)
             headers = {"X-Vercel-AI-UI-Message-Stream": "v1"}
@@ -115,4 +115,5 @@ async def stream_ui_chunks(
 
 async def _is_same_chat(call: Call, context_id: str, incarnation: str) -> bool:
     """Another user may have taken the id during a read."""
-    return await find_chat(call, context_id, UiQuery(incarnation=incarnation)) is not None
+    view = await find_chat(call, context_id, UiQuery())
+    return view is not None and view.incarnation == incarnation

@@ -13,6 +13,7 @@ from context_node.admission.scheduler import in_slices
 from context_node.base.security.key_format import Scope
 from context_node.http import auth
 from context_node.http.calls import DETAILS, REQUEST_ID, Call
+from context_node.http.handlers.audiences import without_note
 from context_node.http.handlers.media import exported
 from context_node.http.handlers.messages import send_lines
 from context_node.http.routing import ADMIN, HANDLER, JSON_LINES, READ, WRITE, Routes
@@ -28,6 +29,7 @@ from context_node.service.privacy.audit import AuditPosition
 from context_node.service.privacy.selections import FIRST_PAGE, PageStart, Selector
 from context_node.state.api.errors import ContextNotFound, InvalidRequest
 from context_node.state.shard.audit import AuditEvent, AuditFilter, subject_hash
+from context_node.state.shard.members import OWNER
 from context_node.state.shard.sharing import RecallScope
 from context_windows.window.items import timestamp
 
@@ -78,6 +80,9 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
         page = await call.service.selections.select(selector, start)
     else:
         page = await call.service.selections.erase(selector, start, call.actor("selector"))
+    shared: list[str] = []
+    if page.next is None and metadata.keys() == {OWNER}:
+        shared = await _erase_as_member(call, metadata[OWNER], selector.prefix, body.dry_run)
     details.count = len(page.contexts)
     call.status = 200 if page.next is None else 202
     return ErasureResponse(
@@ -90,7 +95,16 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
         next_cursor=page.next and _cursor(page.next, check),
         kept_profiles=sorted(page.kept_profiles),
         advice=_KEPT_PROFILES if page.kept_profiles or start.has_kept_profiles else UNSET,
+        shared=shared or UNSET,
     )
+
+
+async def _erase_as_member(call: Call, user: str, prefix: str, is_dry_run: bool) -> list[str]:
+    members, renew = call.service.member_erasures, call.environment.renew_deadline
+    shared = await members.chats_of(user, prefix)
+    for context_id in () if is_dry_run else shared:
+        await members.erase(context_id, user, call.actor("selector"), renew)
+    return shared
 
 
 @routes.add(
@@ -113,7 +127,7 @@ async def export_contexts(
             if query.ids_only:
                 yield msgspec.json.encode({"id": one.id}) + b"\n"
             else:
-                async for chunk in _context_line(call, one.id, one.incarnation):
+                async for chunk in _context_line(call, one.id, one.incarnation, query.notes):
                     yield chunk
             details.count += 1
         details.outcome = "ok"
@@ -191,7 +205,9 @@ def _page_start(cursor: str, check: str) -> PageStart:
     return PageStart(int(found[2]), found[4], bool(found[3]))
 
 
-async def _context_line(call: Call, context_id: str, incarnation: int) -> AsyncIterator[bytes]:
+async def _context_line(
+    call: Call, context_id: str, incarnation: int, has_notes: bool
+) -> AsyncIterator[bytes]:
     """Export one context and all its messages as a single line of JSON, yielded in chunks.
 
     Yields nothing if the context has been permanently deleted. `incarnation` distinguishes it from
@@ -199,7 +215,8 @@ async def _context_line(call: Call, context_id: str, incarnation: int) -> AsyncI
     """
     try:
         view = await call.service.reads.get_context(context_id)
-        chunks = exported(call.service, context_id, True, "parts", "inline")
+        redact = None if has_notes else without_note
+        chunks = exported(call.service, context_id, True, "parts", "inline", redact=redact)
         chunk = await anext(chunks, None)
     except ContextNotFound:
         return

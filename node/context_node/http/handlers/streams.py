@@ -25,8 +25,8 @@ from context_node.admission.streams import StreamMemory
 from context_node.http.auth import chosen_protocols
 from context_node.http.calls import TICKET, Call
 from context_node.http.environment import Slot, WatchedConnection
+from context_node.http.handlers.audiences import ReaderEvents
 from context_node.http.handlers.media import json_for_clients, message_as, metadata_keys
-from context_node.http.handlers.visitors import VisitorEvents
 from context_node.http.responses import InternalError
 from context_node.http.routing import CONTEXT, EVENTS, PATH, READ, Routes
 from context_node.http.schema.queries import StreamQuery
@@ -91,6 +91,7 @@ class StreamEnd(Exception):
     content_type=EVENTS,
     is_stream=True,
     is_waiting=True,
+    role="visitor",
 )
 async def stream_context(call: Call, context_id: str, query: StreamQuery) -> web.StreamResponse:
     """Follow a context's changes live.
@@ -113,7 +114,11 @@ async def stream_context(call: Call, context_id: str, query: StreamQuery) -> web
             "Open a WebSocket, or request Server-Sent Events with `Accept: text/event-stream`.",
             field="Accept",
         )
-    if query.visitor and query.format != "parts":
+    if request.get(TICKET) is not None:  # A ticket is for a browser.
+        call.role = call.role or "owner"
+    if call.user is not None:
+        query = msgspec.structs.replace(query, incarnation=call.user.incarnation)
+    if call.role == "visitor" and query.format != "parts":
         raise InvalidRequest("A visitor's stream has the format parts.", field="format")
     with call.environment.streams.slot(call.identity, request.get(TICKET)) as slot:
         source = Source(call, context_id, query, slot.memory)
@@ -166,7 +171,7 @@ class Source:
         """The context that the stream is bound to, or None while any with this id will do."""
         if self._ticket is not None and self._ticket.incarnation is not None:
             self._incarnation = self._ticket.incarnation
-        self._visitor = VisitorEvents() if query.visitor else None
+        self._events = ReaderEvents()
         self._subscription: FrameSource | None = None
         self._kept: Frame | None = None
         """Text for which the connection had no room."""
@@ -198,6 +203,9 @@ class Source:
 
     async def next(self, send_now: Take) -> Frame | None:
         frame = await self.pull(math.inf, partial(self._send_or_keep, send_now))
+        if frame is not None and frame.event == "context_metadata" and self._call.user:
+            role = self._call.role
+            await self._call.check_user(self._context_id, role or "visitor")
         kept, self._kept = self._kept, None
         return frame or kept
 
@@ -249,7 +257,8 @@ class Source:
         """Return an event as this client may see it. Raises an `ApiError` if its ticket ended."""
         if self._ticket is not None:
             self._tickets.check_not_ended(self._ticket)
-        return self._visitor.filter(frame) if frame and self._visitor else frame
+        role = self._call.role
+        return self._events.filter(role, frame) if frame and role else frame
 
     def _send_or_keep(self, send_now: Take, frame: Frame) -> bool:
         self._kept = None if send_now(frame) else frame

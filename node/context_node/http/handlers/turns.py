@@ -3,6 +3,7 @@
 import asyncio
 import secrets
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -25,14 +26,23 @@ from context_node.http.schema import parsing
 from context_node.http.schema.bodies import PageBody, StopBody, TurnBody, WriteBody
 from context_node.http.schema.queries import BeginQuery, WriteQuery
 from context_node.http.schema.responses import StopResponse, TurnResponse
+from context_node.http.users import no_such_chat
 from context_node.service.answers import browser
 from context_node.service.answers.messages import has_content
 from context_node.service.answers.turns import TurnStep
 from context_node.service.pages.answer_reads import FIRST_SEQ, chunks_so_far, position_after
-from context_node.state.api.errors import InvalidRequest, TooLarge, Unprocessable
+from context_node.service.pages.shown_ids import last_shown, shown_seq
+from context_node.state.api.errors import (
+    ContextNotFound,
+    InvalidRequest,
+    MessageNotFound,
+    TooLarge,
+    Unprocessable,
+)
 from context_node.state.api.requests import Append
 from context_node.state.api.turns import Begin, PageRequest, TurnResult, Write
 from context_node.state.shard.approvals import TOOLS_LEVEL
+from context_node.state.shard.members import MEMBERS_LEVEL, member_fields
 from context_windows.messages.file_stubs import file_keys
 from context_windows.messages.parts import RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
@@ -52,7 +62,9 @@ _BEGIN = msgspec.json.Decoder(TurnBody)
 _WRITE = msgspec.json.Decoder(WriteBody)
 
 
-@routes.add("POST", CONTEXT + "/turns", WRITE, PATH, body=TurnBody, returns=TurnResponse)
+@routes.add(
+    "POST", CONTEXT + "/turns", WRITE, PATH, body=TurnBody, returns=TurnResponse, checks_user=True
+)
 async def begin_turn(call: Call, context_id: str, query: BeginQuery) -> TurnResponse | web.Response:
     """Store a question, and begin the turn that answers it.
 
@@ -74,6 +86,9 @@ async def _begin_turn(
         body, page = await _read_page_request(call, context_id, body, body.request, upload)
     if body.needs_approval or body.may_need_approval:  # A leader of 0.5 would ignore these.
         await call.service.feature_level.require(TOOLS_LEVEL, "Stored approvals")
+    if body.name:
+        await call.service.feature_level.require(MEMBERS_LEVEL, "Names of senders")
+    body = await _with_stored_names(call, context_id, body)
     request = replace(_begin(call, context_id, query, body, upload), page=page)
     read = None if body.window is None else window_read(call, body.window)
     turns, timeout_s = call.service.turns, call.limits.request_timeout_s / 2
@@ -98,7 +113,14 @@ async def _begin_turn(
 
 
 @routes.add(
-    "POST", TURN + "/messages", WRITE, PATH, body=WriteBody, returns=TurnResponse, rate="overdraft"
+    "POST",
+    TURN + "/messages",
+    WRITE,
+    PATH,
+    body=WriteBody,
+    returns=TurnResponse,
+    rate="overdraft",
+    checks_user=True,  # Only a request that was checked has got the token.
 )
 async def write_turn(
     call: Call, context_id: str, token: str, query: WriteQuery, key: str | None
@@ -126,8 +148,8 @@ async def _write_turn(
         raise InvalidRequest("With more, the turn can neither end nor pause.", field="more")
     if body.hand_over and (messages or body.ending or body.pause or body.start or body.running):
         raise InvalidRequest("Send hand_over alone.", field="hand_over")
-    if body.error and body.ending != "failed":
-        raise InvalidRequest("error needs the ending failed.", field="error")
+    if (body.error or body.cause) and body.ending != "failed":
+        raise InvalidRequest("error and cause need the ending failed.", field="error")
     if body.may_need_approval and not body.pause:
         raise InvalidRequest("may_need_approval needs pause.", field="may_need_approval")
     if body.running or body.may_need_approval:
@@ -156,6 +178,7 @@ async def _write_turn(
     is_body_optional=True,
     body_bytes_max=lambda _: 2048,
     rate="overdraft",
+    checks_user=True,
 )
 async def stop_answers(call: Call, context_id: str, body: StopBody) -> StopResponse:
     """Stop the running turn and the questions that wait, or one named turn.
@@ -164,10 +187,43 @@ async def stop_answers(call: Call, context_id: str, body: StopBody) -> StopRespo
     tool calls without a result are closed.
     """
     service, name = call.service, body.turn or body.seq
+    view = None if call.user is None else await call.check_user(context_id, "member")
+    if isinstance(name, str):
+        with suppress(MessageNotFound):
+            seq = await shown_seq(service.reads, context_id, name)
+            name = name if seq == await service.reads.find_seq(context_id, name) else seq
+    if call.user is not None and view is not None and member_fields(view.metadata):
+        user = call.user.id if call.role == "member" else ""
+        return StopResponse(await service.turns.stop_own_turns(context_id, name, user))
     stopped = await service.turns.stop_turns(context_id, name)
     if body.turn is None:
         stopped += await service.drafts.stop_answers(context_id, body.seq)
     return StopResponse(stopped)
+
+
+async def _with_stored_names(call: Call, context_id: str, body: TurnBody) -> TurnBody:
+    """Replace the ids that a page shows. A name that means nothing is left for the leader to
+    refuse, because only that has checked the user."""
+    with suppress(ContextNotFound, MessageNotFound):
+        if isinstance(body.parent, str):
+            return replace(
+                body, parent=await last_shown(call.service.reads, context_id, body.parent)
+            )
+        if isinstance(body.question, str) and body.regenerate is not None:
+            seq = await shown_seq(call.service.reads, context_id, body.question)
+            is_other = seq != await call.service.reads.find_seq(context_id, body.question)
+            return replace(body, question=seq) if is_other else body
+    return body
+
+
+def _asking_user(call: Call, context_id: str, body: TurnBody) -> tuple[str | None, int | None]:
+    """Return the user who asks, and the incarnation that the app has checked."""
+    owner = None if body.owner is UNSET else str(body.owner)
+    if (user := call.user) is None:
+        return owner, None
+    if owner not in (None, user.id) or user.incarnation == "none" or not user.id:
+        raise no_such_chat(context_id)
+    return user.id, None if user.incarnation is None else int(user.incarnation)
 
 
 def _check_one_kind(body: TurnBody) -> None:
@@ -193,7 +249,8 @@ async def _read_page_request(
     if message.get("role") == "assistant":
         answer, bytes_max = _last_calls(message, upload), call.limits.message_bytes_max
         return body, replace(page, answer=answer, page_tools=posted.page_tools, bytes_max=bytes_max)
-    upload.json = msgspec.json.encode(browser.question_of(message, context_id))
+    own = {"metadata": posted.metadata} if posted.metadata else {}
+    upload.json = msgspec.json.encode(browser.question_of(message, context_id) | own)
     await upload.resolve_references(call.service, context_id)
     if posted.trigger == "regenerate-message":
         page = replace(page, action="regenerate", names_message=posted.message_id is not None)
@@ -262,6 +319,7 @@ def _begin(call: Call, context_id: str, query: BeginQuery, body: TurnBody, uploa
         replaces=body.replaces,
     )
     token = valid_id(body.token or secrets.token_hex(16), TOKEN_CHARS_MAX, "token")
+    owner, incarnation = _asking_user(call, context_id, body)
     return Begin(
         token,
         append,
@@ -274,7 +332,9 @@ def _begin(call: Call, context_id: str, query: BeginQuery, body: TurnBody, uploa
         decisions=body.decisions or (),
         recovery=body.recovery,
         is_takeover=body.takeover,
-        owner=body.owner or None,
+        owner=owner,
+        incarnation=incarnation,
+        name=body.name,
         needs_approval=body.needs_approval,
         may_need_approval=body.may_need_approval,
     )
@@ -296,6 +356,7 @@ def _write(token: str, append: Append, body: WriteBody) -> Write:
         other_reasons=others,
         has_more=body.more,
         error=body.error,
+        cause=body.cause,
         hands_over=body.hand_over,
         running=body.running,
         may_need_approval=body.may_need_approval,

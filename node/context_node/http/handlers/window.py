@@ -42,6 +42,7 @@ _COMPACT = msgspec.json.Decoder(CompactBody)
     returns=WindowResponse | FormattedWindow,
     statuses=(200, 304),
     is_frequent=True,
+    role="member",
 )
 async def get_window(call: Call, context_id: str, query: WindowQuery) -> web.Response:
     """Read the window, the input for the model.
@@ -61,6 +62,7 @@ async def get_window(call: Call, context_id: str, query: WindowQuery) -> web.Res
     returns=WindowResponse | FormattedWindow,
     is_write=True,
     is_frequent=True,
+    role="member",
 )
 async def get_window_for_settings(
     call: Call, context_id: str, query: WindowQuery, body: CallBody
@@ -150,7 +152,12 @@ async def compact_context(call: Call, context_id: str, key: str | None) -> Versi
 
 
 @routes.add(
-    "POST", CONTEXT + "/usage", WRITE, PATH, body_bytes_max=lambda limits: limits.metadata_bytes_max
+    "POST",
+    CONTEXT + "/usage",
+    WRITE,
+    PATH,
+    body_bytes_max=lambda limits: limits.metadata_bytes_max,
+    role="member",
 )
 async def report_usage(
     call: Call, context_id: str, body: UsageBody, key: str | None

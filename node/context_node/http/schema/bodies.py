@@ -56,6 +56,16 @@ ToolNames = Annotated[
 ]
 
 
+UserId = Annotated[str, Meta(min_length=1, max_length=1_000)] | int
+
+
+class ChatMembersBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The users who join a context, and those who leave it."""
+
+    add: Annotated[list[UserId], Meta(max_length=1_000)] = []
+    remove: Annotated[list[UserId], Meta(max_length=1_000)] = []
+
+
 class PolicyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The policy that decides what to leave out when a chat no longer fits in its window.
 
@@ -198,6 +208,8 @@ class PageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The names of the tools whose results a page must not supply."""
     page_tools: CallIds = []
     """The names of the tools that run in the page, even after an approval."""
+    metadata: JsonObject | None = None
+    """Your server's metadata for a question. The page's own is not stored."""
 
 
 class ChunksBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -230,9 +242,11 @@ class TurnBody(CallBody, frozen=True):
     request without `wait_s` does."""
     decisions: Annotated[list[Decision], Meta(min_length=1, max_length=1_000)] | None = None
     """In place of a question: a person's decisions about the calls at which the turn is paused."""
-    owner: Annotated[str, Meta(min_length=1, max_length=1_000)] | UnsetType = UNSET
-    """The user who asks. The response is 404 unless that is the `user` in the context's metadata. A
-    context that this request creates gets that `user`."""
+    owner: UserId | UnsetType = UNSET
+    """The user who asks, as in the parameter `user`. A context that this request creates is theirs.
+    """
+    name: Annotated[str, Meta(max_length=200)] = ""
+    """The name under which the question's sender speaks."""
     recovery: Recovery | None = None
     takeover: bool = False
     """With `question` and `recovery`: begin only the turn that `POST /v1/takeovers` has offered."""
@@ -295,6 +309,9 @@ class WriteBody(CallBody, frozen=True):
     """Ends the turn. Not needed after a final answer."""
     error: Annotated[str, Meta(min_length=1, max_length=2_000)] | None = None
     """With the ending `failed`: the reason, which pages show to their users."""
+    cause: Annotated[str, Meta(min_length=1, max_length=2_000)] | None = None
+    """With the ending `failed`: the reason for whoever runs the app. It is stored, so leave out
+    secrets."""
     hand_over: bool = False
     """Leaves the turn to another worker of the app that `recovery` has named. Send it alone."""
     more: bool = False

@@ -45,6 +45,12 @@ Visitor = Annotated[
         " and system messages, metadata or settings."
     ),
 ]
+Internal = Annotated[
+    bool, Meta(description="Include the messages that are not for the people in a chat.")
+]
+Notes = Annotated[
+    bool, Meta(description="Include the messages whose audience is `none`, or else tombstones.")
+]
 Prefix = Annotated[str, Meta(max_length=256, description="Beginning of the id.")]
 Cursor = Annotated[str, Meta(max_length=4096, description="`next_cursor` of the last response.")]
 Name = Annotated[str, Meta(max_length=4096)]
@@ -54,6 +60,16 @@ ResultLimit = Annotated[int, Meta(ge=1, le=100, description="Maximum number of r
 
 class NoQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The query type of routes that take no query parameters. Parsing rejects any parameter."""
+
+
+class UserQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The parameters that each route of a context takes."""
+
+    user: Annotated[str, Meta(max_length=1_000)] = ""
+    """Make the request for this user, who is empty if not signed in. It then gets only what the
+    context's owner, a member or a visitor may have, and otherwise 404."""
+    incarnation: Annotated[str, Meta(pattern="^([0-9]{1,19}|none)$")] | None = None
+    """With `user`: the `incarnation` of the context that you mean. Any other is missing."""
 
 
 class ReadQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -167,6 +183,8 @@ class KeyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class ListQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: Prefix = ""
+    user: Annotated[str, Meta(min_length=1, max_length=1_000)] | None = None
+    """List only the contexts of which this user is the owner or a member."""
     status: Literal["active", "tombstoned", "any"] = "active"
     attention: Literal["over_budget", "failing_summaries", "poor_cache"] | None = None
     """List only the contexts that have this problem: a window over its token budget, summaries that
@@ -193,6 +211,7 @@ class PageQuery(MessageQuery, frozen=True):
     branch: Branches = "active"
     through: Through | None = None
     visitor: Visitor = False
+    internal: Internal = True
     other_context: Annotated[str, Meta(min_length=1, max_length=1024)] | None = None
     """The id of another chat to read instead of the one in the URL, so that a model's tools can
     look up the user's earlier chats. The request fails unless both chats have the same user, so it
@@ -207,6 +226,7 @@ class TailQuery(MessageQuery, frozen=True):
     branch: Branches = "active"
     through: Through | None = None
     visitor: Visitor = False
+    internal: Internal = True
 
 
 class WindowQuery(MessageQuery, frozen=True):
@@ -249,6 +269,7 @@ class ExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     format: Format = "parts"
     media: Media = "inline"
+    notes: Notes = True
     omitted: bool = False
     """Whether to export an empty placeholder message for each missing seq. Seqs can be missing if
     the context was created by copying only some of another context's messages."""
@@ -274,6 +295,7 @@ class SearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     limit: ResultLimit = 20
     branch: Branches = "active"
     through: Through | None = None
+    internal: Internal = False
     scope: bool = False
     """Also search the same user's other chats. The policy's `recall.scope` names the metadata field
     that identifies the user.
@@ -289,6 +311,7 @@ class ContextsSearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     limit: ResultLimit = 20
     per_context: Annotated[int, Meta(ge=1, le=100)] = 3
     """Maximum number of results from one context."""
+    internal: Internal = False
 
 
 class ProfileQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -302,6 +325,7 @@ class ProfileQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class UserExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: Prefix = ""
+    notes: Notes = False
     ids_only: bool = False
     """Export only the `id` of each context."""
 

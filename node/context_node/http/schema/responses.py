@@ -235,7 +235,7 @@ class ErasedResponse(msgspec.Struct, frozen=True):
     - `forks`: the ids of contexts that were copied from this one, and may still have the message.
     - `forks_complete`: false if `forks` may be incomplete. That happens if there are too many, a
       shard is unavailable, or the API key lacks the scope `read`.
-    - `also_erased`: the seqs of tool results that were erased too, because they quoted the message.
+    - `also_erased`: the other steps of an answer, and the tool results that quoted the message.
     """
 
     seq: Seq
@@ -444,6 +444,9 @@ class ErasureResponse(msgspec.Struct, frozen=True):
     """The ids of the user profiles that were not erased. A profile holds the facts remembered about
     a user. It is kept if the erasure was limited to an id prefix, and chats outside that prefix
     still use it."""
+    shared: list[str] | UnsetType = UNSET
+    """The contexts of others in which the user was a member. They have lost that user's messages,
+    and the answers to them."""
     advice: str | UnsetType = UNSET
     """Human-readable advice on how to finish an incomplete erasure.
 

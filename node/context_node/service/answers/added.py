@@ -24,7 +24,9 @@ class Added(msgspec.Struct, frozen=True):
     """Those that the window shows before the answer's question."""
     others: Sequence[Stored]
     waiting: Sequence[Question]
-    next_caller: Caller | None
+    callers: Sequence[Caller] = ()
+    staying: Sequence[Question] = ()
+    """Those of `waiting` that stand between the answer's question and the cut."""
 
     @classmethod
     async def behind(cls, history: StoredAnswers, answer: Answer, cut_seq: int) -> "Added":
@@ -34,16 +36,19 @@ class Added(msgspec.Struct, frozen=True):
             added = await history.added_behind(answer, cut_seq) or []
             asides, others = await history.in_window_order(added, answer.last.seq)
         if (turn := ref.newest) is None:
-            return cls(asides, others, (), None)
-        dropped = turn.dropped if turn.last == answer.last else ()
-        return cls(asides, others, turn.waiting or dropped, turn.next_caller)
+            return cls(asides, others, ())
+        waiting = (*turn.dropped, *turn.waiting) if turn.last == answer.last else turn.waiting
+        between = [each for each in waiting if answer.last.seq < each.seq < cut_seq]
+        staying = [each for each in between if each.seq in ref.meta.branch]
+        return cls(asides, others, waiting, turn.waiting_callers, staying)
 
     @property
     def has_all_waiting(self) -> bool:
-        return {each.seq for each in self.waiting} <= {each.seq for each in self.others}
+        kept = {each.seq for each in self.others} | {each.seq for each in self.staying}
+        return {each.seq for each in self.waiting} <= kept
 
     def without_waiting(self) -> "Added":
-        return replace(self, waiting=(), next_caller=None)
+        return replace(self, waiting=(), callers=(), staying=())
 
     async def copy(self, log: TurnLog, ref: ContextRef) -> None:
         """Store the copies after the draft of the turn that has just begun. A question that stands
@@ -51,13 +56,16 @@ class Added(msgspec.Struct, frozen=True):
         if self.asides:
             await log.add_asides(ref, Append(_copies(ref, self.asides)))
         copies, first_seq = _copies(ref, self.others), ref.meta.last_seq + 1
-        waiting = [each for each in self.waiting if each.seq in ref.meta.branch]
+        waiting = {each.seq: each for each in self.waiting if each.seq in ref.meta.branch}
+        keys = {each.seq: each.key for each in self.waiting}
         for seq, (copy, original) in enumerate(zip(copies, self.others, strict=True), first_seq):
-            if any(each.seq == original.seq for each in self.waiting):
-                waiting.append(Question(seq, str(copy.id)))
+            if original.seq in keys:
+                waiting[original.seq] = Question(seq, str(copy.id), keys[original.seq])
         if copies or waiting:
-            caller = self.next_caller if waiting else None
-            await log.add_waiting(ref, waiting, Append(copies), caller)
+            moved = [
+                replace(at, seq=waiting[at.seq].seq) for at in self.callers if at.seq in waiting
+            ]
+            await log.add_waiting(ref, [*waiting.values()], Append(copies), moved)
 
 
 def _copies(ref: ContextRef, originals: Sequence[Stored]) -> list[NewMessage]:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from context_node.service.answers import calls, tool_parts
+from context_node.service.answers import calls, senders, tool_parts
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.intents import AskAgain, Decide, Writer
 from context_node.service.answers.messages import Stored
@@ -34,9 +34,10 @@ class Approvals:
         check_active(ref.context)
         if (turn := ref.newest) is None:
             raise conflict(ref.context, "No call waits for a decision. Load the messages again.")
+        question = await history.question(turn.last.seq)
+        senders.require_sender(writer.user, question)
         if await self.end_restored(ref):
             return AskAgain(writer, ref.turn.last_seq, only_waits=True)
-        question = await history.question(turn.last.seq)
         answer = await history.answer(question, turn.last_seq)
         awaited = turn.awaited_calls
         new = [each for each in intent.decisions if each.call_id in awaited]

@@ -13,7 +13,6 @@ from context_node.service.answers import tool_parts
 from context_node.service.answers.intents import PageTools
 from context_node.service.answers.tool_parts import ToolPart
 from context_node.state.api.errors import InvalidRequest
-from context_node.state.api.marks import MARKS, STORED
 from context_node.state.api.turns import Decision
 from context_windows.messages.parts import STEP_START
 from context_windows.messages.whole_results import files_of
@@ -21,7 +20,6 @@ from context_windows.preparation.new_messages import Part
 
 FIELD: Final = "request.message"
 
-_RESERVED: Final = frozenset({*MARKS, STORED, "marker"})
 _LINKED_FILE: Final = re.compile(r"[^#]{0,4096}[?&]file=([0-9a-f]{64})")
 
 _FIELD_TYPES: Final = {"text": str, "toolCallId": str, "state": str, "approval": dict, "id": str}
@@ -54,11 +52,7 @@ def question_of(message: Mapping[str, Any], context_id: str) -> dict[str, Any]:
     if not message["parts"]:
         raise _refusal("The message has no parts.")
     parts = [_user_part(part, context_id) for part in message["parts"]]
-    question = {"id": message["id"], "role": "user", "parts": parts}
-    metadata = message.get("metadata")
-    if isinstance(metadata, dict):
-        metadata = {name: each for name, each in metadata.items() if name not in _RESERVED} or None
-    return question if metadata is None else {**question, "metadata": metadata}
+    return {"id": message["id"], "role": "user", "parts": parts}
 
 
 def _user_part(part: Part, context_id: str) -> Part:

@@ -89,14 +89,6 @@ class ContextRef:
     def tool_rules(self) -> ToolRules:
         return rules_of(self.context, self.replica.machine.policies) if self.exists else ToolRules()
 
-    def unread_questions(self) -> list[int]:
-        """Return the questions that the running turn's model must not read, in order: those that
-        wait, and those that were appended after its draft."""
-        meta, turn = self.meta, self.turn
-        asked = [seq for seq, _ in meta.history.questions if seq in meta.branch]
-        later = [seq for seq in asked if 0 < turn.draft_seq < seq]
-        return sorted({*later, *[each.seq for each in turn.waiting]})
-
     def is_run_by(self, token: str) -> bool:
         """Whether a turn is running, and was begun with this token."""
         return self.state == "running" and self.turn.token == token

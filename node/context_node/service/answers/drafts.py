@@ -238,7 +238,8 @@ class Drafts(Operations):
         if turn.draft_seq and not is_running:
             await self.log.close_draft(ref)
         elif _is_overdue(live):
-            await self.turns.end(ref, "abandoned", running=is_running, waiting=not is_running)
+            next_seqs = [] if is_running else [each.seq for each in turn.waiting[:1]]
+            await self.turns.end(ref, "abandoned", running=is_running, waiting=next_seqs)
 
     async def _seal(self, live: LiveContext, seqs: list[int], ending: Interruption) -> None:
         """End drafts that belong to no turn."""

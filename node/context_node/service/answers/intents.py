@@ -32,6 +32,8 @@ class Writer(msgspec.Struct, frozen=True):
     """When its request came, in Unix milliseconds."""
     guarded: tuple[str, ...]
     """The tools of which it gets no call undecided."""
+    user: str | None
+    """The checked user whom it serves, as `Sender.user` has them. None if it has named none."""
 
 
 class Ask(msgspec.Struct, frozen=True):
@@ -121,7 +123,9 @@ Post = PostQuestion | PostAnswer
 """Only the stored messages tell which `Intent` a page has."""
 
 
-def read_begin(request: Begin, now_ms: int, guarded: tuple[str, ...]) -> Intent | Post:
+def read_begin(
+    request: Begin, now_ms: int, guarded: tuple[str, ...], user: str | None
+) -> Intent | Post:
     """Return what a request asks for. Its HTTP handler has refused any mix of kinds."""
     recovery, page, only_waits = request.recovery, request.page, request.retry is False
     writer = Writer(
@@ -132,6 +136,7 @@ def read_begin(request: Begin, now_ms: int, guarded: tuple[str, ...]) -> Intent 
         request.regenerate,
         now_ms,
         guarded,
+        user,
     )
     if page is not None and page.answer is not None:
         tools = PageTools(page.server_tools, page.page_tools)
@@ -198,7 +203,8 @@ class End(msgspec.Struct, frozen=True):
     output: Output
     ending: Ending
     error: str | None = None
-    """With the ending `failed`: the reason, for the user."""
+    cause: str | None = None
+    """With the ending `failed`: the reason for the user, and that for whoever runs the app."""
 
 
 class HandOver(msgspec.Struct, frozen=True):
@@ -217,7 +223,7 @@ def read_write(request: Write) -> Writing:
     if request.hands_over:
         return HandOver()
     if request.ending is not None:
-        return End(output, request.ending, request.error)
+        return End(output, request.ending, request.error, request.cause)
     if request.pause:
         return Pause(output, request.undecided, request.may_need_approval)
     return Store(output, request.has_more) if output.messages else Start(output)

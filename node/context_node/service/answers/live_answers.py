@@ -100,6 +100,8 @@ class LiveContext:
         old, self.turn = self.turn, turn
         if old is None or turn is None or (old.token, old.state) != (turn.token, turn.state):
             self.idle_ticks = 0
+        elif turn.state != "running" and old.waiting[:1] != turn.waiting[:1]:
+            self.idle_ticks = 0  # It is the turn of another question's worker.
         if old is None or turn is None or old.token != turn.token:
             self.forget_claims()
         if old != turn:

@@ -9,6 +9,7 @@ import msgspec
 from context_node.service.answers import calls, tool_parts
 from context_node.state.api.marks import Marks, Outcome
 from context_windows import formats
+from context_windows.formats.senders import Sender, sender_of
 from context_windows.messages import parts as kinds
 from context_windows.messages.parts import describe_part, part_kind
 from context_windows.preparation.new_messages import NewMessage, Part
@@ -46,6 +47,14 @@ class Stored:
     def metadata(self) -> dict[str, Any]:
         metadata: dict[str, Any] = self.fields["metadata"]
         return metadata
+
+    @property
+    def sender(self) -> Sender:
+        return sender_of(self.fields)
+
+    @property
+    def is_hidden(self) -> bool:
+        return bool(self.fields.get("hidden"))
 
     @property
     def file_key(self) -> str:

@@ -14,8 +14,8 @@ from context_windows.messages.parts import encode_json
 
 def new_turn(ref: ContextRef, first: Question, last: Question, writer: Writer) -> Turn:
     return Turn(
-        first,
-        last,
+        first.bare,
+        last.bare,
         token=writer.token,
         regenerate=writer.regenerate or "",
         started=none_started(writer),
@@ -44,6 +44,12 @@ def caller_of(ref: ContextRef, writer: Writer) -> Caller | None:
         writer.at_ms,
         digest=ref.meta.window.preamble.digest if ref.exists else b"",
     )
+
+
+def waiting_callers(ref: ContextRef, writer: Writer, seq: int) -> list[Caller]:
+    """Return the same for a request whose question `seq` has to wait, if it has named an app."""
+    caller = caller_of(ref, writer)
+    return [] if caller is None else [replace(caller, seq=seq)]
 
 
 def none_started(writer: Writer) -> tuple[()] | None:

@@ -46,9 +46,8 @@ def orphan_of(turn: Turn | None, silent_s: int) -> Orphan | None:
     if turn.state == "running":
         is_left = not turn.token or silent_s > LEASE_S
     elif turn.waiting and not (turn.state == "abandoned" and turn.caller):
-        caller, seq = turn.next_caller, turn.waiting[-1].seq
-        is_left = caller is not None and caller.seq == seq and silent_s >= WAITING_S
-        return Orphan(caller, seq, True) if caller and is_left else None
+        caller = turn.caller_of(turn.batches[0])
+        return Orphan(caller, caller.seq, True) if caller and silent_s >= WAITING_S else None
     else:
         is_left = turn.state == "abandoned"
     return Orphan(turn.caller, turn.last.seq, False) if turn.caller and is_left else None
@@ -100,5 +99,4 @@ def with_needed_callers(turn: Turn) -> Turn:
     """Return a record without the callers that no takeover can need any more."""
     caller = turn.caller if turn.state in ("running", "abandoned") else None
     dropped = turn.dropped if caller else ()
-    next_caller = turn.next_caller if turn.waiting or dropped else None
-    return replace(turn, caller=caller, next_caller=next_caller, dropped=dropped)
+    return replace(turn, caller=caller, dropped=dropped).with_callers(turn.waiting_callers)

@@ -1,5 +1,4 @@
-"""Checks that a context belongs to the user who asks in it. The store does not know an app's
-users, so the owner is the `user` in the context's metadata."""
+"""Checks, under the context's lock, that a user may ask in it."""
 
 import msgspec
 from msgspec.structs import replace
@@ -7,33 +6,41 @@ from msgspec.structs import replace
 from context_node.service.answers.context_ref import ContextRef
 from context_node.state.api.errors import ContextNotFound
 from context_node.state.api.requests import Append, CallSettings, PutContext
+from context_node.state.api.turns import Begin
 from context_node.state.shard.context import ACTIVE
+from context_node.state.shard.members import role_of, with_owner
 
 
-async def checked_for(ref: ContextRef, append: Append, user: str) -> Append:
+async def checked_append(ref: ContextRef, request: Begin, user: str) -> Append:
     """Return a question's append, with `user` as the owner if it creates the context. Raises
-    `ContextNotFound` if the context is somebody else's. Hold the context's lock."""
-    if _is_owner(ref, user):
+    `ContextNotFound` if the user may not ask there."""
+    append = request.append
+    if _sender(ref, request, user) is not None:
         return append
-    await ref.replica.read_barrier()  # This replica may not have heard of the owner yet.
-    if ref.exists or not append.create:
-        require_owner(ref, user)
+    await ref.replica.read_barrier()  # This replica may not have heard of the user yet.
+    if ref.exists or not (append.create and user) or request.incarnation is not None:
+        require_sender(ref, request, user)
         return append
     call = append.settings or CallSettings(PutContext())
     if call.given is None:  # It has only a hash, so the caller is about to be asked for more.
         return append
-    metadata = {**(call.given.default_metadata or {}), "user": user}
+    metadata = with_owner(call.given.default_metadata or {}, user)
     given = replace(call.given, default_metadata=metadata)
     return replace(append, settings=replace(call, given=given))
 
 
-def require_owner(ref: ContextRef, user: str) -> None:
-    """Raise the same `ContextNotFound` if the context is missing, deleted or somebody else's."""
-    if not _is_owner(ref, user):
+def require_sender(ref: ContextRef, request: Begin, user: str) -> str:
+    """Return the user as `Sender.user` has it. Raises the same `ContextNotFound` if the context is
+    missing, deleted or somebody else's."""
+    if (sender := _sender(ref, request, user)) is None:
         raise ContextNotFound("There is no such chat.", id=ref.id)
+    return sender
 
 
-def _is_owner(ref: ContextRef, user: str) -> bool:
+def _sender(ref: ContextRef, request: Begin, user: str) -> str | None:
     if not ref.exists or ref.meta.status != ACTIVE:
-        return False
-    return bool(msgspec.json.decode(ref.meta.metadata or b"{}").get("user") == user)
+        return None
+    if request.incarnation not in (None, ref.meta.incarnation):
+        return None
+    role = role_of(msgspec.json.decode(ref.meta.metadata or b"{}"), user)
+    return {"owner": "", "member": user}.get(role or "")

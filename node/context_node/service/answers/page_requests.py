@@ -10,10 +10,11 @@ page's user.
 from dataclasses import dataclass
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
 from context_node.cluster.replication.command_needs import id_rows
-from context_node.service.answers import browser, tool_parts
+from context_node.service.answers import browser, senders, tool_parts
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.intents import (
     Ask,
@@ -30,6 +31,7 @@ from context_node.service.lookups import EDIT, seq_named_by, shown_id
 from context_node.state.api.errors import InvalidRequest, TooLarge
 from context_node.state.apply.checks import check_active, conflict
 from context_node.state.messages.file_references import with_files_from
+from context_node.state.shard.members import member_fields
 from context_windows.messages.file_fields import stub_in
 from context_windows.messages.parts import encode_json
 from context_windows.preparation.new_messages import NewMessage, Part
@@ -68,6 +70,7 @@ class PostedQuestion:
         ref, named, active = self.history.ref, versions.named, versions.active
         if named.role != "user":
             raise InvalidRequest("Only a user's message can be edited.", field=browser.FIELD)
+        senders.require_sender(self.post.ask.writer.user, named)
         if active is not None and _is_same(active, question):
             is_repeated_edit = active.seq != named.seq and self._is_newest(active)
             if self.post.action != "edit" or is_repeated_edit:
@@ -135,7 +138,12 @@ class PostedQuestion:
             text = "These messages are not stored. Load them again."
             raise conflict(self.history.ref.context, text)
         # Instructions that the server has added stay.
-        return self._ask_with(replaces=await self.history.first_said_after(after_seq))
+        replaced = await self.history.first_said_after(after_seq)
+        if replaced and member_fields(msgspec.json.decode(self.history.ref.meta.metadata)):
+            # The page may only lack what others have said meanwhile.
+            own, user = await self.history.question(replaced), self.post.ask.writer.user
+            replaced = replaced if senders.is_sender(user, own) else None
+        return self._ask_with(replaces=replaced)
 
     def _ask_with(self, **fields: Any) -> Ask:
         """Return the question with other fields of its append."""

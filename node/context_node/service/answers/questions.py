@@ -1,12 +1,13 @@
 """Gives a question what it is due: a new turn, a place behind the running one, or its answer."""
 
+import dataclasses
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 from msgspec.structs import replace
 
 from context_node.cluster.replication.command_needs import id_rows
-from context_node.service.answers import calls, marks, orphans, tool_parts
+from context_node.service.answers import calls, marks, orphans, senders, tool_parts
 from context_node.service.answers.added import Added
 from context_node.service.answers.approvals import Approvals
 from context_node.service.answers.context_ref import ContextRef
@@ -31,6 +32,7 @@ from context_node.service.answers.new_turns import (
     new_turn,
     next_turn,
     none_started,
+    waiting_callers,
 )
 from context_node.service.answers.page_requests import PostedAnswer, PostedQuestion
 from context_node.service.answers.regenerations import regenerate
@@ -44,7 +46,10 @@ from context_node.state.api.requests import Append, MessageName
 from context_node.state.api.turns import TurnResult
 from context_node.state.api.views import TurnState
 from context_node.state.apply.checks import check_active
+from context_node.state.shard.members import MEMBERS_LEVEL
 from context_node.state.shard.turns import Question
+from context_windows.formats.senders import Sender
+from context_windows.messages.audience import is_for_page
 from context_windows.preparation.new_messages import NewMessage
 
 
@@ -88,9 +93,11 @@ class Questions:
     async def _ask(self, history: StoredAnswers, ask: Ask) -> TurnResult:
         ref, sent = history.ref, ask.message
         if not (name := _stored_name(ref, str(sent.id))):
-            return await self._add_question(ref, ask)
+            return await self._add_question(history, ask)
         await ref.replica.read_barrier()
         seq = find_seq(ref.replica, ref.context, name)
+        if ask.writer.user is not None:
+            senders.require_sender(ask.writer.user, await history.message(seq))
         if ref.meta.open_message(seq) is not None:  # A voice note is stored before its transcript.
             transcript = Append([sent], if_version=ref.if_version, payer=ask.append.payer)
             with ref.next_write():
@@ -98,28 +105,39 @@ class Questions:
         await history.check_repeat(seq, sent)
         return await self._ask_again(history, ask.again(seq))
 
-    async def _add_question(self, ref: ContextRef, ask: Ask) -> TurnResult:
+    async def _add_question(self, history: StoredAnswers, ask: Ask) -> TurnResult:
         """Store a new question. It starts a turn, or waits for the running one."""
-        waiting, append, writer = list[Question](), ask.append, ask.writer
+        ref, waiting, append, writer = history.ref, list[Question](), ask.append, ask.writer
+        if append.replaces is not None and writer.user is not None:
+            senders.require_sender(writer.user, await history.question(append.replaces))
         if (turn := ref.newest) is not None:
             check_active(ref.context)
             branch = ref.meta.tree.branch(parent_seq := _parent(ref, append))
             # An edit, or a question on another branch, leaves the running turn behind.
-            is_left = ask.stops_running or turn.last_seq not in branch
+            is_left = turn.last_seq not in branch
+            if ask.stops_running and turn.state == "running":
+                with ref.unchanged():
+                    is_left |= senders.is_sender(writer.user, await history.message(turn.last.seq))
             if turn.state == "paused" or (turn.state == "running" and is_left):
                 await self.log.interrupt(ref, "stopped")
-                return await self._add_question(ref, ask)
+                return await self._add_question(history, ask)
             waiting = await self._still_waiting(ref, parent_seq)
             append = await self._with_late_results(ref, append)
 
         question = Question(ref.meta.last_seq + 1 if ref.exists else 1, str(ask.message.id))
-        waiting.append(question)
-        if ref.state == "running":
-            await self.log.add_waiting(ref, waiting, ask.append, caller_of(ref, writer))
+        if waiting or ref.state == "running":
+            question = replace(question, key=self._key(ref, senders.sender_of_new(ask.message)))
+        if ref.state == "running" or senders.joining(waiting, question.key) < len(waiting):
+            callers = waiting_callers(ref, writer, question.seq)
+            await self.log.add_waiting(ref, [*waiting, question], append, callers)
             return TurnResult("waiting", question.seq)
-        turn = new_turn(ref, waiting[0], question, writer)
+        turn = new_turn(ref, waiting[0] if waiting else question, question, writer)
         await self.log.start(ref, turn, append, writer.first_form)
         return begun(ref, question.seq)
+
+    def _key(self, ref: ContextRef, sender: Sender) -> bytes:
+        has_keys = self.log.feature_level.reached() >= MEMBERS_LEVEL
+        return senders.batch_key(ref.context, sender) if has_keys else b""
 
     async def _still_waiting(self, ref: ContextRef, parent_seq: int) -> list[Question]:
         """Return the waiting questions that have no answer on the branch up to `parent_seq`."""
@@ -154,6 +172,7 @@ class Questions:
         ref, writer = history.ref, intent.writer
         question = await history.question(intent.question)
         seq = question.seq
+        senders.require_sender(writer.user, question)
         if writer.first_form is not None and ref.newest and ref.turn.last.seq == seq:
             await self.approvals.end_restored(ref)  # The form may have a decision.
         if ref.newest and any(seq == each.seq for each in ref.turn.waiting):
@@ -168,6 +187,8 @@ class Questions:
             answer = await history.answer(question, variant_seq)
 
         standing = self._standing(ref, writer, seq, answer, lacks_variant=variant_seq == 0)
+        added = await _unseen_behind(history, answer) if not standing.ends_chat else None
+        standing = dataclasses.replace(standing, ends_chat=standing.ends_chat or bool(added))
         is_running = standing.state == "running" and _is_newest(ref, answer)
         live = self.answers.contexts.get(ref.id)
         has_retried = live is not None and writer.token in live.retriers
@@ -193,7 +214,10 @@ class Questions:
             case "begin":
                 return await self._go_on(ref, writer, question, answer, cut_seq=0)
             case "retry":
-                return await self._go_on(ref, writer, question, answer, answer.retry_seq)
+                result = await self._go_on(ref, writer, question, answer, answer.retry_seq)
+                if added is not None:
+                    await added.copy(self.log, ref)
+                return result
 
     def _standing(
         self, ref: ContextRef, writer: Writer, seq: int, answer: Answer, lacks_variant: bool
@@ -229,20 +253,21 @@ class Questions:
         seq = question.seq
         # A turn answers only its own branch, and has read the questions before its own.
         if ref.turn.tip_seq in ref.meta.branch and seq > ref.turn.last.seq:
-            waiting = [*ref.turn.waiting, Question(seq, question.name)]
-            waiting.sort(key=lambda each: each.seq)
-            is_last = waiting[-1].seq == seq
-            caller = caller_of(ref, writer) if is_last else ref.turn.next_caller
-            await self.log.add_waiting(ref, waiting, caller=caller)
+            own = Question(seq, question.name, self._key(ref, question.sender))
+            waiting = sorted([*ref.turn.waiting, own], key=lambda each: each.seq)
+            await self.log.add_waiting(ref, waiting, callers=waiting_callers(ref, writer, seq))
         return TurnResult("waiting", seq)
 
     async def _end_wait(self, ref: ContextRef, writer: Writer, seq: int) -> TurnResult:
-        """Start one turn for all waiting questions, unless another is still running."""
-        if ref.state == "running":
+        """Start one turn for the questions that wait with this one, once they are next."""
+        old, batch = ref.turn, ref.turn.batches[0]
+        if ref.state == "running" or seq > batch[-1].seq:
             return TurnResult("waiting", seq)
-        async with self.log.on_branch_of(ref, ref.turn.waiting[-1].seq):
-            waiting = ref.turn.waiting
-            turn = new_turn(ref, waiting[0], waiting[-1], writer)
+        async with self.log.on_branch_of(ref, old.waiting[-1].seq):
+            if ref.turn.waiting != old.waiting:
+                raise Stale("A question that waited was withdrawn.")
+            turn = new_turn(ref, batch[0], batch[-1], writer)
+            turn = turn.followed_by(old.waiting[len(batch) :], old)
             await self.log.start(ref, turn, answer=writer.first_form)
         return begun(ref, seq)
 
@@ -367,6 +392,17 @@ def _ends_chat(ref: ContextRef, answer: Answer, writer: Writer) -> bool:
         return False
     # A regeneration that broke before its first word has left the earlier answer on display.
     return seq == meta.head_seq or (writer.regenerate is not None and seq == meta.last_seq)
+
+
+async def _unseen_behind(history: StoredAnswers, answer: Answer) -> Added | None:
+    """Return what follows a broken answer, if its page shows none of it, so that its user has no
+    reason to expect that a retry is refused."""
+    ref, is_broken = history.ref, bool(answer.messages) and answer.newest.marks.is_broken
+    if not (is_broken and _is_newest(ref, answer)) or ref.turn.waiting:
+        return None
+    added = await Added.behind(history, answer, answer.retry_seq)
+    messages = [*added.asides, *added.others]
+    return added if messages and not any(is_for_page(each.fields) for each in messages) else None
 
 
 def _open_seq(ref: ContextRef, answer: Answer) -> int:

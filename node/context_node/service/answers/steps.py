@@ -12,7 +12,7 @@ from context_node.service.answers import calls, marks, tool_parts
 from context_node.service.answers.messages import has_content, stays_open
 from context_node.state.api.answers import Ending
 from context_node.state.api.errors import Unprocessable
-from context_node.state.api.marks import ENDING, ERROR, LEASE, OUTCOMES, Marks, Outcome
+from context_node.state.api.marks import CAUSE, ENDING, ERROR, LEASE, OUTCOMES, Marks, Outcome
 from context_node.state.shard.turns import Action, Turn
 from context_windows.messages.parts import STEP_START
 from context_windows.preparation.new_messages import NewMessage
@@ -37,15 +37,16 @@ class Change:
     is_rejected: bool = False
     """With `ending`: whether the calls of these messages never had the right to run."""
     error: str | None = None
-    """With `ending`: why the answer has failed."""
+    cause: str | None = None
+    """With `ending`: why the answer has failed, for its user and for whoever runs the app."""
     pause: Sequence[str] | None = None
     """If the turn is to wait for a person: the calls that need a decision. Empty if the writer has
     named none."""
     start: Sequence[str] = ()
     """The calls that the writer is about to run."""
-    reads_window: bool = False
-    """Whether the model gets the window after this write. It then sees the questions that have
-    waited, so the turn answers those too."""
+    joining: int = 0
+    """How many of the waiting questions the model reads after this write. The turn answers those
+    too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,8 +79,8 @@ def next_step(old: Turn, output: Sequence[NewMessage], change: Change) -> Step:
         return Step(turn, messages, keeps_draft=True)
     if turn.calls:
         return Step(turn, messages)
-    if change.reads_window and turn.waiting:
-        turn = replace(turn, last=turn.waiting[-1], waiting=())
+    if count := change.joining:
+        turn = replace(turn, last=turn.waiting[count - 1].bare, waiting=turn.waiting[count:])
     return Step(turn, messages, new_draft=marks.as_draft(next_draft, turn))
 
 
@@ -210,8 +211,8 @@ def _last_step(old: Turn, turn: Turn, messages: list[NewMessage], change: Change
     token = {LEASE: turn.token} if awaits_text or awaits_result else {}
     last = marks.with_marks(last, own | token | {ENDING: change.ending})
     error = RESTORED if turn.is_copy and change.ending == "abandoned" else change.error
-    if error:
-        last = marks.with_fields(last, {ERROR: error})
+    if reasons := {name: at for name, at in ((ERROR, error), (CAUSE, change.cause)) if at}:
+        last = marks.with_fields(last, reasons)
     last = replace(last, open=last.open or awaits_result)
     return Step(replace(turn, calls=()), [*messages, last], keeps_draft=awaits_text)
 

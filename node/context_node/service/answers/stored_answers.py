@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 import msgspec
 from msgspec.structs import replace
 
-from context_node.service.answers import tool_parts
+from context_node.service.answers import senders, tool_parts
 from context_node.service.answers.calls import open_calls, result_ids, tool_calls
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.marks import with_marks
@@ -31,9 +31,10 @@ from context_node.state.apply.checks import conflict
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.shard_state import not_found
-from context_node.state.shard.turns import WAITING_MAX, Caller, Question, Turn
+from context_node.state.shard.turns import WAITING_MAX, Caller, Question, Turn, batches_of
 from context_node.state.window.stored_items import recent_info
 from context_windows.formats.rules.request_rules import tool_name
+from context_windows.messages.audience import is_for_page
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.window.ranges import Range
@@ -207,6 +208,31 @@ class StoredAnswers:
         branch, erased = meta.tree.branch(seq), erased_seqs(meta.history.erasures)
         return self.ref.is_hidden(asked) or any(asked <= each and each in branch for each in erased)
 
+    async def unread_questions(self) -> list[int]:
+        """Return the questions that the running turn's model must not read, in order: those that
+        wait, those that were appended after its draft, and the later ones of other people."""
+        meta, turn = self.ref.meta, self.ref.turn
+        unread = {each.seq for each in turn.waiting}
+        for seq, _ in meta.history.questions:
+            if seq <= turn.last.seq or seq not in meta.branch or seq in unread:
+                continue
+            if 0 < turn.draft_seq < seq or await self._is_foreign(seq, turn.last.seq):
+                unread.add(seq)
+        return sorted(unread)
+
+    async def joining(self) -> int:
+        """Return how many of the waiting questions the running turn may answer too. Its settings
+        must be in force."""
+        if not (waiting := self.ref.turn.waiting):
+            return 0
+        asked = await self.message(self.ref.turn.last.seq)
+        return senders.joining(waiting, senders.batch_key(self.ref.context, asked.sender))
+
+    async def _is_foreign(self, seq: int, question_seq: int) -> bool:
+        message = await self.message(seq)
+        is_said = message.marks.turn is None and not (message.is_hidden or message.is_erased)
+        return is_said and senders.is_foreign(message, await self.message(question_seq))
+
     async def question(self, name: MessageName) -> Stored:
         """Return the question with this seq or id, or else the one that this message answers.
         Raises `MessageNotFound`."""
@@ -243,14 +269,16 @@ class StoredAnswers:
         has_waiting = bool(turn and (turn.waiting or turn.dropped))
         skipped = [name]
         if turn is not None and turn.dropped and turn.first.id == name:
-            skipped.append(turn.dropped[0].id)  # They wait again, so their ending stays behind.
+            # They wait again, so their endings stay behind.
+            skipped += [batch[0].id for batch in batches_of(turn.dropped)]
         async with aclosing(self._after(self.ref.meta.branch, seq)) as messages:
             async for message in messages:
                 if message.marks.turn in skipped or message.is_erased:
                     continue
                 follows_question = any(each.is_question for each in added)
                 is_aside = bool(await self._aside_question(message))
-                is_answer = message.role == "assistant" and follows_question and not is_aside
+                is_said = message.role == "assistant" and not (is_aside or message.is_hidden)
+                is_answer = is_said and follows_question
                 # A question that was stopped before its first word must not hide one that waits.
                 is_passed = has_waiting and message.is_bare_stop
                 if not is_passed and (is_answer or message.marks.turn is not None):
@@ -328,7 +356,7 @@ class StoredAnswers:
         """Return the active branch's first question or answer after message `seq`, if any."""
         async with aclosing(self._after(self.ref.meta.branch, seq)) as messages:
             async for message in messages:
-                if message.role in ("user", "assistant"):
+                if message.role in ("user", "assistant") and is_for_page(message.fields):
                     return message.seq
         return None
 
@@ -381,7 +409,7 @@ class StoredAnswers:
         """Return the answer to a question, on the active branch if that has the message `through`,
         and otherwise on the newest branch that has it."""
         asked, branch = Question(question.seq, question.name), self._branch_through(through)
-        search = _Search(Answer(asked, asked), {asked.id: asked})
+        search = _Search(question, Answer(asked, asked), {asked.id: asked})
         async with aclosing(self._after(branch, asked.seq)) as messages:
             async for message in messages:
                 is_first = not search.answer.messages
@@ -435,18 +463,27 @@ class StoredAnswers:
 class _Search:
     """Picks a question's answer from the messages after it, among which other turns may stand."""
 
+    question: Stored
     answer: Answer
     questions: dict[str, Question]
     """The question and those after it, by id. A turn that answers any of them answers the first."""
     name: str | None = None
     """The mark `turn` of the answer's messages. None if they were appended without a turn."""
+    foreign: set[str] = field(default_factory=set)
+    """The ids of the questions from the first of another person on. Their turns are not its own."""
 
     def note(self, message: Stored) -> None:
         answer, name = self.answer, message.marks.turn
         # In answers that release 0.3 stored, the name of a regeneration follows the question's id.
         id = message.marks.question_id or ""
         asked = self.questions.get(id) or self.questions.get(id.partition(" ")[0])
-        if message.is_question and asked is None:
+        if name is None and message.is_hidden and not self.question.is_hidden:
+            return  # No model reads it, so it is neither a question nor an answer.
+        if message.is_question and asked is None and name is None and self._is_foreign(message):
+            self.foreign.add(message.name)
+        elif name in self.foreign:
+            answer.is_superseded |= message.has_content
+        elif message.is_question and asked is None:
             self.questions[message.name] = last = Question(message.seq, message.name)
             answer.last = answer.last if answer.messages else last
         elif not answer.messages:
@@ -467,6 +504,10 @@ class _Search:
         elif result_ids(message.parts) and len(self.questions) > 1:
             # An edit has stopped the turn, and has taken its results to this branch.
             answer.is_superseded = True
+
+    def _is_foreign(self, message: Stored) -> bool:
+        is_known = not (message.is_erased or self.question.is_erased)
+        return bool(self.foreign) or (is_known and senders.is_foreign(message, self.question))
 
 
 def _content(role: str, parts: object, file_key: str) -> bytes:

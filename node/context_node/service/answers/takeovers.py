@@ -188,7 +188,8 @@ class Takeovers(Operations):
                 return caller
             return replace(caller, preamble=(own.instructions, own.tools))
 
-        kept = replace(turn, caller=keeping(turn.caller), next_caller=keeping(turn.next_caller))
+        kept = replace(turn, caller=keeping(turn.caller))
+        kept = kept.with_callers(filter(None, map(keeping, turn.waiting_callers)))
         if kept != turn:
             with suppress(Stale):
                 await self.log.change(ref, kept)

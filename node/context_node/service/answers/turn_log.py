@@ -4,7 +4,7 @@ Hold the context's lock while you call a method. Each raises `Stale` if another 
 first; decide again then.
 """
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
@@ -34,7 +34,7 @@ from context_node.state.api.marks import ENDING, LEASE, UNFINISHED, Marks, Outco
 from context_node.state.api.requests import Append, ChooseBranch, PatchMetadata
 from context_node.state.api.results import Appended
 from context_node.state.shard.approvals import TOOLS_LEVEL
-from context_node.state.shard.turns import WAITING_MAX, Caller, Question, Turn, TurnChange
+from context_node.state.shard.turns import WAITING_MAX, Batch, Caller, Question, Turn, TurnChange
 from context_windows.preparation.new_messages import NewMessage
 
 NO_MESSAGES = Append(())
@@ -105,36 +105,35 @@ class TurnLog:
         ref: ContextRef,
         waiting: Sequence[Question],
         append: Append = NO_MESSAGES,
-        caller: Caller | None = None,
+        callers: Sequence[Caller] = (),
     ) -> None:
         """Store the messages of `append`, and let these questions wait for the running turn.
-        `caller` is the request of the last."""
+        `callers` are the requests of those that are new."""
         if len(waiting) > WAITING_MAX:
             raise RateLimited(
                 f"{WAITING_MAX} questions are waiting for an answer already. Send this one again"
                 " later, or stop the turn.",
                 retry_after_s=1,
             )
-        caller = caller and replace(caller, seq=waiting[-1].seq)
-        turn = replace(ref.turn, waiting=tuple(waiting), next_caller=caller)
-        await self._propose(ref, turn, append)
+        turn = replace(ref.turn, waiting=tuple(waiting))
+        await self._propose(ref, turn.with_callers([*turn.waiting_callers, *callers]), append)
 
     async def add_asides(self, ref: ContextRef, append: Append) -> None:
         """Store messages that the window shows before the running turn's question."""
         await self._propose(ref, ref.turn, append, before_seq=ref.turn.last.seq)
 
-    async def join_waiting(self, ref: ContextRef) -> None:
-        """Let the running turn answer the questions that wait before its empty draft, because its
-        model is about to read them."""
+    async def join_waiting(self, ref: ContextRef, count: int) -> None:
+        """Let the running turn answer up to `count` questions that wait before its empty draft,
+        because its model is about to read them."""
         turn = ref.turn
-        seen = [each for each in turn.waiting if each.seq < turn.draft_seq]
+        seen = [each for each in turn.waiting[:count] if each.seq < turn.draft_seq]
         draft = self.draft_so_far(ref)
         if not seen or draft is None or has_content(draft.parts):
             return
         # After a takeover, the window may keep the draft's place before these questions.
         if any(each.is_late for each in ref.meta.opened if each.seq == turn.draft_seq):
             return
-        turn = replace(turn, last=seen[-1], waiting=turn.waiting[len(seen) :])
+        turn = replace(turn, last=seen[-1].bare, waiting=turn.waiting[len(seen) :])
         await self._propose(ref, turn, Append([as_draft(draft, turn)]), turn.draft_seq)
 
     async def start_calls(self, ref: ContextRef, append: Append, start: Sequence[str]) -> None:
@@ -149,6 +148,8 @@ class TurnLog:
         """Store messages of the running turn. The first takes the draft's place. Pass `turn` to
         begin from another record than the stored one."""
         old = turn or ref.turn
+        with ref.unchanged():
+            unread = await StoredAnswers(self.histories, ref).unread_questions()
         step = steps.next_step(old, _as_output(ref, append.messages), change)
         replaces_seq = _replaced_seq(ref) if step.messages else 0
 
@@ -167,7 +168,7 @@ class TurnLog:
         append = replace(append, messages=step.messages)
         # An empty draft gets no place in the window yet, because its model may still read them.
         is_placed = any(has_content(each.parts) for each in step.messages)
-        before_seq = next(iter(ref.unread_questions()), 0) if is_placed else 0
+        before_seq = next(iter(unread), 0) if is_placed else 0
         appended = await self._propose(ref, new, append, replaces_seq, before_seq, step.new_draft)
         if change.ending is not None:
             self.answers.endings[change.ending] += 1
@@ -190,23 +191,30 @@ class TurnLog:
             await self.write(ref, Append(messages), Change(ending, error=error))
         await self.show_previous_answer(ref)
 
-    async def drop_waiting(self, ref: ContextRef, ending: Interruption) -> None:
-        """End the turn that the waiting questions would have got, with an empty answer."""
+    async def drop_waiting(
+        self, ref: ContextRef, ending: Interruption, seqs: Collection[int] | None = None
+    ) -> None:
+        """End the turns that the waiting questions would have got, each with an empty answer. With
+        `seqs`, only those that have one of these questions."""
         await self.close_withdrawn(ref)
-        if not (waiting := ref.turn.waiting):
-            return
-        async with self.on_branch_of(ref, waiting[-1].seq):
-            old, seq = ref.turn, ref.meta.last_seq + 1
-            turn = Turn(waiting[0], waiting[-1], last_seq=seq, lost_tokens=old.lost_tokens)
-            caller = old.next_caller
-            is_last = caller is not None and caller.seq == waiting[-1].seq
-            turn = replace(turn.after(steps.ACTIONS[ending]), caller=caller if is_last else None)
-            new = replace(old, waiting=()) if old.state == "running" else turn
-            is_offered = old.state == ending == "abandoned" and old.caller is not None
-            if is_offered and self.feature_level.reached() >= TOOLS_LEVEL:
-                new = replace(old, waiting=(), dropped=waiting)
-            await self._propose(ref, new, Append([steps.ending_alone(turn, ending)]))
-        self.answers.endings[ending] += 1
+        for batch in ref.turn.batches:
+            if seqs is None or any(each.seq in seqs for each in batch):
+                async with self.on_branch_of(ref, ref.turn.waiting[-1].seq):
+                    await self._drop_batch(ref, ending, batch)
+                self.answers.endings[ending] += 1
+
+    async def _drop_batch(self, ref: ContextRef, ending: Interruption, batch: Batch) -> None:
+        old, seq = ref.turn, ref.meta.last_seq + 1
+        if batch not in old.batches:
+            raise Stale("A question that waited was withdrawn.")
+        rest = tuple(each for each in old.waiting if each not in batch)
+        turn = Turn(batch[0].bare, batch[-1].bare, last_seq=seq, lost_tokens=old.lost_tokens)
+        turn = replace(turn.after(steps.ACTIONS[ending]), caller=old.caller_of(batch))
+        new = replace(old, waiting=rest) if old.state == "running" else turn.followed_by(rest, old)
+        is_offered = old.state == ending == "abandoned" and old.caller is not None
+        if is_offered and self.feature_level.reached() >= TOOLS_LEVEL:
+            new = replace(old, waiting=rest, dropped=(*old.dropped, *batch))
+        await self._propose(ref, new, Append([steps.ending_alone(turn, ending)]))
 
     async def close_draft(self, ref: ContextRef) -> None:
         """Close the draft that a stop, a clear or an erasure has left open."""

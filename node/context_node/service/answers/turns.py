@@ -6,7 +6,7 @@ a barrier, so that it is linearizable too (H5).
 """
 
 from collections import Counter
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -14,7 +14,7 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from context_node.service.answers import calls, handouts, owners, tool_parts
+from context_node.service.answers import calls, handouts, owners, senders, tool_parts
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.ended_turns import EndedTurns
 from context_node.service.answers.intents import (
@@ -31,6 +31,7 @@ from context_node.service.answers.intents import (
 from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.messages import Stored, answer_text, has_content, stays_open
 from context_node.service.answers.questions import Questions
+from context_node.service.answers.stops import meant_by_stop
 from context_node.service.answers.stored_answers import StoredAnswers
 from context_node.service.answers.takeovers import Takeovers
 from context_node.service.answers.turn_log import TurnLog
@@ -38,13 +39,12 @@ from context_node.service.answers.writes import meaning_of
 from context_node.service.appends.appends import Appends, Stepped
 from context_node.service.feature_level import FeatureLevel
 from context_node.service.history import HistoryReader
-from context_node.service.lookups import find_context, find_copies, find_seq
+from context_node.service.lookups import find_context, find_seq
 from context_node.service.routing import On, Operations, read, write
 from context_node.state.api.answers import Interruption
 from context_node.state.api.errors import (
     ContextNotFound,
     ContextTombstoned,
-    MessageNotFound,
     Stale,
 )
 from context_node.state.api.requests import Append, MessageName, ReadWindow
@@ -93,7 +93,8 @@ class Turns(Operations):
         question has its answer. The window is read only for a caller who is to write.
 
         Raises:
-            ContextNotFound: The context is not that of the request's `owner`.
+            ContextNotFound: The request's `owner` may not ask in this context.
+            NotYours: The question is somebody else's.
             IdempotencyConflict: The question's id belongs to other content.
             MessageNotFound: The named question does not exist.
             VersionConflict: The question is hidden or erased, or `if_version` does not match.
@@ -102,7 +103,7 @@ class Turns(Operations):
         async with self._beginning(context_id), self.write_locks.hold(context_id):
             append, owner = request.append, request.owner
             if owner is not None:
-                append = await owners.checked_for(ref, append, owner)
+                append = await owners.checked_append(ref, request, owner)
             if request.question is not None:  # A purged context's successor must keep its settings.
                 find_seq(*await find_context(self.shards, context_id), request.question)
             append = await self.appends.with_settings(ref.replica, context_id, append, read)
@@ -113,13 +114,15 @@ class Turns(Operations):
                 check_version((await find_context(self.shards, context_id))[1], append.if_version)
                 # An append that is already under way can still come before the first write.
                 ref = ContextRef(ref.replica, context_id, append.if_version)
-            incarnation = None
+            incarnation, user = None, None
             if owner is not None:
-                owners.require_owner(ref, owner)  # A plain append may have created it first.
+                # A plain append may have created it first.
+                user = owners.require_sender(ref, request, owner)
                 incarnation = ref.meta.incarnation
                 append = replace(append, create=False)
-            request = replace(request, append=replace(append, if_version=None))
-            result = await self._begin(ref, request)
+            asked = [senders.signed(each, user, request.name) for each in append.messages]
+            request = replace(request, append=replace(append, messages=asked, if_version=None))
+            result = await self._begin(ref, request, user)
             if result.is_own and not ref.turn.calls:  # With open calls, a tool runs first.
                 self.answers.note_asked(self.answers.of(ref.replica, context_id), request.token)
             step = await self._step(ref, result, request.append, read, timeout_s)
@@ -144,13 +147,13 @@ class Turns(Operations):
     async def stop_turns(self, context_id: str, name: MessageName | None) -> int:
         """Stop the running turn and the waiting one, or only the one that has the message `name`.
         Returns how many were stopped."""
-        async with self.write_locks.borrow(context_id):
-            stopped = await self._stop(context_id, name)
-            if stopped or context_id not in self._begins:
-                return stopped
-        # It may have overtaken the question that it means, while the lock was lent.
-        async with self.write_locks.hold(context_id):
-            return await self._stop(context_id, name)
+        return await self._stop_in_order(context_id, name, None)
+
+    @write(On.SHARD_LEADER)
+    async def stop_own_turns(self, context_id: str, name: MessageName | None, user: str) -> int:
+        """As `stop_turns`, for one of several people, who is named as in `Sender.user`. Nobody's
+        stop drops another's questions, and only the owner's ends another's running turn."""
+        return await self._stop_in_order(context_id, name, user)
 
     @read(On.SHARD_LEADER)
     async def wait_for_turn(self, context_id: str, known: TurnView | None, wait_s: float) -> None:
@@ -171,15 +174,15 @@ class Turns(Operations):
         await live.wait_until(has_news, wait_s)
 
     async def end(
-        self, ref: ContextRef, ending: Interruption, running: bool, waiting: bool
+        self, ref: ContextRef, ending: Interruption, running: bool, waiting: Collection[int]
     ) -> None:
-        """End the running turn, the waiting one, or both. Hold the context's lock."""
+        """End the running turn, those of the questions `waiting`, or both. Hold the lock."""
 
         async def attempt() -> None:
             if running and ref.newest and ref.turn.state in ("running", "paused"):
                 await self.log.interrupt(ref, ending)
             if waiting and ref.newest and ref.turn.waiting:
-                await self.log.drop_waiting(ref, ending)
+                await self.log.drop_waiting(ref, ending, waiting)
 
         await self.write_locks.repeat(ref.id, attempt)
 
@@ -198,9 +201,9 @@ class Turns(Operations):
             if not self._begins[context_id]:
                 del self._begins[context_id]
 
-    async def _begin(self, ref: ContextRef, request: Begin) -> TurnResult:
+    async def _begin(self, ref: ContextRef, request: Begin, user: str | None) -> TurnResult:
         is_new = not ref.exists
-        intent = read_begin(request, self.now_ms(), await self._guarded(ref, request))
+        intent = read_begin(request, self.now_ms(), await self._guarded(ref, request), user)
         result = await self.write_locks.repeat(ref.id, partial(self.questions.begin, ref, intent))
         if not result.is_own:
             return result
@@ -235,7 +238,7 @@ class Turns(Operations):
             open_calls = await self._calls_to_guard(ref) if ref.is_run_by(token) else []
             if open_calls and handouts.must_pause(open_calls, ref.turn):
                 pause = Pause(Output(), [open_calls[0].id])
-                messages, change = meaning_of(pause, ref.turn, None, open_calls, reads_window=False)
+                messages, change = meaning_of(pause, ref.turn, None, open_calls)
                 async with self.log.on_branch_of(ref, ref.turn.tip_seq):
                     await self.log.write(ref, Append(messages), change)
 
@@ -249,21 +252,30 @@ class Turns(Operations):
         with ref.unchanged():
             return await StoredAnswers(self.histories, ref).calls(ref.turn)
 
-    async def _stop(self, context_id: str, name: MessageName | None) -> int:
+    async def _stop_in_order(
+        self, context_id: str, name: MessageName | None, user: str | None
+    ) -> int:
+        async with self.write_locks.borrow(context_id):
+            stopped = await self._stop(context_id, name, user)
+            if stopped or context_id not in self._begins:
+                return stopped
+        # It may have overtaken the question that it means, while the lock was lent.
+        async with self.write_locks.hold(context_id):
+            return await self._stop(context_id, name, user)
+
+    async def _stop(self, context_id: str, name: MessageName | None, user: str | None) -> int:
         replica, context = await find_context(self.shards, context_id)
         check_active(context)
         if (turn := context.meta.turn) is None:
             return 0
         ref = ContextRef(replica, context_id)
-        names_newest, names_waiting = _named_turns(ref, name)
+        names_newest, waiting = await meant_by_stop(StoredAnswers(self.histories, ref), name, user)
         could_go_on = turn.state == "abandoned" and (turn.token or turn.caller)
         if could_go_on and (names_newest or turn.dropped):
             await self.write_locks.repeat(ref.id, partial(self.log.forget_writer, ref))
         stops_running = names_newest and turn.state in ("running", "paused")
-        await self.end(ref, "stopped", running=stops_running, waiting=names_waiting)
-        if stops_running and names_waiting:
-            return 2
-        return 1 if stops_running or names_waiting else 0
+        await self.end(ref, "stopped", running=stops_running, waiting=waiting)
+        return stops_running + len(waiting)
 
     async def _write(
         self,
@@ -346,6 +358,8 @@ class Turns(Operations):
         output = writing.output
         needs_calls = output.start or isinstance(writing, Pause)
         open_calls = await self._calls_to_guard(ref) if needs_calls else []
+        with ref.unchanged():
+            joining = await StoredAnswers(self.histories, ref).joining() if reads_window else 0
         if isinstance(writing, Start):
             if output.started:
                 saved = ref.open_message(ref.turn.draft_seq)
@@ -353,14 +367,14 @@ class Turns(Operations):
                 undecided = handouts.undecided_ids(open_calls, parts, ref.turn)
                 handouts.check_may_start(output.start, undecided)
                 await self.log.start_calls(ref, append, output.started)
-            elif reads_window:
-                await self.log.join_waiting(ref)
+            elif joining:
+                await self.log.join_waiting(ref, joining)
             await ref.replica.read_barrier()
             return None
         if (save := self._save_of_results(ref, output.messages)) is not None:
             writing = replace(writing, output=replace(output, messages=[save]))
         draft = None if output.messages else self.log.draft_so_far(ref)
-        messages, change = meaning_of(writing, ref.turn, draft, open_calls, reads_window)
+        messages, change = meaning_of(writing, ref.turn, draft, open_calls, joining)
         if isinstance(writing, Pause) and writing.judged_tools:
             ref.approvals = ref.tool_rules().adding((), writing.judged_tools).approvals
         return await self.log.write(ref, replace(append, messages=messages), change)
@@ -439,9 +453,11 @@ class Turns(Operations):
     ) -> Stepped:
         """Read the window of the newest turn. Raises `Stale` if another write has got into it, as a
         switch to another branch can."""
-        meta, seq, draft = ref.meta, ref.turn.draft_seq, ref.open_message(draft_seq)
-        if unread := ref.unread_questions():
+        with ref.unchanged():
+            unread = await StoredAnswers(self.histories, ref).unread_questions()
+        if unread:
             read = replace(read, without=tuple(unread), base=None)
+        meta, seq, draft = ref.meta, ref.turn.draft_seq, ref.open_message(draft_seq)
         read_window = partial(self.appends.read_window, ref.replica, ref.id, append)
         is_followed = meta.last_seq > seq and seq in meta.branch
         if is_followed and draft is not None and not draft.has_content:
@@ -456,25 +472,6 @@ class Turns(Operations):
         if stepped.window is not None and stepped.window.version > version:
             raise Stale("Another write came while the turn's window was read.")
         return stepped
-
-
-def _named_turns(ref: ContextRef, name: MessageName | None) -> tuple[bool, bool]:
-    """Return whether a stop of the message `name` means the newest turn, and whether it means the
-    waiting one. A stop without a name means both."""
-    turn = ref.turn
-    if name is None:
-        return True, bool(turn.waiting)
-    try:
-        seq = find_seq(ref.replica, ref.context, name)
-    except MessageNotFound:
-        return False, False
-    seqs = find_copies(ref.replica, ref.context, name) if isinstance(name, str) else [seq]
-    branch = ref.meta.tree.branch(turn.last_seq)
-    is_in_newest = any(turn.first.seq <= each and each in branch for each in seqs)
-    is_waiting = any(each.seq in seqs for each in turn.waiting)
-    # The model reads a question that came during a tool at its next step.
-    joins_newest = is_waiting and turn.state == "running" and not turn.draft_seq
-    return is_in_newest or joins_newest, is_waiting
 
 
 def _goes_on(writing: Writing) -> bool:

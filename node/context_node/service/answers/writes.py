@@ -18,7 +18,7 @@ def meaning_of(
     turn: Turn,
     draft: NewMessage | None,
     open_calls: Sequence[ToolCall],
-    reads_window: bool,
+    joining: int = 0,
 ) -> tuple[Sequence[NewMessage], Change]:
     """Return the messages to store, and what else the write does. Raises `Unprocessable` if it
     would start a call that lacks its approval.
@@ -26,6 +26,7 @@ def meaning_of(
     Args:
         draft: The text so far, which stays if the write has no messages.
         open_calls: The turn's, if it has guarded tools.
+        joining: As in `Change`.
     """
     if type(writing) is Pause:
         writing = _asking(writing, turn)
@@ -55,9 +56,10 @@ def meaning_of(
         ending,
         is_rejected=verdict.is_rejected,
         error=writing.error if type(writing) is End else None,
+        cause=writing.cause if type(writing) is End else None,
         pause=None if verdict.ending else undecided,
         start=[*start, *running],
-        reads_window=reads_window,
+        joining=joining,
     )
     return verdict.messages, change
 

@@ -77,6 +77,7 @@ from context_node.state.shard.context import (
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.shard_state import not_found
 from context_node.state.window.stored_items import recent_info
+from context_windows.messages.audience import is_for_model
 from context_windows.messages.parts import encode_json
 from context_windows.preparation.new_messages import SENT_ROLES
 from context_windows.window.extents import held_ranges
@@ -286,6 +287,8 @@ class Writes(Operations):
                         f"Message {seq} has the role {role!r}, which no model knows, so it stays"
                         " hidden. Append its text with another role instead."
                     )
+                if not is_for_model(role, msgspec.json.decode(row.body)["metadata"]):
+                    raise Unprocessable(f"Message {seq} is not for the model, so it stays hidden.")
                 return old.with_shown(old.hidden_with(seq, ranges), meta.version + 1)
             if (new := old.with_hidden(ranges, meta.version + 1, meta.last_seq)) != old:
                 old.check_room()

@@ -70,7 +70,7 @@ async def read_page(
         start = None if found.previous is None else found.previous - 1
         count = min(PAGE_ROWS_MAX // 2, max(limit + LOOKED_BACK, len(rows)))
         page = viewer.redact(await reads.page(context_id, start, count, descending=True))
-        rows[:0] = await _rows(page.messages[::-1], viewer)
+        rows[:0] = (await _rows(page, viewer))[::-1]
         found.siblings |= page.siblings
         found.head_seq = found.head_seq or page.head_seq
         found.groups, found.previous = grouped(rows), page.previous
@@ -109,7 +109,7 @@ async def read_tree(reads: Reads, context_id: str, viewer: Viewer, turn: TurnVie
     rows, siblings, start = list[Row](), dict[int, list[int]](), 1
     while True:
         page = viewer.redact(await reads.page(context_id, start, 500, False, branch="all"))
-        rows += await _rows(page.messages, viewer)
+        rows += await _rows(page, viewer)
         siblings |= page.siblings
         if sum([row.size_bytes for row in rows]) > TREE_BYTES_MAX:
             raise TooLarge("This chat is too large to load whole. Read it in pages.")
@@ -151,8 +151,10 @@ def _up_to_known(by_seq: dict[int, Row], seq: int, known: dict[int, str | None])
         seq = by_seq[seq].parent
 
 
-async def _rows(bodies: Sequence[bytes], viewer: Viewer) -> list[Row]:
-    def convert() -> list[Row]:
-        return [read_row(msgspec.json.decode(each), len(each), viewer.files_url) for each in bodies]
+async def _rows(page: Page, viewer: Viewer) -> list[Row]:
+    def read(body: bytes) -> Row:
+        stored = msgspec.json.decode(body)
+        return read_row(stored, len(body), viewer.files_url, stored["seq"] in page.siblings)
 
-    return await in_thread_if(sum(map(len, bodies)) > THREAD_ABOVE_BYTES, convert)
+    is_large = sum(map(len, page.messages)) > THREAD_ABOVE_BYTES
+    return await in_thread_if(is_large, lambda: [*map(read, page.messages)])

@@ -8,9 +8,11 @@ from typing import Any
 
 from context_node.service.answers.messages import name_of
 from context_node.service.answers.tool_parts import parsed, shown_input
-from context_node.state.api.marks import AnswerKey, Marks, Outcome
+from context_node.state.api.marks import MARKS, AnswerKey, Marks, Outcome
+from context_windows.formats.senders import SENT_BY, sender_of
 from context_windows.formats.writing.grouping import shown_pieces
 from context_windows.messages import parts as kinds
+from context_windows.messages.audience import is_for_page
 from context_windows.messages.file_fields import stub_in
 from context_windows.messages.media import UNKNOWN_TYPE, Media
 from context_windows.messages.outputs import text_and_media
@@ -67,13 +69,20 @@ class Row:
         return self.role == "user" and bool(self.parts)
 
 
-def read_row(stored: Stored, size_bytes: int, files_url: str | None) -> Row:
-    """Convert a stored message. An erased one has no parts.
+def read_row(
+    stored: Stored, size_bytes: int, files_url: str | None, has_variants: bool = False
+) -> Row:
+    """Convert a stored message. One that is erased, or is not for pages, has no parts.
 
     With `files_url`, each larger file gets that URL with its SHA-256 appended. Otherwise its
     placeholder stays, for the caller to fill in.
     """
     stored = dict(without_whole_results(stored))
+    if not is_for_page(stored):
+        marks = {name: at for name, at in stored["metadata"].items() if name in MARKS}
+        stored |= {"parts": [], "metadata": marks}
+    elif sender := sender_of(stored).mark:
+        stored["metadata"] = {**stored["metadata"], SENT_BY: sender}
     seq, parts = stored["seq"], [] if stored.get("erased") else stored["parts"]
     begins_step = bool(parts) and parts[0]["type"] == kinds.STEP_START
     row = Row(
@@ -89,6 +98,8 @@ def read_row(stored: Stored, size_bytes: int, files_url: str | None) -> Row:
         file_key=stored.get("file_key", ""),
         size_bytes=size_bytes,
     )
+    if stored.get("erased") and has_variants:  # Otherwise a page would lose its switcher.
+        row.parts.append({"type": "data-erased", "data": {}})
     # The id of a provider's output is known only at its end, but a page needs one from the start.
     if row.key is not None and not row.is_ui:
         row.id = f"seq-{seq}"

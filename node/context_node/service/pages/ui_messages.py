@@ -37,7 +37,7 @@ def grouped(rows: Sequence[Row]) -> list[Group]:
         elif row.results and row.role != "assistant":
             group = callers.get(row.results[0].call_id) or new_group()
         elif not row.parts:
-            continue  # It is erased.
+            continue  # It is erased, or not for pages.
         elif groups and _goes_on(groups[-1], row):
             group = groups[-1]
         else:

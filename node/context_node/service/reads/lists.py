@@ -10,7 +10,7 @@ query.
 
 import asyncio
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from hashlib import blake2b
@@ -105,6 +105,16 @@ class Lists(Operations):
             views.sort(key=lambda view: view.last_message_at or view.created_at, reverse=True)
         has_more = len(found) > len(page)
         return ContextPage(views, _encode_cursor(request, page[-1][0]) if has_more else None)
+
+    async def all_contexts(self, request: ListContexts) -> AsyncIterator[ContextView]:
+        """Yield the contexts of all pages."""
+        while True:
+            views, cursor = await self.list_contexts(request)
+            for view in views:
+                yield view
+            if cursor is None:
+                return
+            request = replace(request, cursor=cursor)
 
     async def read_indexes(self) -> list[int]:
         """Return, for each shard, the Raft log index that a replica must reach for a read to see

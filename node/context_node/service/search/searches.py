@@ -65,6 +65,7 @@ from context_node.state.shard.derived import named_sources
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.list_filter import ListFilter, Position
 from context_node.state.shard.sharing import title_of
+from context_windows.messages.audience import is_for_page
 from context_windows.window.items import timestamp
 from context_windows.window.ranges import Range
 
@@ -413,6 +414,9 @@ class Searches(Operations):
         if not (highlights or self.searcher.embeddings or has_term(whole, weights)):
             return None
         role, inserted_at = message["role"], message["inserted_at"]
+        # The result of a history tool may quote what its reader must not see.
+        if not is_for_page(message) or named_sources(body, hit.context_id):
+            hit = replace(hit, internal=True)
         return replace(hit, role=role, snippet=text, highlights=highlights, inserted_at=inserted_at)
 
 

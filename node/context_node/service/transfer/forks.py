@@ -59,6 +59,7 @@ from context_node.state.shard.context import (
 from context_node.state.shard.erasures import omitted
 from context_node.state.shard.file_state import Upload
 from context_node.state.shard.loads import Completion, LoadPart, RowBatch
+from context_node.state.shard.members import VISIBILITY, member_fields
 from context_node.state.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
 from context_node.state.shard.preamble_changes import encode_preamble
 from context_node.state.shard.shard_state import not_found
@@ -282,8 +283,9 @@ class Forks(Operations):
         meta = _fork_meta(old, point, prompt_seq)
         meta.rows.preamble_revision = int(preamble != NO_PREAMBLE)
         # A copy of a shared chat is private, unless the caller shares it too.
-        patch = {"visibility": None, **(request.metadata or {})}
-        given = merged(msgspec.json.decode(old.metadata), patch)
+        inherited = msgspec.json.decode(old.metadata)
+        private = {VISIBILITY: None, **dict.fromkeys(member_fields(inherited), False)}
+        given = merged(inherited, private | dict(request.metadata or {}))
         meta.metadata = _fork_metadata(given, source_id, seq, self.rules.metadata_bytes_max)
         # The fork lacks the rewrites after `version`, and all if the source was restored later.
         lacks_from = version + 1 if past.next_known_version(0) <= version else 0

@@ -60,6 +60,12 @@ class VersionConflict(ApiError):
     code = "version_conflict"
 
 
+class NotYours(ApiError):
+    """The user may use the chat, but this is up to its owner, or to a question's sender."""
+
+    code = "not_yours"
+
+
 class TurnEnded(ApiError):
     """A writer's turn takes no more messages. `details["state"]` says why, such as `stopped`."""
 

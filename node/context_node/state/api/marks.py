@@ -25,12 +25,14 @@ OUTCOMES: Final = "outcomes"
 cannot tell this, because a tool may return any text."""
 ERROR: Final = "error"
 """Tells a page's user why an answer has failed."""
+CAUSE: Final = "error_cause"
+"""Tells whoever runs the app why an answer has failed. No page gets it."""
 
 OF_TURN: Final = TURN, JOINED, REGENERATE
 """The marks that all messages of one answer share."""
 OF_STATE: Final = UNFINISHED, ENDING, LEASE
 """The marks that say how far a message is."""
-MARKS: Final = *OF_TURN, *OF_STATE, OUTCOMES, ERROR
+MARKS: Final = *OF_TURN, *OF_STATE, OUTCOMES, ERROR, CAUSE
 
 STORED: Final = "stored"
 """The metadata field that tells a page where a message is in the history. It is never stored."""

@@ -278,6 +278,8 @@ class ListContexts(msgspec.Struct, frozen=True):
     """The states of which the newest turn must have one. Empty for any context."""
     limit: int = 100
     cursor: str | None = None
+    user: str | None = None
+    """Its owner, or one of its members."""
 
 
 class PutPolicy(msgspec.Struct, frozen=True):

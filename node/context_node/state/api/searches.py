@@ -56,6 +56,8 @@ class Hit(msgspec.Struct, frozen=True):
     highlights: list[tuple[Count, Count]]
     """The matches in `snippet`, as [start, end) in Unicode code points."""
     inserted_at: Timestamp | None
+    internal: Literal[True] | msgspec.UnsetType = msgspec.UNSET
+    """The message is not for the people in the chat."""
 
 
 def bare_hit(context_id: str, seq: int, score: float) -> Hit:

@@ -107,9 +107,13 @@ class Begin(msgspec.Struct, frozen=True):
     is_takeover: bool = False
     """Whether to begin only if the question's turn is offered to the app of `recovery`."""
     owner: str | None = None
-    """The user whose context this has to be."""
+    """The user who asks, who has to be the context's owner or one of its members."""
     needs_approval: Sequence[str] = ()
     may_need_approval: Sequence[str] | bool = False
+    name: str = ""
+    """The name under which the question's sender speaks."""
+    incarnation: int | None = None
+    """With `owner`: the context that the app has checked before."""
 
 
 class Write(msgspec.Struct, frozen=True):
@@ -137,6 +141,8 @@ class Write(msgspec.Struct, frozen=True):
     running: Sequence[str] = ()
     """The calls that run without having asked."""
     may_need_approval: Sequence[str] = ()
+    cause: str | None = None
+    """With the ending `failed`: the reason, for whoever runs the app."""
 
 
 class Progress(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):

@@ -102,6 +102,9 @@ class CompactionView(msgspec.Struct, frozen=True):
     retry_at: Timestamp | UnsetType = UNSET
 
 
+Role = Literal["owner", "member", "visitor"]
+
+
 class ContextView(msgspec.Struct, frozen=True):
     """A context's current settings, counters and timestamps. The settings include any overrides
     that were sent with an append or a read.
@@ -166,6 +169,10 @@ class ContextView(msgspec.Struct, frozen=True):
     remembered fact about the user is deleted or corrected, so that recall cannot bring the old fact
     back."""
     turn: TurnView | UnsetType = UNSET
+    members: list[str] | UnsetType = UNSET
+    """The users besides its owner who may read and ask."""
+    role: Role | UnsetType = UNSET
+    """With the parameter `user`: what that user is to the context."""
 
 
 class StoredContext(NamedTuple):

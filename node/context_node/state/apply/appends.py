@@ -65,6 +65,7 @@ from context_windows.compaction.pauses import arrival
 from context_windows.compaction.plan import Outcome, Plan
 from context_windows.compaction.shortening import with_earlier_edits
 from context_windows.formats.reading.usage import COUNT_MAX
+from context_windows.messages.audience import is_for_page
 from context_windows.messages.parts import PROVIDER_SUMMARY, RESULT
 from context_windows.messages.rewrites import is_overtaken
 from context_windows.preparation.prepared_messages import PreparedMessage
@@ -543,7 +544,8 @@ def _add_messages(
             precedes = open_question(context, message)
         if message.usage is not None:
             _charge(state, context, command.payer or Payer(), message, replaced)
-        item = _record_message(state, context, message, replaced, precedes)
+        revision = command.rules.compaction_revision
+        item = _record_message(state, context, message, replaced, precedes, revision)
         if replaced is not None and replaced.shortened is not None:
             item = with_earlier_edits(item, replaced.shortened, replaced.info.parts)
         items.append(item)
@@ -698,6 +700,7 @@ def _record_message(
     message: PreparedMessage,
     former: FormerRevision | None,
     precedes: int,
+    revision_of_rules: int,
 ) -> MessageItem:
     """Store a message in the chat's history, and return its entry for the window.
 
@@ -745,7 +748,7 @@ def _record_message(
         meta.sharing = msgspec.structs.replace(meta.sharing, withheld_seq=seq)
     if seq == 1 or not message.at_ms or at_ms > meta.last_message_at_ms:
         meta.last_message_at_ms = at_ms
-    if message.role == "user":
+    if message.role == "user" and _may_be_preview(message, body, revision_of_rules):
         note_question(meta, seq, body)
     history.size_bytes += len(body)
     history.tokens = min(history.tokens + message.tokens, HISTORY_TOKENS_MAX)
@@ -803,6 +806,12 @@ def _undo_former_revision(
     if former.opened.usage is not None:
         history.usage = add_usage(history.usage, former.opened.usage, -1)
     drop_files(state, context, former.row.seq, kept=new.files)
+
+
+def _may_be_preview(message: PreparedMessage, body: bytes, revision: int) -> bool:
+    if message.hidden:
+        return previous_rules.apply_to(revision, up_to=5)
+    return revision <= 5 or b'"audience"' not in body or is_for_page(msgspec.json.decode(body))
 
 
 def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:

@@ -11,6 +11,7 @@ import msgspec
 from context_node.state.api.requests import ListContexts, ListOrder
 from context_node.state.shard import index_terms as terms
 from context_node.state.shard.context import STATUSES, ContextMeta, problems
+from context_node.state.shard.members import MEMBER, OWNER, role_of
 from context_node.state.shard.sharing import is_profile
 
 CHECKPOINTS_SIGN = "~langgraph:"
@@ -53,8 +54,10 @@ class ListFilter:
             return False
         if self._request.turn and not (meta.turn and meta.turn.view.state in self._request.turn):
             return False
-        wanted = self._request.metadata
-        present = msgspec.json.decode(meta.metadata) if wanted else {}
+        wanted, user = self._request.metadata, self._request.user
+        present = msgspec.json.decode(meta.metadata) if wanted or user else {}
+        if user and role_of(present, user) not in ("owner", "member"):
+            return False
         return all(name in present and _equals(present[name], wanted[name]) for name in wanted)
 
     def skips(self, context_id: str) -> bool:
@@ -68,7 +71,7 @@ class ListFilter:
         if CHECKPOINTS_SIGN in context_id:
             return CHECKPOINTS_SIGN not in self.prefix
         # A user's profile has the same metadata as their chats, and would show up among them.
-        return bool(request.metadata) and is_profile(context_id)
+        return bool(request.metadata or request.user) and is_profile(context_id)
 
     def searches(self) -> list[Search]:
         """Return the index lookups that together find all contexts that match the filter. The
@@ -81,7 +84,7 @@ class ListFilter:
     def _searches_without_turn(self) -> list[Search]:
         request, is_exact = self._request, True
         problem = [terms.problem_term(request.attention)] if request.attention else []
-        if not request.metadata:
+        if not (request.metadata or request.user):
             return [Search((*problem,), is_exact)]
         fields = [*problem]
         spellings: list[list[int]] = [[]]
@@ -91,6 +94,9 @@ class ListFilter:
             else:  # "1.0" finds that text, and the number 1, but not the text "1"
                 spellings = [[terms.field_term(name, each)] for each in (text, number)]
                 is_exact = False
+        if user := request.user:
+            roles = terms.field_term(OWNER, user), terms.field_term(MEMBER + user, "true")
+            spellings, is_exact = [[*each, role] for each in spellings for role in roles], False
         narrow = [Search((*spelling, *fields), is_exact) for spelling in spellings]
         # The metadata of a context with very many fields is not indexed, so it may always match.
         return [*narrow, Search((terms.WIDE,), False)]

@@ -31,6 +31,7 @@ from context_node.state.api.searches import Recall
 from context_node.state.records import record_encoder
 from context_node.state.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
 from context_node.state.shard.context import Config, ContextMeta, Sources
+from context_node.state.shard.members import MEMBER
 from context_node.state.shard.preamble_changes import not_counted
 from context_windows.compaction.compactors import COMPACTORS
 from context_windows.compaction.plan import Strategy, derived_trigger
@@ -43,7 +44,7 @@ from context_windows.messages.parts import encode_json
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
 
 OWNER_FIELDS = re.compile(
-    rf"(?i)(adk_)?user|(user|owner|customer|resource)_?id|{FORKED_FROM}|{FORKED_AT_SEQ}"
+    rf"(?i)(adk_)?user|(user|owner|customer|resource)_?id|{FORKED_FROM}|{FORKED_AT_SEQ}|{MEMBER}.*"
 )
 """The fields of metadata by which an erasure finds a context, as clients and imports name them.
 They leave only if a request sets them to null."""

@@ -15,6 +15,7 @@ import msgspec
 
 from context_node.state.shard.branches import Tree
 from context_node.state.shard.index_terms import scalar_text
+from context_node.state.shard.members import member_fields
 from context_windows.messages.parts import RESULT
 from context_windows.window.items import Info
 
@@ -152,11 +153,11 @@ def scope_value(metadata: bytes, key: str) -> str | None:
     """Return the value of a chat's metadata field `key` as text. This value, typically a user id,
     groups the chats that can recall each other's messages.
 
-    Returns None if the chat has memory turned off, or if the field holds no number or non-empty
-    string.
+    Returns None if the chat has memory turned off or has had members, or if the field holds no
+    number or non-empty string.
     """
     fields = _fields(metadata)
-    stays_out = scalar_text(fields.get(OPT_OUT_KEY)) == "false"
+    stays_out = scalar_text(fields.get(OPT_OUT_KEY)) == "false" or member_fields(fields)
     if stays_out or type(value := fields.get(key)) not in (str, int, float):
         return None
     return scalar_text(value) or None

@@ -5,6 +5,8 @@ messages (`TurnChange`). The state machine applies both only if the record is st
 leader has seen. So a write with an old token can never get through, whichever node prepared it.
 """
 
+from collections.abc import Iterable
+from itertools import groupby
 from typing import Final, Literal
 
 import msgspec
@@ -51,6 +53,21 @@ ASKED_MAX: Final = 32
 class Question(msgspec.Struct, frozen=True, gc=False, array_like=True):
     seq: int
     id: str
+    key: bytes = b""
+    """While it waits: a digest of its sender, model and tools. One turn answers the neighbours that
+    have the same. Empty below feature level 6."""
+
+    @property
+    def bare(self) -> "Question":
+        return Question(self.seq, self.id)
+
+
+Batch = tuple[Question, ...]
+"""Waiting questions that one turn will answer."""
+
+
+def batches_of(waiting: Iterable[Question]) -> list[Batch]:
+    return [tuple(batch) for _, batch in groupby(waiting, key=lambda each: each.key)]
 
 
 class Caller(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -102,7 +119,7 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The open calls that a person has approved."""
     caller: Caller | None = None
     next_caller: Caller | None = None
-    """The requests of this turn and of the newest waiting question, if they have named an app."""
+    """The requests of this turn and of the next, if they have named an app."""
     takeovers: int = 0
     """How often the turn was taken over from a writer that had died."""
     asked: tuple[str, ...] = ()
@@ -117,6 +134,8 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     if it is taken over."""
     is_copy: bool = False
     """Whether it comes from a backup. Its original may have run any of its calls since."""
+    later_callers: tuple[Caller, ...] = ()
+    """The requests of the turns after the next."""
 
     def after(self, action: Action) -> "Turn":
         """Return the turn in its next state. Raises `TurnEnded` if the table forbids the action."""
@@ -134,9 +153,33 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     def as_copy(self) -> "Turn":
         """Return the record for a restored context. No worker goes on with it unasked."""
         if self.state in ("completed", "length", "stopped"):
-            return replace(self, next_caller=None)
-        unattended = replace(self, token="", caller=None, next_caller=None, dropped=())
+            return self.with_callers(())
+        unattended = replace(self.with_callers(()), token="", caller=None, dropped=())
         return replace(unattended, started=None, approved=(), is_copy=True)
+
+    @property
+    def batches(self) -> list[Batch]:
+        """The waiting questions, by the turns that will answer them."""
+        return batches_of(self.waiting)
+
+    @property
+    def waiting_callers(self) -> tuple[Caller, ...]:
+        """For each batch, the request of its last question, if that has named an app."""
+        return () if self.next_caller is None else (self.next_caller, *self.later_callers)
+
+    def caller_of(self, batch: Batch) -> Caller | None:
+        return next((each for each in self.waiting_callers if each.seq == batch[-1].seq), None)
+
+    def with_callers(self, callers: Iterable[Caller]) -> "Turn":
+        """Return the record with those of these `waiting_callers` that end a batch."""
+        by_seq = {each.seq: each for each in callers}
+        ends = [batch[-1].seq for batch in (*batches_of(self.dropped), *self.batches)]
+        kept = tuple(by_seq[seq] for seq in ends if seq in by_seq)
+        return replace(self, next_caller=kept[0] if kept else None, later_callers=kept[1:])
+
+    def followed_by(self, waiting: Iterable[Question], old: "Turn") -> "Turn":
+        """Return the record with questions that go on waiting after the turn `old`."""
+        return replace(self, waiting=tuple(waiting)).with_callers(old.waiting_callers)
 
     def remembering(self, old: "Turn | None") -> "Turn":
         """Return this record with the `asked` calls of the one that it replaces, and its own."""

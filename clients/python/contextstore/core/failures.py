@@ -1,0 +1,57 @@
+"""Says why an answer has failed. An exception's own text may have secrets, so it is only logged."""
+
+import traceback
+from pathlib import PurePath
+
+from contextstore.core.chunks import BrokenStream
+from contextstore.core.errors import AnswerError, ContextStoreError, was_marked
+
+CHARS_MAX = 2_000
+
+
+class Stalled(TimeoutError):
+    """Neither the model nor a tool has made progress in time."""
+
+
+class FrameworkError(Exception):
+    """A framework's stream has had an `error` chunk, with this text."""
+
+
+def error_of_chunk(text: str) -> Exception:
+    """Frameworks catch any exception, and pass on its text. It may be that of an `AnswerError`."""
+    return AnswerError(text) if was_marked(text) else FrameworkError(text)
+
+
+def failure_fields(error: object) -> dict[str, str]:
+    """Return the reason for the user as `error`, and that for whoever runs the app as `cause`."""
+    fields = {"error": _reason_for_user(error), "cause": _cause(error)}
+    return {name: text[:CHARS_MAX] for name, text in fields.items() if text}
+
+
+def _reason_for_user(error: object) -> str | None:
+    if isinstance(error, AnswerError):
+        return str(error)
+    if isinstance(error, TimeoutError):
+        return "The answer has taken too long. Try again."
+    if isinstance(status := getattr(error, "status_code", None), int):
+        return f"The model's provider has responded with the status {status}. Try again."
+    return None
+
+
+def _cause(error: object) -> str:
+    if not isinstance(error, BaseException):
+        return "The model has ended without a word."
+    if isinstance(error, Stalled | BrokenStream):
+        return str(error.args[0])
+    if isinstance(error, FrameworkError):
+        return "The framework has reported an error. Its text is in the app's log."
+    if isinstance(error, ContextStoreError):
+        return f"The store has refused a request with {error.code or error.status}."
+    cause = type(error).__name__
+    if isinstance(status := getattr(error, "status_code", None), int):
+        cause += f" with the status {status}"
+    if error.__cause__ is not None:
+        cause += f" from {type(error.__cause__).__name__}"
+    for frame in traceback.extract_tb(error.__traceback__, limit=-1):
+        cause += f" in {frame.name} ({PurePath(frame.filename).name}:{frame.lineno})"
+    return cause + "."

@@ -1,0 +1,171 @@
+"""Reduces what a read returns to what the people in a chat may see.
+
+| reader | lacks |
+| --- | --- |
+| the owner | the messages that are not for pages, and why an answer has failed inside the app |
+| a member | also the results of history tools, which may quote the owner's other chats |
+| a visitor | also other branches, hidden and cleared messages, and the app's metadata |
+
+A message that a reader lacks is left out, or looks as if it were erased where its place matters.
+"""
+
+from dataclasses import replace
+from typing import Any
+
+import msgspec
+from msgspec import UNSET
+
+from context_node.service.service import Service
+from context_node.state.api.marks import CAUSE, ENDING, OF_TURN, UNFINISHED
+from context_node.state.api.requests import Shown
+from context_node.state.api.views import ContextView, Frame, Page, Role
+from context_node.state.shard.derived import may_be_derived, named_sources
+from context_windows.formats.senders import SENT_BY, sender_of
+from context_windows.messages.audience import AUDIENCE, audience_of, is_for_page
+from context_windows.messages.parts import MODEL_OUTPUT, encode_json
+
+Json = dict[str, Any]
+
+FILE_USES_MAX = 100
+"""How many of the newest messages with a file are searched for one that a reader sees."""
+
+_POSITION = frozenset({"seq", "parent", "role", "inserted_at", "revision"})
+_CONTENT = frozenset({"id", "parts", "metadata", "token_count", "file_key"})
+_FIELDS = _POSITION | _CONTENT | {"open", "live", "erased"}
+_MARKS = frozenset({*OF_TURN, ENDING, UNFINISHED})
+_ABOUT_CHAT = "title", "visibility"
+_SIGNS = [b'"%b"' % each.encode() for each in ("system", "developer", AUDIENCE, CAUSE)]
+
+
+def context_for_visitor(view: ContextView) -> ContextView:
+    """Return a context's description without its people, instructions and preview."""
+    metadata = {name: view.metadata[name] for name in _ABOUT_CHAT if name in view.metadata}
+    hidden: Json = dict.fromkeys(("instructions", "tools", "members"), UNSET)
+    return msgspec.structs.replace(view, metadata=metadata, own_settings={}, preview=None, **hidden)
+
+
+def message_for(role: Role, body: bytes) -> bytes | None:
+    """Return a stored message as this reader sees it, or None."""
+    if _is_plain(role, body):
+        return body
+    shown = _shown(role, msgspec.json.decode(body))
+    return None if shown is None else encode_json(shown)
+
+
+def page_for(role: Role, page: Page, keeps_places: bool = False) -> Page:
+    """Return a page as this reader sees it."""
+    if keeps_places or role == "visitor":
+        messages = [message_for(role, body) or tombstone(body) for body in page.messages]
+    else:
+        messages = [shown for body in page.messages if (shown := message_for(role, body))]
+    return replace(page, messages=messages, siblings={} if role == "visitor" else page.siblings)
+
+
+def without_note(body: bytes) -> bytes:
+    """Return a message for its user's export, which has all that the model has read."""
+    if AUDIENCE.encode() not in body:
+        return body
+    stored = msgspec.json.decode(body)
+    return tombstone(body) if audience_of(stored["role"], stored["metadata"]) == "none" else body
+
+
+def tombstone(body: bytes) -> bytes:
+    position = {name: at for name, at in msgspec.json.decode(body).items() if name in _POSITION}
+    return encode_json({**position, "parts": [], "metadata": {}, "token_count": 0, "erased": True})
+
+
+async def sees_file(service: Service, role: Role, context_id: str, digest: bytes) -> bool:
+    """Whether this reader sees a message that has the file with this SHA-256 digest."""
+    branch: Shown = "active" if role == "visitor" else "all"
+    for seq in (await service.files.file_seqs(context_id, digest))[::-1][:FILE_USES_MAX]:
+        page = page_for(role, await service.reads.page(context_id, seq, 1, False, branch=branch))
+        if any(digest.hex().encode() in message for message in page.messages):
+            return True
+    return False
+
+
+class ReaderEvents:
+    """Filters the events of one stream."""
+
+    def __init__(self) -> None:
+        self._is_withheld = False
+        """Whether the reader may not see the last message, which is the one that deltas change."""
+
+    def filter(self, role: Role, frame: Frame) -> Frame | None:
+        """Return the event as this reader gets it, or None."""
+        if frame.event == "message":
+            shown = message_for(role, frame.data)
+            self._is_withheld = shown is None
+            return replace(frame, data=shown or tombstone(frame.data))
+        if frame.event == "metadata":
+            return _patch_for(role, frame)
+        if frame.event != "delta":
+            return frame
+        if self._is_withheld or _is_plain(role, frame.data):
+            return None if self._is_withheld else frame
+        data = msgspec.json.decode(frame.data)
+        is_hidden = any(change["path"] == ["hidden"] for change in data["changes"])
+        self._is_withheld = role == "visitor" and (is_hidden or may_be_derived(frame.data))
+        data["changes"] = [at for each in data["changes"] if (at := _change(role, each))]
+        return None if self._is_withheld else replace(frame, data=encode_json(data))
+
+
+def _is_plain(role: Role, json: bytes) -> bool:
+    """A quick test, which spares most messages their decoding."""
+    if role == "visitor" or (role == "member" and may_be_derived(json)):
+        return False
+    return not any(sign in json for sign in _SIGNS)
+
+
+def _shown(role: Role, stored: Json) -> Json | None:
+    if not is_for_page(stored) or (role == "visitor" and stored.get("hidden")):
+        return None
+    shown = stored | {"metadata": _metadata(role, stored["metadata"])}
+    if role != "owner":
+        shown["parts"] = [*map(_part, stored["parts"])]
+    if role == "visitor":
+        shown["metadata"] |= {SENT_BY: {"name": name}} if (name := sender_of(stored).name) else {}
+        return {name: value for name, value in shown.items() if name in _FIELDS}
+    return shown
+
+
+def _part(part: Json) -> Json:
+    """The result of a history tool may quote the owner's other chats, or what was hidden since."""
+    if not named_sources(encode_json({"parts": [part]}), ""):
+        return part
+    kept = {name: value for name, value in part.items() if name != MODEL_OUTPUT}
+    return {**kept, "output": "[the result of a history tool]"}
+
+
+def _patch_for(role: Role, frame: Frame) -> Frame | None:
+    data = msgspec.json.decode(frame.data)
+    if role == "visitor" or not is_for_page({"role": "", **data}):
+        return None
+    return replace(frame, data=encode_json(data | {"metadata": _metadata(role, data["metadata"])}))
+
+
+def _change(role: Role, change: Json) -> Json | None:
+    match change["path"]:
+        case ["metadata"]:
+            return {**change, "value": _metadata(role, change["value"])}
+        case ["metadata", name, *_]:
+            return change if _metadata(role, {name: None}) else None
+        case ["parts", *inner] if role == "member" and may_be_derived(encode_json(change)):
+            return _derived_change(change, len(inner))
+        case [name, *_] if name in _FIELDS or role != "visitor":
+            return change
+    return None
+
+
+def _derived_change(change: Json, depth: int) -> Json:
+    if depth == 0:
+        return {**change, "value": [*map(_part, change["value"])]}
+    if depth == 1:
+        return {**change, "value": _part(change["value"])}
+    return {"path": change["path"], "value": "[the result of a history tool]"}
+
+
+def _metadata(role: Role, metadata: Json) -> Json:
+    if role == "visitor":
+        return {name: value for name, value in metadata.items() if name in _MARKS}
+    return {name: value for name, value in metadata.items() if name != CAUSE}

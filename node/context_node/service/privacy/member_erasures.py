@@ -1,0 +1,66 @@
+"""Erases what a user has said in the chats of others, and the answers to it."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+import msgspec
+
+from context_node.service.contexts.writes import Writes
+from context_node.service.privacy.message_erasures import MessageErasures
+from context_node.service.reads.lists import Lists
+from context_node.service.reads.reads import Reads
+from context_node.state.api.errors import ContextNotFound, ContextTombstoned
+from context_node.state.api.marks import Marks
+from context_node.state.api.requests import ListContexts, PatchMetadata
+from context_node.state.shard.audit import Actor
+from context_node.state.shard.members import MEMBER
+from context_windows.formats.senders import sender_of
+
+
+@dataclass(frozen=True, slots=True)
+class MemberErasures:
+    """If a method fails, call it again to complete the erasure."""
+
+    erasures: MessageErasures
+    reads: Reads
+    lists: Lists
+    writes: Writes
+
+    async def chats_of(self, user: str, prefix: str) -> list[str]:
+        """Return the chats of which a user is or was a member, and their forks."""
+        found = []
+        for value in "true", "false":
+            request = ListContexts(prefix, "any", {MEMBER + user: value}, limit=1_000)
+            found += [view.id async for view in self.lists.all_contexts(request)]
+        return sorted(found)
+
+    async def erase(
+        self, context_id: str, user: str, actor: Actor, on_progress: Callable[[], None]
+    ) -> None:
+        """The member's field leaves last, so that a retry finds the chat by it."""
+        with suppress(ContextNotFound):
+            await self._patch(context_id, user, False)
+            # A turn that is running may write another step until its question is erased.
+            questions = set[str]()
+            while seqs := await self._said_by(context_id, user, questions):
+                for seq in reversed(seqs):
+                    await self.erasures.erase_message(context_id, seq, actor)
+                    on_progress()
+            await self._patch(context_id, user, None)
+
+    async def _patch(self, context_id: str, user: str, value: bool | None) -> None:
+        with suppress(ContextTombstoned):  # It takes erasures, but no patches.
+            await self.writes.patch_metadata(context_id, PatchMetadata({MEMBER + user: value}))
+
+    async def _said_by(self, context_id: str, user: str, questions: set[str]) -> list[int]:
+        """Return the user's messages and those of their turns, and add to the ids `questions`."""
+        seqs = []
+        async for chunk in self.reads.export(context_id):
+            for stored in map(msgspec.json.decode, chunk.splitlines()):
+                if sender_of(stored).user == user:
+                    questions.add(stored.get("id") or f"seq-{stored['seq']}")
+                    seqs.append(stored["seq"])
+                elif Marks.of(stored["metadata"]).turn in questions:
+                    seqs.append(stored["seq"])
+        return seqs
