@@ -477,6 +477,26 @@ def test_a_closing_client_hands_over_before_its_next_tool_and_a_bot_hears_of_the
     assert sent == [({"thread": 7}, "Serve Ann.", Answer("It is with ann", "completed", True))]
 
 
+def test_no_worker_goes_on_for_a_member_who_has_left(node: RunningNode, chat: Context) -> None:
+    def closing_model(window: Window[Any]) -> Iterator[dict[str, Any]]:
+        closing.start()
+        wait_until(lambda: first._responder.is_closed, "the shutdown")
+        yield from model(window)
+
+    first = Store(node.url, app=chat.id)
+    closing = threading.Thread(target=first.close)
+    first.open_chat(chat.id, "ann", "create").add_member("bob")
+    first.open_chat(chat.id, "bob").respond(QUESTION, closing_model, run_tool=pytest.fail).result()
+    closing.join()
+    chat.remove_member("bob")
+
+    resumed: list[Takeover] = []
+    with Store(node.url, app=chat.id) as second:
+        wait_until(lambda: second.take_over(resumed.append), "the offer", every_s=0.1)
+
+    assert not resumed and last_answer(chat)[1] == "abandoned"
+
+
 @pytest.mark.slow
 def test_a_worker_that_wakes_up_after_a_takeover_has_no_answer_for_its_bot(
     node: RunningNode, chat: Context, monkeypatch: pytest.MonkeyPatch

@@ -104,6 +104,8 @@ def test_the_recipe_for_fastapi_runs_a_tool_with_either_sdk(
         http.post(f"{path}/regenerate", json={"id": "q2", "name": "again"}).raise_for_status()
         assert http.get("/chats").json()["titles"][path.removeprefix("/chats/")] == "Cold?"
         assert http.delete(path).is_success and http.get(path).status_code == 404
+        deleted = httpx.get(f"{node.url}/v1/contexts/{path.removeprefix('/chats/')}").json()
+        assert deleted["status"] == "tombstoned" and deleted["expires_at"]
         assert http.delete("/chats").is_success and not http.get("/chats").json()["titles"]
 
 

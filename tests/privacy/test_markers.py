@@ -61,12 +61,12 @@ def responses(http: httpx.Client, chat: MarkedChat, user: str) -> Iterator[tuple
 
 def streamed(http: httpx.Client, path: str, user: str, last_seq: int) -> str:
     lines = []
-    with http.stream("GET", path, params={"user": user}, timeout=0.05) as response:
-        with suppress(httpx.ReadTimeout):  # It has no end.
-            for line in response.iter_lines():
-                lines.append(line)
-                if f'"seq":{last_seq},' in line:
-                    break
+    stream = http.stream("GET", path, params={"user": user}, timeout=httpx.Timeout(30, read=0.05))
+    with suppress(httpx.ReadTimeout), stream as response:  # It has no end.
+        for line in response.iter_lines():
+            lines.append(line)
+            if f'"seq":{last_seq},' in line:
+                break
     return "\n".join(lines)
 
 

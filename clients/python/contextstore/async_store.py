@@ -321,18 +321,19 @@ class AsyncStore:
     async def _resume(
         self, offer: JsonObject, resume: Callable[[Takeover], Awaitable[object]]
     ) -> None:
-        settings = offer["settings"]
-        chat = AsyncContext(self, offer["context_id"].removeprefix(self._shared.prefix), settings)
+        id, settings = offer["context_id"].removeprefix(self._shared.prefix), offer["settings"]
+        chat, unchecked = AsyncContext(self, id, settings), AsyncContext(self, id, {})
+        may_ask = await self._run(takeovers.open_for_asker(chat._calls, offer["user"]))
         takeover = Takeover(chat, offer["user"], offer["data"], settings, offer["question_seq"])
         responder = self._responder
         try:
-            if not responder.is_closed:
+            if may_ask and not responder.is_closed:
                 await resume(takeover)
         except RuntimeError:
             if not responder.is_closed:  # Otherwise `respond` has refused.
                 raise
         if takeover.reply is None:
-            await self._run(takeovers.decline(chat._calls, takeover, responder.is_closed))
+            await self._run(takeovers.decline(unchecked._calls, takeover, responder.is_closed))
         else:
             await takeover.reply.result()
 

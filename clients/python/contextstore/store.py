@@ -313,18 +313,19 @@ class Store:
         ]
 
     def _resume(self, offer: JsonObject, resume: Callable[[Takeover], object]) -> None:
-        settings = offer["settings"]
-        chat = Context(self, offer["context_id"].removeprefix(self._shared.prefix), settings)
+        id, settings = offer["context_id"].removeprefix(self._shared.prefix), offer["settings"]
+        chat, unchecked = Context(self, id, settings), Context(self, id, {})
+        may_ask = self._run(takeovers.open_for_asker(chat._calls, offer["user"]))
         takeover = Takeover(chat, offer["user"], offer["data"], settings, offer["question_seq"])
         responder = self._responder
         try:
-            if not responder.is_closed:
+            if may_ask and not responder.is_closed:
                 resume(takeover)
         except RuntimeError:
             if not responder.is_closed:  # Otherwise `respond` has refused.
                 raise
         if takeover.reply is None:
-            self._run(takeovers.decline(chat._calls, takeover, responder.is_closed))
+            self._run(takeovers.decline(unchecked._calls, takeover, responder.is_closed))
         else:
             takeover.reply.result()
 

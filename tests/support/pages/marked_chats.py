@@ -22,6 +22,13 @@ Kind = Literal["said", "meta", "model", "note", "secret", "erased"]
 """What people have said, the app's metadata, what is only for the model, a note of the staff, the
 text of an exception, and what was erased."""
 
+OF_STAFF: list[tuple[Kind, dict[str, str]]] = [
+    ("note", {"role": "user", "audience": "none"}),
+    ("model", {"role": "user", "audience": "model"}),
+    ("model", {"role": "system"}),
+    ("said", {"role": "user", "audience": "page"}),
+]
+
 
 @dataclass
 class MarkedChat:
@@ -130,21 +137,14 @@ class MarkedChat:
         (call,) = [at for at in read_page(self.staff)["messages"][-1]["parts"] if "approval" in at]
         id, decision = [*self.questions][-1], Decision(call["approval"]["id"], True)
         self.staff.update(needs_approval=[])
-        for question, more in (decision, {}), (id, {}), (id, {"regenerate": id}):
+        for question, name in (decision, None), (id, None), (id, id):
             with suppress(Conflict, NotFound):
-                self._respond(other, question, **more).result()
+                self._respond(other, question, regenerate=name).result()
                 raise AssertionError(f"{other} has taken the turn of {user}.")
         self._respond(user, decision).result()
 
     def _write(self) -> None:
-        kind, message = self.random.choice(
-            [
-                ("note", {"role": "user", "audience": "none"}),
-                ("model", {"role": "user", "audience": "model"}),
-                ("model", {"role": "system"}),
-                ("said", {"role": "user", "audience": "page"}),
-            ]
-        )
+        kind, message = self.random.choice(OF_STAFF)
         marker = self._marker(kind)
         content: list[Any] = [{"type": "text", "text": marker}]
         if message["role"] == "user":

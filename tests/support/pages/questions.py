@@ -29,10 +29,10 @@ def say(chat: Context, question: Any, text: str = "Fine.", **options: Any) -> An
 
 
 def posted(id: str, text: str, metadata: Json | None = None, **body: Any) -> ChatRequest:
+    """The page claims an author of its own. `metadata` is the app's."""
     message = {"id": id, "role": "user", "parts": [{"type": "text", "text": text}]}
-    return ChatRequest(
-        {"messages": [message | {"metadata": {"author": "ceo"}}], **body}, metadata=metadata
-    )
+    body["messages"] = [{**message, "metadata": {"author": "ceo"}}]
+    return ChatRequest(body, metadata=metadata)
 
 
 def sent_to_page(chat: Context, question: Any, ask: Any, **options: Any) -> list[Json]:
@@ -47,7 +47,7 @@ def shown(chat: Context) -> list[list[str]]:
 
 
 class HeldModel:
-    """Its first answer waits for `go_on`. It notes who was asked, and the questions that it read."""
+    """Its answers wait for `go_on`. It notes who was asked, and the questions that it read."""
 
     def __init__(self) -> None:
         self.has_begun, self.go_on = threading.Event(), threading.Event()

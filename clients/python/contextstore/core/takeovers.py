@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from contextstore.core.contexts import ContextCalls
-from contextstore.core.errors import ContextStoreError
+from contextstore.core.errors import ContextStoreError, NotFound
 from contextstore.core.exchange import Exchange, Pause, Request, Steps, logger
 from contextstore.core.messages import JsonObject, encode
 
@@ -27,8 +27,7 @@ class Takeover:
     user."""
 
     chat: Any
-    """The chat, with the settings of the call that has begun the answer: its model, instructions,
-    tools and so on."""
+    """The chat, with the settings and the checked user of the call that has begun the answer."""
     user: Any
     """The user who has asked: the `owner` of that call, or the user of `open_chat`."""
     data: Any
@@ -48,8 +47,7 @@ def recovery_of(
     safe_tools: list[str],
 ) -> JsonObject:
     """Return what a request tells the node, so that another worker can take its turn over."""
-    checked = context.checked
-    user = checked.user if checked else context.settings.get("metadata", {}).get("user")
+    user = context.checked.user if context.checked else None
     if isinstance(question, Takeover):
         user, data = question.user, question.data if data is None else data
     # The node has the instructions and tools already, and the metadata is stored.
@@ -79,6 +77,16 @@ def claim_patiently(
         logger.warning("This worker cannot take over answers at the moment: %s", error.message)
         yield Pause(FAILURE_PAUSE_S if error.status in (0, 503) else WAIT_S)
         return []
+
+
+def open_for_asker(context: ContextCalls, user: object) -> Steps[bool]:
+    """Check the user who has asked, if one is named. Returns whether they may still ask there."""
+    try:
+        if isinstance(user, str | int):
+            yield from context.open_for(user, "write")
+    except NotFound:
+        return False
+    return True
 
 
 def decline(context: ContextCalls, takeover: Takeover, for_others: bool) -> Steps[None]:

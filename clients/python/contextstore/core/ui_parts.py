@@ -149,7 +149,9 @@ def _update_call(part: JsonObject, chunk: JsonObject) -> None:
         if (name, kind) != ("rawInput", "tool-output-error"):
             part.pop(name, None)
     part |= _fields(chunk, "errorText", "preliminary")
-    if kind == "tool-output-error" and not was_marked(chunk.get("errorText")):
+    # A provider needs the results of its own tools back as they were.
+    is_exception = kind == "tool-output-error" and not chunk.get("providerExecuted")
+    if is_exception and not was_marked(chunk.get("errorText")):
         logger.error("A tool has failed inside a framework: %s", chunk.get("errorText"))
         part["errorText"] = TOOL_FAILED
     if kind == "tool-output-available":
