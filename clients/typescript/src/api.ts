@@ -303,6 +303,8 @@ export interface components {
             usage?: components["schemas"]["MessageUsage"];
             /** @description Whether long content of this message had its middle cut out to fit the window. The history keeps the full text. */
             shortened?: boolean;
+            /** @description Who wrote this user message, such as `user (Ann)`, if the window has several speakers. Other formats put it into a label around the message's content. */
+            said_by?: string;
             /** @description Version of the window. */
             window_version?: number;
             /** @description Number of its first parts that answer a window which has changed since. */

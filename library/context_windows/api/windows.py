@@ -25,6 +25,7 @@ from context_windows.compaction.explanations import Explanation
 from context_windows.compaction.history_replay import Checkpoint, Replay, StoredCheckpoint
 from context_windows.compaction.plan import needs_compaction, over_budget_reason
 from context_windows.errors import InvalidInputError
+from context_windows.formats.senders import may_name_sender
 from context_windows.formats.turns import RECEIVED_TEXT
 from context_windows.messages.parts import TEXT
 from context_windows.preparation.costs import prepare_all
@@ -33,6 +34,7 @@ from context_windows.preparation.new_messages import read_message
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.tokens.rates import inserted_answer_tokens
 from context_windows.window.items import MessageItem
+from context_windows.window.speakers import labels_tokens
 from context_windows.window.window import Window, text_bytes
 
 MESSAGE_BYTES, PART_BYTES = 300, 300
@@ -79,8 +81,10 @@ def counted_tokens(messages: Sequence[Any], settings: Settings, cache: Cache) ->
     """The implementation of `count`, given validated settings. Raises `InvalidInputError` for an
     invalid message."""
     given = Messages(given_messages(messages), settings, cache)
-    prepared = map(given.prepared, range(len(given)))
+    prepared = [*map(given.prepared, range(len(given)))]
     tokens, previous = settings.reserved_tokens, None
+    if any(may_name_sender(each.fields) for each in prepared):
+        tokens += labels_tokens(History(prepared.__getitem__, range(1, len(given) + 1)))
     for message in (each for each in prepared if not each.hidden):
         if not (previous and _is_inserted_answer(message, previous, settings)):
             tokens += message.tokens

@@ -19,6 +19,7 @@ from context_windows.compaction.compacting import compact
 from context_windows.compaction.explanations import UNCHANGED, Why, diff_extents, first_change
 from context_windows.compaction.pauses import arrival, written_ms
 from context_windows.compaction.plan import NOTHING, Outcome, Plan
+from context_windows.compaction.speaker_changes import note_speaker
 from context_windows.messages.rewrites import Rewrite, with_rewrite
 from context_windows.window.extents import (
     Extent,
@@ -38,6 +39,7 @@ from context_windows.window.returns import (
     unit_items,
     with_unit_items,
 )
+from context_windows.window.speakers import UNNAMED, as_spoken
 from context_windows.window.window import Window
 
 _decode_extents = msgspec.msgpack.Decoder(list[Extent]).decode
@@ -63,6 +65,7 @@ class Checkpoint(NamedTuple):
     latest_ms: int = 0
     """The latest timestamp among the replayed messages, in Unix milliseconds. 0 if no message has a
     timestamp."""
+    speakers: int = UNNAMED
 
 
 class StoredCheckpoint(NamedTuple):
@@ -98,12 +101,13 @@ class Replay:
 
     def __init__(self, plan: Plan, start: Checkpoint | None = None) -> None:
         start = start or Checkpoint()
-        self.count, items, rewrites, self._removed, _, closed, self._tokens, self._latest_ms = start
-        self.window = Window(rewrites=rewrites) if closed is None else _copied(closed)
-        if closed is None:
-            self.window.replace_items(items)
+        self.count, self._removed = start.appended, start.removed
+        self._tokens, self._latest_ms = start.tokens, start.latest_ms
+        self.window = _copied(start.closed) if start.closed else Window(rewrites=start.rewrites)
+        if start.closed is None:
+            self.window.set_speakers(start.speakers, start.items)
         self._plan = plan
-        self._extents = to_extents(items)
+        self._extents = to_extents(start.items)
         """The window after the last append, in its compact database form. It is compared with the
         next state to find out what a compaction changed."""
 
@@ -112,7 +116,8 @@ class Replay:
         window, is_whole = self.window, self._extents == [Unchanged(1, self.count)]
         closed = None if window.open_calls or window.pending_reasoning else _copied(window)
         state = tuple(window.items), window.rewrites, self._removed
-        return Checkpoint(self.count, *state, is_whole, closed, self._tokens, self._latest_ms)
+        totals = self._tokens, self._latest_ms
+        return Checkpoint(self.count, *state, is_whole, closed, *totals, window.speakers)
 
     def stored_checkpoint(self) -> StoredCheckpoint:
         """Return a snapshot without the text of the window's messages."""
@@ -124,28 +129,34 @@ class Replay:
         whether any message that was already in the window was removed, edited or moved."""
         # Earlier messages of `history` are read only to restore the evicted call of a late tool
         # result.
-        window, item = self.window, history[self.count]
-        count_before = window.count
+        window, message = self.window, as_message(history[self.count])
+        count_before, had_labels = window.count, window.has_labels
+        note_speaker(window, message, self._plan.revision)
+        item = as_spoken(message, window.speakers)
         has_returned = not item.is_plain and self._return_calls(history)
         is_late = bool(window.join(item))
         at_ms = written_ms(item)
         outcome = compact(window, self._plan, arrival(item, at_ms, self._latest_ms))
         self._latest_ms = max(at_ms, self._latest_ms)
         self.count += 1
-        self._tokens += item.tokens if item.parts else 0
-        if is_rewritten := has_returned or is_late or outcome.changed:
-            self.note_rewrite(item.seq, outcome)
+        self._tokens += message.tokens if item.parts else 0
+        has_new_labels = window.has_labels != had_labels
+        if is_rewritten := has_returned or is_late or outcome.changed or has_new_labels:
+            self.note_rewrite(item.seq, outcome, is_whole=has_new_labels)
         else:
             add_extents(self._extents, window.items_from(count_before))
         return is_rewritten
 
-    def note_rewrite(self, last_seq: int, outcome: Outcome = NOTHING) -> None:
+    def note_rewrite(
+        self, last_seq: int, outcome: Outcome = NOTHING, *, is_whole: bool = False
+    ) -> None:
         """Record a change to the window other than an append, and which messages it removed.
         `last_seq` is the sequence number of the newest message, and `outcome` describes the
-        compaction if there was one."""
+        compaction if there was one. `is_whole` says that all messages may have changed."""
         window, before, removed = self.window, self._extents, self._removed
         self._extents = to_extents(window.items)
-        if (first_seq := first_change(before, self._extents)) is not None:
+        first_seq = 0 if is_whole else first_change(before, self._extents)
+        if first_seq is not None:
             rewrite = Rewrite(first_seq, last_seq, self.count)
             window.rewrites = with_rewrite(window.rewrites, rewrite)
         window.rewritten_version, window.forced = self.count, outcome.forced

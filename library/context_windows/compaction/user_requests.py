@@ -181,7 +181,9 @@ def metadata_text(item: Item, name: str) -> str:
 
 
 def speaker_name(item: Item) -> str:
-    """Return the `name` that tells the speakers of a group apart, or "" if the message has none."""
+    """Return the name that tells the speakers of a group apart, or "" if the message has none."""
+    if type(item) is MessageItem and item.without_speaker:
+        return item.speaker  # It comes from `sender_of`, and is the name in the message's label.
     body = item.unedited_body()
     if b'"name":' not in body or b'"source":' not in body:
         return ""

@@ -7,7 +7,7 @@
 `read` converts a message to the form that the store keeps. `write_window` converts stored messages
 to a request that a provider accepts, in four steps:
 
-1. `media_filter` replaces the content that the model does not accept.
+1. `media_filter` replaces the content that the model does not accept, and `labels` says who spoke.
 2. `messages.parts` parses the content of all formats into one type, `Piece`.
 3. `grouping` groups the pieces into turns, following `request_rules`.
 4. A module in `dialects` writes the turns in the requested format.

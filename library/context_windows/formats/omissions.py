@@ -10,6 +10,7 @@ changes a part must report the change, or the change is not sent.
 from collections.abc import Collection, Sequence
 from typing import Literal, NamedTuple
 
+from context_windows.formats.senders import SAID_BY
 from context_windows.formats.turns import OPTIONS, TRANSLATED, are_of_one_message, unknown_fields
 from context_windows.messages.outputs import contents
 from context_windows.messages.parts import CALL, MEDIA, REASONING, RESULT, TEXT, Piece
@@ -59,6 +60,10 @@ Entry = tuple[int | None, int | None, OmissionCode, str, str]
 explanation. `setting` is "tools" or "instructions" if the entry concerns that setting, else "".
 """
 
+POSITIONS = "positions"
+"""The field of a message that has got additional parts. It has the former index of each part, or
+None for an added one."""
+
 AS_USER = "system text sent as a user's"
 NAMES_CHARS_MAX = 200
 SIGNATURE_LOST = "a signature left out"
@@ -101,6 +106,8 @@ class Omissions:
 
         Unlike `add`, this only adds an entry to the report, and does not affect what is sent.
         """
+        if part is not None and POSITIONS in message:
+            part = message[POSITIONS][part]
         self._entries[message["seq"], part, code, why, message.get("setting", "")] = None
 
     def add_tool(self, position: int, code: OmissionCode, why: str) -> None:
@@ -123,7 +130,7 @@ class Omissions:
         """Report the fields that a message loses when it is converted to `format`, such as fields
         that the app added. `pieces` are the message's parsed parts."""
         lost = unknown_fields(message)
-        if "name" in lost and _keeps_name(pieces, format):
+        if "name" in lost and (SAID_BY in message or _keeps_name(pieces, format)):
             del lost["name"]
         for piece in pieces:
             if len(piece.part) > 2 and piece.kind in (TEXT, CALL, RESULT, MEDIA):

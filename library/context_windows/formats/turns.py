@@ -336,6 +336,8 @@ class Boundary(msgspec.Struct):
     has_unread_summary: bool = False
     """Whether the messages so far include a summary from a provider's own compaction that this
     model cannot read, and that was therefore converted to text or dropped."""
+    has_labels: bool = False
+    """Whether the request says who wrote each user message (see `writing.labels`)."""
     turn: LastTurn = LastTurn()
     """Who spoke last in the messages so far, and whether that turn has tool calls."""
     template_turn: LastTurn = LastTurn()

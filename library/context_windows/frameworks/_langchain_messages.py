@@ -21,6 +21,9 @@ from langchain_core.messages import (
 
 from context_windows import FittedWindow
 from context_windows.formats.dialects import bedrock
+from context_windows.formats.omissions import Omissions
+from context_windows.formats.senders import SENT_BY
+from context_windows.formats.writing.labels import has_labels, labelled
 from context_windows.formats.writing.media_filter import Citations
 from context_windows.formats.writing.preamble import referenced_tools
 from context_windows.frameworks._parts import Json
@@ -70,7 +73,9 @@ def chosen(
 ) -> Iterator[BaseMessage]:
     """Yield the window as LangChain's messages. Each unchanged message is the same object."""
     _renumber_citations(described, window)
-    for shown in window.messages:
+    is_group = has_labels(window.messages)
+    for each in window.messages:
+        shown = labelled(each, Omissions()) if is_group else each
         if shown["seq"] is None:
             texts = (part["text"] for part in shown["parts"] if part["type"] == "text")
             yield from map(HumanMessage, texts)
@@ -117,7 +122,7 @@ def _metadata(message: BaseMessage, call: Json, skills: set[str]) -> Json:
         path = posixpath.normpath(posixpath.join("/", str(arguments.get("file_path"))))
         if path in skills:  # A long skill is read in several pages.
             return {"in_force": f"skill:{path}:{arguments.get('offset') or 0}"}
-    return {}
+    return {SENT_BY: {"name": message.name}} if message.name and _role(message) == "user" else {}
 
 
 def _blocks(message: BaseMessage) -> list[Any]:

@@ -18,6 +18,7 @@ from langchain_core.utils.function_calling import convert_to_openai_tool
 from context_windows import FittedWindow, HistoryTools, InvalidInputError, ModelProfile
 from context_windows.formats.turns import CACHE_BREAKPOINTS_MAX
 from context_windows.formats.writing import cache_breakpoints
+from context_windows.formats.writing.labels import has_labels
 from context_windows.formats.writing.preamble import check_tools
 from context_windows.frameworks import NEEDS_WHOLE_HISTORY, MiddlewareOptions, check_options
 from context_windows.frameworks._langchain_messages import chosen, describe, plain
@@ -101,7 +102,7 @@ class WindowMiddleware(AgentMiddleware):
         window = fit_parts(
             described, model=model, instructions=instructions, tools=tools, **options
         )
-        if _changes_messages(window, options):
+        if _changes_messages(window, options) or has_labels(window.messages):
             messages = [*chosen(request.messages, described, window)]
             request = request.override(messages=_in_valid_turns(messages, profile))
         if options.get("cache_marks", True):

@@ -30,7 +30,7 @@ SIGN: Final = "StoredFile01"
 stored message). Searching for it finds the stubs."""
 
 
-_FIELDS = Struct(">32sI??B??5Id")
+_FIELDS = Struct(">32sI??B?B5Id")
 BEGINNING_CHARS: Final = STUB_CHARS - len(SIGN) - KEY_CHARS - 2 * _FIELDS.size - 2
 
 _SIGN = SIGN.encode()
@@ -55,6 +55,8 @@ class Spelling(NamedTuple):
     """Whether lines end with CR LF."""
     is_text: bool = False
     """Whether the content is written as plain text instead of base64."""
+    escapes_labels: bool = False
+    """Whether that text is for a request with speakers' labels, which it must not imitate."""
 
 
 class Measures(NamedTuple):
@@ -86,7 +88,9 @@ class Stub(NamedTuple):
 
     @property
     def text(self) -> str:
-        fields = _FIELDS.pack(self.digest, self.size_bytes, *self.spelling, *self.measures)
+        *of_base64, is_text, escapes_labels = self.spelling
+        of_text = is_text | escapes_labels << 1
+        fields = _FIELDS.pack(self.digest, self.size_bytes, *of_base64, of_text, *self.measures)
         return f"{self.beginning}{SIGN}{self.key}{fields.hex()}00"
 
     @property
@@ -168,7 +172,8 @@ def with_notes(text: str, note: str = "[file]") -> str:
 
 def _parsed(match: re.Match[bytes]) -> Stub:
     digest, size_bytes, *rest = _FIELDS.unpack(bytes.fromhex(match[3].decode()))
-    spelling, measures = Spelling(*rest[:5]), Measures(*rest[5:])
+    spelling = Spelling(*rest[:4])._replace(is_text=rest[4] > 0, escapes_labels=rest[4] > 1)
+    measures = Measures(*rest[5:])
     return Stub(match[1].decode(), match[2].decode(), digest, size_bytes, spelling, measures)
 
 

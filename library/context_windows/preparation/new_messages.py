@@ -110,6 +110,8 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
     """Ignored in a message; the `window_version` of the append request applies instead."""
     shortened: bool | None = None
     """Ignored in an append. The server sets this field on truncated messages in a window."""
+    said_by: str | None = None
+    """Ignored in an append. The server sets this field in a window with several speakers."""
     overtaken: int | None = None
     """Ignored in an append. The server sets this field to the number of leading parts that the
     model wrote for a window that has since changed."""

@@ -14,15 +14,18 @@ from typing import Any, ClassVar, final
 import msgspec
 from msgspec.structs import replace
 
+from context_windows.formats.senders import SAID_BY
 from context_windows.messages.cuts import cut_part, cut_source
 from context_windows.messages.file_stubs import file_keys, inline_bytes, may_have_files
 from context_windows.messages.outputs import without_media
 from context_windows.messages.parts import (
     CALL,
     CALL_AND_RESULT,
+    MEDIA,
     PROVIDER_SUMMARY,
     REASONING,
     RESULT,
+    TEXT,
     PartInfo,
     saved_tokens,
     shown_part,
@@ -43,6 +46,10 @@ This is an upper bound for the result's compact JSON, including the AI SDK's lon
 measured with the tokenizers o200k_base and cl100k_base, for any sequence number, and with UUIDs and
 the call ids of OpenAI, Anthropic and vLLM.
 """
+
+LABEL_TOKENS = 20
+"""The tokens charged for the label that says who wrote a message, without the speaker's name. This
+is an upper bound, which was measured with every tokenizer."""
 
 FILE_WEIGHT_DIVISOR = 16
 """The base64 size of a stored file is divided by this number before it counts toward a window's
@@ -184,11 +191,17 @@ class MessageItem(Item, frozen=True):
     stripped: tuple[int, ...] = ()
     """The positions of the parts in which images or other media were replaced by a short text, or
     from which `<think>` reasoning was removed."""
+    speaker: str = ""
+    """The name under which a model knows the sender, if the window has set one (see `speakers`)."""
+    is_labelled: bool = False
+    """Whether `body` and `tokens` include the label that says who wrote the message."""
+    without_speaker: "MessageItem | None" = None
+    """The same item without `speaker` and without a label. None if the window has set neither."""
 
     def info(self) -> "Info":
         """Return the message's role, token counts and other facts that are stored next to its JSON
         in the history. The item must be unedited."""
-        tokens = self.tokens + saved_tokens(self.parts)
+        tokens = (self.without_speaker or self).tokens + saved_tokens(self.parts)
         return Info(self.role, tokens, self.parts, 0, self.is_prompt, precedes=self.precedes)
 
     def is_message(self, seq: int) -> bool:
@@ -196,6 +209,12 @@ class MessageItem(Item, frozen=True):
 
     def is_question(self) -> bool:
         return self.role == "user" and not self.is_results_alone()
+
+    def has_text_or_file(self) -> bool:
+        for _, part in self.active_parts():  # noqa: SIM110 - any() is slower, and appends need this
+            if part.kind in (TEXT, MEDIA) and not part.blank:
+                return True
+        return False
 
     def unedited_body(self) -> bytes:
         return self.original
@@ -326,6 +345,21 @@ def live_item(seq: int, body: bytes, info: Info, pinned: bool = False) -> Messag
     )
 
 
+def with_speaker(item: MessageItem, name: str, is_labelled: bool) -> MessageItem:
+    """Return a copy of a user message with its speaker's name, and possibly with a label. The
+    item must have neither yet."""
+    named = replace(item, speaker=name, without_speaker=item)
+    if not is_labelled:
+        return named
+    # Replicas have no tokenizer, and every token covers at least one byte.
+    suffix = f" ({name})" if name else ""
+    is_read = item.counts is None or any(item.counts)
+    tokens = item.tokens + is_read * (LABEL_TOKENS + len(suffix.encode()))
+    fields = {"token_count": tokens, SAID_BY: item.role + suffix}
+    body = _json.encode(msgspec.json.decode(item.body) | fields)
+    return replace(named, body=body, tokens=tokens, is_labelled=True)
+
+
 def weigh_files(body: bytes) -> int:
     """Return the bytes that the files attached to a message count toward the window's size limit:
     their base64 size divided by `FILE_WEIGHT_DIVISOR`. `body` is the message's JSON."""
@@ -371,6 +405,7 @@ def edited(
     `counts` replaces the token count of every part. `cut_tokens` and `bare_tokens` do the same for
     the parts' truncated forms and their forms without media.
     """
+    shown, item = item, item.without_speaker or item
     # The result must depend only on the original message and the combined edits, not on their
     # order, because a stored window records only the combination.
     skip = tuple(sorted({*item.skipped, *skipped}))
@@ -384,7 +419,7 @@ def edited(
     cut = tuple(sorted(depths.items()))
     old = item.skipped, item.cleared, item.cuts, item.stripped, item.counts, item.parts
     if (skip, clear, cut, bare, new_counts, parts) == old:
-        return replace(item, pinned=pin, in_prefix_itself=in_prefix)
+        return _spoken_like(shown, replace(item, pinned=pin, in_prefix_itself=in_prefix))
     full = with_compressed(msgspec.json.decode(item.original), parts)
     # A `token_count` that a client supplied is spread completely over the parts. Only a count by
     # the server includes an overhead.
@@ -401,7 +436,7 @@ def edited(
     for position in bare:
         full["parts"][position] = without_media(full["parts"][position], item.seq)
     body = _edited_body(_with_cuts(full, depths, parts), skip, clear, tokens)
-    return replace(
+    new = replace(
         item,
         body=body,
         tokens=tokens,
@@ -416,6 +451,14 @@ def edited(
         stripped=bare,
         file_weight=weigh_files(body),
     )
+    return _spoken_like(shown, new)
+
+
+def _spoken_like(old: MessageItem, new: MessageItem) -> MessageItem:
+    """Give an edited message the speaker that it had, unless only tool results remain."""
+    if old.without_speaker is None or not new.has_text_or_file():
+        return new
+    return with_speaker(new, old.speaker, old.is_labelled)
 
 
 def _valid_depths(

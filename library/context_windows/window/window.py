@@ -5,8 +5,8 @@ appended, in a time that does not depend on the length of the history. Invariant
 
 - Every tool result comes after its call.
 - `tokens` and `prefix_tokens` are the sums over the items.
-- Everything except the end of the stable prefix (`mark_stable`) follows from the items, so a window
-  that is loaded again equals the window that was stored (W5).
+- Everything except `speakers` and the end of the stable prefix (`mark_stable`) follows from the
+  items, so a window that is loaded again equals the window that was stored (W5).
 - Between rewrites, such as compactions, the list only grows at its end (W4).
 - A window behaves the same whether or not its first items are unloaded. `items` loads them.
 
@@ -34,6 +34,7 @@ from context_windows.window.items import (
     edited,
     window_bytes,
 )
+from context_windows.window.speakers import SEVERAL, UNNAMED, as_spoken
 from context_windows.window.synthetic_items import MarkerItem, marker_item
 from context_windows.window.units import (
     OpenCall,
@@ -228,6 +229,14 @@ class Window:
     original_bytes: int = 0
     """The approximate memory in bytes that edited messages use to keep their original JSON. Only
     the items in `recent` are counted."""
+    speakers: int = UNNAMED
+    """Who has spoken: `UNNAMED`, the digest of another sole speaker, or `SEVERAL`. Each user
+    message that enters the window takes the form for this state (see `speakers`)."""
+
+    @property
+    def has_labels(self) -> bool:
+        """Whether each user message has a label that says who wrote it."""
+        return self.speakers == SEVERAL
 
     @property
     def items(self) -> list[Item]:
@@ -276,6 +285,8 @@ class Window:
         Returns the sequence numbers of those calls and answers. An empty result means that no
         earlier item has moved or changed.
         """
+        if self.speakers:
+            item = as_spoken(item, self.speakers)
         precedes = item.precedes if type(item) is MessageItem else 0
         if precedes and (position := self.question_position(precedes)) is not None:
             later = self.recent[position:]
@@ -297,7 +308,7 @@ class Window:
 
     def join_plain(self, item: Item) -> None:
         """Append an item without tool calls, tool results or reasoning. This is the fast path of
-        `join`."""
+        `join`, for an item that has the form for `speakers`."""
         # Most items begin with content for the model, so this check usually avoids calling
         # `is_blank`.
         has_skipped = type(item) is MessageItem and item.skipped
@@ -528,6 +539,8 @@ class Window:
     def retotal(self) -> None:
         """Compute the totals and the unanswered tool calls from scratch, after `recent` was
         modified."""
+        if self.speakers:
+            self.recent[:] = [as_spoken(item, self.speakers) for item in self.recent]
         items, unloaded = self.recent, self.unloaded.totals
         self.tokens = unloaded.tokens + sum([item.tokens for item in items])
         self.size_bytes = unloaded.size_bytes + window_bytes(items)
@@ -558,6 +571,13 @@ class Window:
         self.recent, self.unloaded = list(items), ALL_LOADED
         self._note_change()
         self.retotal()
+
+    def set_speakers(self, speakers: int, items: Iterable[Item] | None = None) -> None:
+        """Change `speakers`, and with it the form of each user message. `items` replace those of
+        the window, and may come from a window in another state."""
+        spoken = [as_spoken(item, speakers) for item in (self.items if items is None else items)]
+        self.speakers = speakers
+        self.replace_items(spoken)
 
     def insert_recent(self, items: list[Item]) -> None:
         """Replace the window's items with `items`, which may differ from them only among the newly
@@ -705,13 +725,13 @@ class Window:
             self.retotal()
 
 
-def joined(items: Iterable[Item]) -> Window:
+def joined(items: Iterable[Item], speakers: int = UNNAMED) -> Window:
     """Build a window by appending the items one by one.
 
     Blank items are dropped, and so are tool results and placeholder results without a call. A call
     that the conversation has moved past gets a placeholder result.
     """
-    window = Window()
+    window = Window(speakers=speakers)
     for item in items:
         window.join(item)
     return window

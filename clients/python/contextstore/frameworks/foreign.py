@@ -15,11 +15,18 @@ from contextstore.core.messages import JsonObject
 from contextstore.core.responses import Window
 
 
+def has_label(message: JsonObject) -> bool:
+    """Whether a message of a window must say who wrote it. Only a conversion adds that label."""
+    return "said_by" in message
+
+
 def are_foreign(messages: Iterable[JsonObject], types: Collection[str]) -> bool:
     """Whether any of these stored messages came from a different SDK than the caller's, and so
     needs converting. `types` are the content block types that the caller understands."""
     return any(
-        "source" in message or any(part["type"] not in types for part in message["parts"])
+        "source" in message
+        or has_label(message)
+        or any(part["type"] not in types for part in message["parts"])
         for message in messages
     )
 

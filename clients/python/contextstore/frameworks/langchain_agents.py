@@ -45,6 +45,7 @@ from contextstore.core.keywords import checked_keywords
 from contextstore.core.messages import JsonObject, encode, is_compressed, json_value
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import ERASED_TEXT, blank_seqs
+from contextstore.frameworks.foreign import has_label
 from contextstore.frameworks.langgraph import ContextStoreSaver
 from contextstore.frameworks.metadata import Metadata, metadata_for
 from contextstore.frameworks.model_calls import check_outside_answer, stale_seqs
@@ -639,10 +640,12 @@ def _is_untouched(chat: Context, window: Window) -> bool:
         if not blanks or room_tokens < 0 or any(each.get("erased") for each in blanks):
             return False
         seqs -= {each["seq"] for each in blanks}
-    # Only this format shows which messages the policy has added.
+    # Only this format shows which messages the policy has added, and which have a speaker's label.
     parts = chat.window("parts")  # A read at a version would lack the quotes of other chats.
     if parts.version != window.version:
         parts = chat.window("parts", at_version=window.version)
+    if any(map(has_label, parts.messages)):
+        return False
     return all(each["seq"] or each["metadata"].get("marker") for each in parts.messages)
 
 

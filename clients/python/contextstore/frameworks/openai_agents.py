@@ -39,6 +39,7 @@ from contextstore.core.keywords import checked_keywords
 from contextstore.core.messages import is_compressed, is_list, is_recalled, with_usage
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import blank_seqs, with_notes
+from contextstore.frameworks.foreign import has_label
 from contextstore.frameworks.model_calls import (
     AsyncCalledContext,
     function_definition,
@@ -309,8 +310,9 @@ class ContextStoreSession:
     async def _shown(self, chat: AsyncContext, window: Window) -> list[Any]:
         """Convert a window to a list of messages in the Agents SDK's format. The window must be
         read with `explain=True`."""
-        if not _are_originals(window):
-            if _suits_a_chat_model(window):
+        has_labels = any(map(has_label, window.messages))
+        if has_labels or not _are_originals(window):
+            if not has_labels and _suits_a_chat_model(window):
                 originals = await self._by_seq(
                     each["seq"] for each in window.messages if each["seq"]
                 )

@@ -40,6 +40,7 @@ from contextstore.core.keywords import checked_keywords
 from contextstore.core.messages import JsonObject, is_compressed, is_recalled, with_usage
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import read, with_blanks
+from contextstore.frameworks.foreign import has_label
 from contextstore.frameworks.model_calls import (
     AsyncCalledContext,
     function_definition,
@@ -200,7 +201,7 @@ class _Run(AbstractCapability[Any]):
         diverged from it.
         """
         self._first_version = self._first_version or window.version
-        differs = any(map(is_recalled, window.messages))
+        differs = any(is_recalled(each) or has_label(each) for each in window.messages)
         differs |= any(map(is_compressed, window.explanation))
         # The first call's settings may have rewritten the window just before the first append.
         if window.body["rewritten_version"] < max(1, self._first_version - 1) and not differs:
@@ -569,8 +570,9 @@ def _to_model_messages(stored: Iterable[JsonObject]) -> list[ModelMessage]:
 
 def _is_foreign(message: JsonObject) -> bool:
     """Whether a stored message needs converting for Pydantic AI, because another SDK wrote it and
-    it contains more than plain text."""
-    return not _find_outline(message) and any(each["type"] != "text" for each in message["parts"])
+    it contains more than plain text, or because it needs its speaker's label."""
+    is_plain = all(each["type"] == "text" for each in message["parts"])
+    return has_label(message) or not (is_plain or _find_outline(message))
 
 
 def _find_outline(message: JsonObject) -> JsonObject | None:

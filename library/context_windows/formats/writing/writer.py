@@ -50,6 +50,7 @@ from context_windows.formats.writing.cache_breakpoints import (
     with_breakpoints,
 )
 from context_windows.formats.writing.grouping import group_turns
+from context_windows.formats.writing.labels import has_labels, labelled
 from context_windows.formats.writing.media_filter import Measure, MediaFilter, Taken, as_model_reads
 from context_windows.formats.writing.preamble import (
     app_names,
@@ -193,6 +194,11 @@ class Writer(msgspec.Struct, frozen=True):
         if self.format == PARTS:
             finalized, rest = list(messages[:last]), list(messages[last:])
             return Step(self, last, Written({}, finalized), Written({}, rest))
+        if not self._boundary.has_labels and has_labels(messages):
+            if self._boundary.has_begun:
+                return None  # The earlier messages were not escaped.
+            boundary = replace(self._boundary, has_labels=True)
+            return replace(self, _boundary=boundary).write(messages, finalize_max)
         if self.format in _WITH_BREAKPOINTS:
             last = min(last, first_held(messages, self._room))
         if self._breakpoints.provider:
@@ -237,7 +243,10 @@ class Writer(msgspec.Struct, frozen=True):
             media_filter.add(message)
         if media_filter.rewrites is not target.rewrites:
             target = target._replace(rewrites=media_filter.rewrites)
-        grouped = group_turns(media_filter.messages, target, boundary, omitted)
+        messages = media_filter.messages
+        if boundary.has_labels:
+            messages = [labelled(message, omitted) for message in messages]
+        grouped = group_turns(messages, target, boundary, omitted)
         # The Responses API's `instructions` field cannot carry a cache breakpoint.
         has_field = target.format == "openai-responses" and not self._breakpoints.provider
         field = take_instructions(grouped) if has_field else {}

@@ -326,6 +326,9 @@ class WindowItem(msgspec.Struct, frozen=True):
     shortened: bool | UnsetType = UNSET
     """Whether long content of this message had its middle cut out to fit the window. The history
     keeps the full text."""
+    said_by: str | UnsetType = UNSET
+    """Who wrote this user message, such as `user (Ann)`, if the window has several speakers. Other
+    formats put it into a label around the message's content."""
     window_version: Version | UnsetType = UNSET
     overtaken: Overtaken | UnsetType = UNSET
     parent: Parent | UnsetType = UNSET

@@ -87,7 +87,9 @@ class ContextCopy:
         """
         if meta.last_seq > (last_seq := self.last_seq):
             meta = meta_upto(meta, last_seq, Branch(meta.branch.between(1, last_seq)).head)
-            window = new_window(extents_upto(window.extents, last_seq), meta.version)
+            window = new_window(
+                extents_upto(window.extents, last_seq), meta.version, window.speakers
+            )
         # The archive stores no idempotency keys, so the context begins without any.
         return self.end(context_id, replace(meta, keys=KeyRange()), window, preamble)
 
@@ -146,10 +148,10 @@ def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
     return new
 
 
-def new_window(extents: list[Extent], version: int) -> WindowRecord:
+def new_window(extents: list[Extent], version: int, speakers: int) -> WindowRecord:
     """Create a minimal window record for a context that is being copied or restored.
 
-    It holds only a list of the window's contents (`extents`) and the context's `version`. All
-    counters start at zero. The shard rebuilds the window when the copy is complete.
+    It holds only a list of the window's contents (`extents`), its `speakers` and the context's
+    `version`. All counters start at zero. The shard rebuilds the window when the copy is complete.
     """
-    return WindowRecord(extents, 0, 0, 0, False, [], version, Totals(), b"")
+    return WindowRecord(extents, 0, 0, 0, False, [], version, Totals(), b"", speakers=speakers)

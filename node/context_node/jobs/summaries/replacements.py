@@ -34,7 +34,7 @@ from context_node.state.messages.texts import plain_text
 from context_node.vocabularies import needs_thread
 from context_windows import formats, tokens
 from context_windows.compaction.compactors import Summarize, Webhook
-from context_windows.formats.turns import unknown_fields
+from context_windows.formats.senders import quoted_name
 from context_windows.messages.parts import RESULT, TEXT, check_part, encode_json, part_kind
 from context_windows.messages.shapes import is_plain_json
 from context_windows.preparation.new_messages import NewMessage
@@ -218,8 +218,8 @@ def _speaker(message: dict[str, Any]) -> str:
         has_result = any(part_kind(part) == RESULT for part in parts)
         if is_app_output(texts) or (has_result and not texts):
             role = "tool"
-    name = unknown_fields(message).get("name")
-    return f"{role} ({' '.join(name[:64].split())})" if name and isinstance(name, str) else role
+    name = quoted_name(message)
+    return f"{role} ({' '.join(name[:64].split())})" if name else role
 
 
 _LIKE_A_SPEAKER = re.compile(

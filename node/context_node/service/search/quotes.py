@@ -19,7 +19,8 @@ from context_node.state.window.recalled_blocks import (
     day_line,
     quote_line,
 )
-from context_windows import formats, tokens
+from context_windows import tokens
+from context_windows.formats.senders import quoted_name
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
 
 QUOTE_DIVISOR = 4
@@ -87,7 +88,7 @@ def read_said(
 def _speaker(message: dict[str, Any]) -> str:
     """Return the author's `name` from a message or its metadata. It is empty for a tool result,
     whose text already names the tool."""
-    name = formats.unknown_fields(message).get("name") or message["metadata"].get("name")
+    name = quoted_name(message) or message["metadata"].get("name")
     return name[:NAME_CHARS_MAX] if isinstance(name, str) and message["role"] != "tool" else ""
 
 

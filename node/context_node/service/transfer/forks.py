@@ -71,6 +71,7 @@ from context_windows.messages.rewrites import Rewrite, with_rewrite
 from context_windows.window.extents import Extent, WithBody
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.ranges import Range, without
+from context_windows.window.speakers import UNNAMED
 
 SLICE_BYTES = 512 << 10
 SLICE_ROWS = 500
@@ -115,6 +116,7 @@ class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
     opened: dict[int, CopiedMessage]
     """Snapshots of the messages that were still streaming when the chat was forked (copied), keyed
     by seq. The fork keeps this text, even if the originals go on growing."""
+    speakers: int = UNNAMED
 
 
 @dataclass(kw_only=True, eq=False)
@@ -199,7 +201,8 @@ class Forks(Operations):
             raise Stale(INTERRUPTED) from None
         await self.fork_messages(source_id, plan.point, plan.point.seq + 1)  # checks the source
         preamble = encode_preamble(plan.preamble) if plan.preamble != NO_PREAMBLE else b""
-        window = replace(new_window(plan.extents, meta.version), rewrites=plan.rewrites)
+        window = new_window(plan.extents, meta.version, plan.speakers)
+        window = replace(window, rewrites=plan.rewrites)
         return parts, Completion(copy.end(fork_id, meta, window, preamble), plan.patched)
 
     async def _batches(
@@ -260,7 +263,7 @@ class Forks(Operations):
         if seq == old.last_seq == old.head_seq:
             extents = [*map(replace, without_shared(source.window_extents(), 0)[0])]
             base_version, prompt_seq = version, old.history.prompt_seq
-            rewrites, changed_seq = source.window.rewrites, None
+            rewrites, changed_seq, speakers = source.window.rewrites, None, source.window.speakers
             if old.window.preamble.version is None:  # Its policy has a new one.
                 changed_seq = 0
             elif old.sharing.received_seq:
@@ -273,7 +276,7 @@ class Forks(Operations):
             extents = await self.loader.counted_extents(old, tools, window.extents, window.messages)
             base_version, prompt_seq = min(version, window.base_version), window.prompt_seq
             rewrites, changed_seq, too_old = window.rewrites, window.changed_seq, window.too_old
-            old.window.trimmed_for = window.trimmed_for
+            old.window.trimmed_for, speakers = window.trimmed_for, window.speakers
         withheld_seq = min(old.sharing.withheld_seq, seq)
         point = ForkPoint(old.incarnation, len(old.history.erasures), seq, version, withheld_seq)
         source = _unchanged(replica, source_id, point)
@@ -299,6 +302,7 @@ class Forks(Operations):
             preamble=preamble,
             patched=tuple(patched_rows(replica, source, 1, seq).values()),
             opened=opened,
+            speakers=speakers,
         )
 
     @read(On.SHARD_REPLICA)

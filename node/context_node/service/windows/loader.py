@@ -210,6 +210,7 @@ class WindowLoader:
             prompt_seq=meta.history.prompt_seq,
             base_version=base_version,
             rewrites=window.rewrites,
+            speakers=window.speakers,
             trimmed_for=meta.window.trimmed_for,
         )
         items = message_items(window.items_from(0))
@@ -263,7 +264,8 @@ class WindowLoader:
         extents = await self.counted_extents(meta, tools, extents, rows.values())
         trimmed_for, evicted, skipped = window.trimmed_for, list[Range](), list[Range]()
         if window.is_refill:
-            replay = partial(_replayed, await _items_at(extents, rows), rows, plan)
+            whole = Window(await _items_at(extents, rows), speakers=window.speakers)
+            replay = partial(_replayed, whole, rows, plan)
             if replayed := await in_thread_if(len(rows) > REPLAYED_HERE_MAX, replay):
                 changes.append(first_change(extents, replayed[0]))
                 (extents, evicted, skipped), trimmed_for = replayed, limits
@@ -281,6 +283,7 @@ class WindowLoader:
             tuple(skipped),
             window.too_old,
             window.hidden,
+            window.speakers,
         )
 
     async def counted_extents(
@@ -348,9 +351,9 @@ async def _items_at(extents: Iterable[Extent], rows: Mapping[int, StoredMessage]
 
 
 def _replayed(
-    items: list[Item], rows: Mapping[int, StoredMessage], plan: Plan
+    whole: Window, rows: Mapping[int, StoredMessage], plan: Plan
 ) -> tuple[list[Extent], list[Range], list[Range]] | None:
-    """Fit a rebuilt window (`items`) to the budget in `plan`, by replaying its messages in order
+    """Fit a rebuilt window (`whole`) to the budget in `plan`, by replaying its messages in order
     and compacting along the way.
 
     Returns None if nothing changes. Otherwise returns three lists:
@@ -362,8 +365,9 @@ def _replayed(
     # Messages with the same version were appended as one batch, with no compaction between them.
     versions = [(seq, recent_info(rows[seq].info).first_version) for seq in sorted(rows)]
     batched = {seq for (seq, version), (_, after) in pairwise(versions) if version == after}
-    fitting = Fitting(Window(items), plan, batched=batched)
-    kept = fitting.window.items
+    whole.retotal()  # The items take the form for its speakers.
+    fitting = Fitting(whole, plan, batched=batched)
+    items, kept = whole.items, fitting.window.items
     if kept == items:
         return None
     return to_extents(kept), without(told_ranges(items), told_ranges(kept)), merged(fitting.skipped)

@@ -65,6 +65,7 @@ from context_windows.window.extents import (
 )
 from context_windows.window.items import live_item
 from context_windows.window.ranges import Range, merged, without
+from context_windows.window.speakers import UNNAMED
 from context_windows.window.synthetic_items import SummaryItem
 from context_windows.window.window import Window
 
@@ -100,6 +101,8 @@ class WindowAtMessage(NamedTuple):
     hidden: tuple[Range, ...] = ()
     """The seq ranges of the messages that were left out of this window because a client has hidden
     them from the model."""
+    speakers: int = UNNAMED
+    """`Window.speakers` of the newest saved window on the branch."""
 
 
 class _Changes(NamedTuple):
@@ -285,6 +288,7 @@ class PastWindows:
             is_refill,
             tuple(left_out),
             tuple(gone),
+            (passed[0].record if passed else rewrite).speakers,
         )
 
     async def version_at_message(self, seq: int) -> int:

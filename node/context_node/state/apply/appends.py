@@ -64,6 +64,7 @@ from context_windows.compaction.compacting import compact
 from context_windows.compaction.pauses import arrival
 from context_windows.compaction.plan import Outcome, Plan
 from context_windows.compaction.shortening import with_earlier_edits
+from context_windows.compaction.speaker_changes import note_speaker
 from context_windows.formats.reading.usage import COUNT_MAX
 from context_windows.messages.audience import is_for_page
 from context_windows.messages.parts import PROVIDER_SUMMARY, RESULT
@@ -74,11 +75,13 @@ from context_windows.window.items import (
     Info,
     Item,
     MessageItem,
+    as_message,
     live_item,
     message_items,
     timestamp,
 )
 from context_windows.window.returns import missing_calls
+from context_windows.window.speakers import as_spoken
 from context_windows.window.synthetic_items import MarkerItem, list_entries
 from context_windows.window.units import link
 from context_windows.window.window import Window
@@ -436,6 +439,7 @@ def _carry_out_append(
     meta, window = context.meta, context.window
     has_left_scope = meta.sharing.received_in is not None and state.leave_scope(context)
     items_before, earlier_ms = window.count, meta.last_message_at_ms if meta.last_seq else 0
+    had_labels = window.has_labels
     meta.version += 1
     items = _add_messages(state, context, command, former, late, is_draft=is_draft)
     _mark_changes(state, context, former, late)
@@ -448,10 +452,14 @@ def _carry_out_append(
     is_rewritten = outcome.changed or bool(late) or (former is not None and former.is_rewritten)
     # The context's policy may have changed its instructions, its tools or its scope.
     is_rewritten |= meta.window.preamble.version is None or has_left_scope
+    has_new_labels = window.has_labels != had_labels
+    is_rewritten |= has_new_labels
     is_inside = former is not None and not former.is_at_end
     if is_rewritten:
         changed_seq = items[0].seq + 1 if is_inside and former and former.is_in_window else None
-        state.note_rewrite(context, outcome, "append", changed_seq=changed_seq)
+        state.note_rewrite(
+            context, outcome, "append", changed_seq=0 if has_new_labels else changed_seq
+        )
     elif len(items) > is_inside:
         has_quotes = recalled is not None and bool(recalled.seqs)
         has_hidden = meta.history.hiding is not None and any(m.hidden for m in command.messages)
@@ -472,7 +480,7 @@ def _carry_out_append(
         items[0].seq,
         [item.original for item in items],
         # Streams report the revision of an earlier message itself.
-        compacted=outcome.changed if is_inside else is_rewritten,
+        compacted=(outcome.changed or has_new_labels) if is_inside else is_rewritten,
         forced=outcome.forced,
         over_budget=window.tokens > plan.budget,
         grown=former is not None,
@@ -548,6 +556,10 @@ def _add_messages(
         item = _record_message(state, context, message, replaced, precedes, revision)
         if replaced is not None and replaced.shortened is not None:
             item = with_earlier_edits(item, replaced.shortened, replaced.info.parts)
+        is_shown = not message.hidden if replaced is None else replaced.is_in_window
+        if is_shown and item.role == "user":
+            note_speaker(window, item, command.rules.compaction_revision)
+            item = as_message(as_spoken(item, window.speakers))
         items.append(item)
         if replaced is not None and not replaced.is_at_end:
             if replaced.is_rewritten:

@@ -39,6 +39,7 @@ from context_node.state.window.tombstones import with_returned, without_messages
 from context_windows.compaction.compacting import compact
 from context_windows.compaction.list_builder import without_lists
 from context_windows.compaction.plan import Plan
+from context_windows.compaction.speaker_changes import review_speakers
 from context_windows.window.blocks import without_blocks
 from context_windows.window.extents import (
     Edited,
@@ -528,9 +529,10 @@ def _rewrite_window(
     meta.version += 1
     meta.history.erased_version = meta.version
     context.mark_replaced(meta.version, 0, meta.last_seq)
+    changed_seq = 0 if review_speakers(window, plan.revision, has_withdrawn=True) else None
     outcome = compact(window, plan)
     bring_back(state, context, archived)
-    state.note_rewrite(context, outcome, "erasure", is_trimmed=is_trimmed)
+    state.note_rewrite(context, outcome, "erasure", changed_seq=changed_seq, is_trimmed=is_trimmed)
     state.touch(context)
 
 

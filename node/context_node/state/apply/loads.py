@@ -50,6 +50,7 @@ from context_node.state.shard.retention import held
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState
 from context_windows.compaction.compacting import compact
 from context_windows.compaction.plan import NOTHING
+from context_windows.compaction.speaker_changes import review_speakers
 from context_windows.window.items import MessageItem
 from context_windows.window.preambles import NO_PREAMBLE
 from context_windows.window.returns import UNIT_REACH
@@ -193,9 +194,11 @@ def _finish_fork(state: ShardState, context: Context, command: FinishLoad) -> No
     for item in context.window.items:  # The source's preview may be of another branch.
         if type(item) is MessageItem and item.role == "user" and not meta.history.preview.seq:
             note_question(meta, item.seq, item.original)
-    outcome = compact(context.window, state.plan(context, command.rules))
+    plan, has_withdrawn = state.plan(context, command.rules), meta.history.hiding is not None
+    is_relabelled = review_speakers(context.window, plan.revision, has_withdrawn=has_withdrawn)
+    outcome = compact(context.window, plan)
     outcome = dataclasses.replace(outcome, evicted=(*command.too_old, *outcome.evicted))
-    state.note_rewrite(context, outcome, "fork", command.base_version)
+    state.note_rewrite(context, outcome, "fork", command.base_version, 0 if is_relabelled else None)
 
 
 def _finish_restored(

@@ -30,7 +30,9 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.shard_state import ShardState
 from context_windows.compaction.plan import free_tokens
+from context_windows.messages.parts import MEDIA, TEXT
 from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.window.speakers import speaker_in
 from context_windows.window.window import Window
 
 WindowCommand = (
@@ -88,7 +90,7 @@ def has_long_window(state: ShardState, context: Context | None, command: WindowC
         return False
     messages, items_max = command.messages, command.rules.window_items_max
     meta = context.meta
-    if any(_stands_inside(meta, message) for message in messages):
+    if any(_stands_inside(meta, each) or _has_new_speaker(window, each) for each in messages):
         return True
     # A plain append works on the whole window only if it triggers a compaction.
     plan = context.plan or state.build_plan(meta.config, messages_budget(meta), command.rules)
@@ -104,6 +106,15 @@ def _is_long(window: Window, more: Sequence[StoredMessage] = ()) -> bool:
     # Bodies are left out only of large commands, so a missing body counts as large.
     size = window.size_bytes + sum([len(each.body) or LONG_BYTES for each in more])
     return window.count + len(more) > LONG_ITEMS or size >= LONG_BYTES
+
+
+def _has_new_speaker(window: Window, message: PreparedMessage) -> bool:
+    """Return whether a message may give all user messages of the window a label."""
+    if window.has_labels or message.role != "user" or message.hidden:
+        return False
+    is_said = any(part.kind in (TEXT, MEDIA) for part in message.parts)
+    sender = speaker_in(b"{%b}" % message.fields) if is_said else None
+    return sender is not None and sender.digest != window.speakers
 
 
 def _stands_inside(meta: ContextMeta, message: PreparedMessage) -> bool:

@@ -511,7 +511,7 @@ def rebuilt(
     items = sorted([*kept, *added], key=lambda item: (seqs.get(item, item.seq), item.kind))
     for returned in merged([(item.seq, item.seq) for item in added]) if seqs else ():
         items = without_entries(items, returned)
-    window = joined(items)
+    window = joined(items, context.window.speakers)
     mark_erased_results(window, added)
     if window.waiting and not context.window.waiting and context.meta.history.hiding:
         window.end_waiting()  # Their results are hidden, and an app must not run them again.

@@ -32,6 +32,7 @@ from context_node.state.window.recalled_blocks import with_shared_blocks
 from context_node.state.window.stored_items import recent_info
 from context_windows.compaction.compacting import compact
 from context_windows.compaction.plan import Outcome
+from context_windows.compaction.speaker_changes import review_speakers
 from context_windows.window.extents import (
     BodyWithInfo,
     Edited,
@@ -112,7 +113,7 @@ def head_window(
         items = with_shared_blocks(
             items, context.window.items, meta.visible(head.seq, head.prompt_seq).ranges
         )
-    window.replace_items(items)
+    window.set_speakers(head.speakers, items)
     return window
 
 
@@ -130,6 +131,8 @@ def compacted_switch(
     The context is unchanged until the result is passed to `carry_out_switch`.
     """
     plan = state.live_plan(context, rules)
+    if review_speakers(window, plan.revision, has_withdrawn=bool(head.hidden or hiding)):
+        head = replace(head, changed_seq=0)
     outcome = compact(window, plan)
     if head.evicted:
         evicted = without(head.evicted, head.skipped)

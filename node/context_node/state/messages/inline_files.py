@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from context_windows.formats.writing.labels import escaped_text
 from context_windows.messages.file_stubs import (
     BEGINNING_CHARS,
     STUB_CHARS,
@@ -70,6 +71,10 @@ _FIRST_LINE = re.compile(rb"(%b{60,76}+)(\\r)?\\n" % _CHAR)
 
 SLICE_BYTES: Final = 48 << 10
 """The number of a file's bytes that are encoded as base64 in one step, which takes about 0.1 ms."""
+
+HELD_CHARS: Final = 4096
+"""How much of a slice of text waits for the next, so that the imitation of a speaker's label is
+found across their border."""
 
 _TO_URL_SAFE = bytes.maketrans(b"+/", b"-_")
 
@@ -149,6 +154,7 @@ class Speller:
         self._rest = b""
         self._has_begun = False
         self._decoder = getincrementaldecoder("utf-8")("replace")
+        self._held = ""
 
     def add(self, piece: bytes) -> Iterator[bytes]:
         """Take the next chunk of a file, and yield it as base64 or JSON-escaped text. Some bytes
@@ -162,12 +168,17 @@ class Speller:
     def end(self) -> bytes:
         """Encode and return the bytes of the file that are still buffered. Call this after the last
         `add`."""
-        return self._written(self._rest) if self._rest else b""
+        last = self._written(self._rest) if self._rest else b""
+        return last + msgspec.json.encode(self._held)[1:-1]
 
     def _written(self, content: bytes) -> bytes:
-        is_url_safe, is_padded, line_chars, has_returns, is_text = self._spelling
+        is_url_safe, is_padded, line_chars, has_returns, is_text, escapes_labels = self._spelling
         if is_text:
-            return msgspec.json.encode(self._decoder.decode(content))[1:-1]
+            decoded = self._decoder.decode(content)
+            if escapes_labels:
+                escaped = escaped_text(self._held + decoded)
+                decoded, self._held = escaped[:-HELD_CHARS], escaped[-HELD_CHARS:]
+            return msgspec.json.encode(decoded)[1:-1]
         text = b2a_base64(content, newline=False)
         if is_url_safe:
             text = text.translate(_TO_URL_SAFE)

@@ -38,6 +38,7 @@ from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.extents import Extent
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
 from context_windows.window.ranges import Range
+from context_windows.window.speakers import UNNAMED
 
 
 class Rules(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -223,6 +224,8 @@ class NewHead(msgspec.Struct, frozen=True, array_like=True):
     hidden: tuple[Range, ...] = ()
     """The seq ranges of the messages that a user has hidden from the model. Recorded when a window
     is rebuilt, so that the API can explain why they are missing."""
+    speakers: int = UNNAMED
+    """`Window.speakers` of the window from which the new one was built."""
 
 
 class Shared(msgspec.Struct, frozen=True, array_like=True):
@@ -770,14 +773,15 @@ Command = (
 
 _encode = msgspec.msgpack.Encoder().encode
 _GROWN_FIELDS: Final = {
-    AppendMessages: ("create", record_encoder(Defaults)),
-    PutConfig: ("defaults", record_encoder(Defaults)),
-    PutPolicyCommand: ("record", record_encoder(PolicyRecord)),
-    CopyPolicy: ("record", record_encoder(PolicyRecord)),
-    RestorePolicies: ("records", record_encoder(list[PolicyRecord])),
+    AppendMessages: {"create": record_encoder(Defaults), "parent": record_encoder(NewHead)},
+    PutConfig: {"defaults": record_encoder(Defaults), "head": record_encoder(NewHead)},
+    SwitchBranch: {"head": record_encoder(NewHead)},
+    PutPolicyCommand: {"record": record_encoder(PolicyRecord)},
+    CopyPolicy: {"record": record_encoder(PolicyRecord)},
+    RestorePolicies: {"records": record_encoder(list[PolicyRecord])},
 }
 """Special encoders for the command attributes whose records have gained fields, as
-`{command type: (attribute name, encoder)}`.
+`{command type: {attribute name: encoder}}`.
 
 They omit those fields when they are unused, so that a command has the bytes that 0.4 gives it.
 """
@@ -792,9 +796,8 @@ def encode_command(command: Command) -> bytes:
     """Encode a command for the Raft log. Newer fields are omitted if they have their default
     values."""
     if grown := _GROWN_FIELDS.get(type(command)):
-        name, encode = grown
-        raw = msgspec.Raw(encode(getattr(command, name)))
-        command = msgspec.structs.replace(command, **{name: raw})
+        raw = {name: msgspec.Raw(encode(getattr(command, name))) for name, encode in grown.items()}
+        command = msgspec.structs.replace(command, **raw)
     last = _ADDED_FIELDS.get(type(command))
     if last is not None and getattr(command, last) is None:
         return _encode([command.__struct_config__.tag, *msgspec.structs.astuple(command)[:-1]])

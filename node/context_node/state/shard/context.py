@@ -57,6 +57,7 @@ from context_windows.window.extents import (
 from context_windows.window.items import Item
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 from context_windows.window.ranges import Range, merged, without
+from context_windows.window.speakers import UNNAMED, as_spoken
 from context_windows.window.window import Totals, UnloadedPrefix, Window
 
 ACTIVE, TOMBSTONED = 0, 1
@@ -566,6 +567,7 @@ class WindowRecord(msgspec.Struct, array_like=True):
     out the whole window's size without loading that part from disk."""
     prefix_hash: bytes
     rewrites: tuple[Rewrite, ...] = ()
+    speakers: int = UNNAMED
 
 
 class IdRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -865,7 +867,7 @@ class Context:
         """Drop the window's older messages from memory. If they are needed again, the function
         `rows` is called to read them from the database."""
         self.window.unload_closed(self.meta.open_seq)
-        self.window.release(partial(_read_items, self.window_extents(), rows))
+        self.window.release(partial(_read_items, self.window_extents(), self.window.speakers, rows))
 
     def record(self, unsealed: Sequence[CopiedMessage] = ()) -> bytes:
         """Serialize the context's settings, counters and window.
@@ -886,6 +888,7 @@ class Context:
             window.closed_totals(self.meta.open_seq),
             window.prefix_hash(),
             window.rewrites,
+            window.speakers,
         )
         return encode_record(self.meta, stored, unsealed)
 
@@ -1013,7 +1016,7 @@ def read_context(context_id: str, ordinal: int, record: bytes, rows: Rows) -> Co
     window's older messages are not read until they are needed.
     """
     meta, stored = read_record(record)
-    read = partial(_read_items, stored.extents, rows)
+    read = partial(_read_items, stored.extents, stored.speakers, rows)
     window = Window(
         read(stored.closed.count, sys.maxsize),
         UnloadedPrefix(stored.closed, read=read),
@@ -1021,6 +1024,7 @@ def read_context(context_id: str, ordinal: int, record: bytes, rows: Rows) -> Co
         stable_count=stored.stable_count,
         rewritten_version=stored.rewritten_version,
         rewrites=stored.rewrites,
+        speakers=stored.speakers,
         forced=stored.forced,
         stable_digest=stored.prefix_hash,
         extents=stored.extents,
@@ -1069,7 +1073,9 @@ class WindowLoad:
         return True
 
 
-def _read_items(extents: Sequence[Extent], rows: Rows, start: int, stop: int) -> list[Item]:
+def _read_items(
+    extents: Sequence[Extent], speakers: int, rows: Rows, start: int, stop: int
+) -> list[Item]:
     """Load the slice `[start:stop]` of a window from the database.
 
     `extents` lists the window's messages by seq, and the callback `rows` fetches their content.
@@ -1080,4 +1086,5 @@ def _read_items(extents: Sequence[Extent], rows: Rows, start: int, stop: int) ->
     messages = {seq: (body, info_decoder.decode(info)) for seq, body, info in rows(ranges)}
     if len(messages) < sum([last - first + 1 for first, last in ranges]):
         raise RowsGone("The window has just changed; try again.", retry_after_s=1)
-    return restore_items(wanted, messages)
+    items = restore_items(wanted, messages)
+    return [as_spoken(item, speakers) for item in items] if speakers else items

@@ -28,6 +28,7 @@ from context_windows.window.extents import (
 )
 from context_windows.window.items import Info, are_plain, live_item
 from context_windows.window.ranges import Range
+from context_windows.window.speakers import UNNAMED
 from context_windows.window.window import Window
 
 LaterMessage = tuple[int, bytes, Info]
@@ -72,6 +73,7 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     """The budget and settings for which the window was built."""
     is_trimmed: bool = False
     """Whether compaction had removed anything from the window by the time of this snapshot."""
+    speakers: int = UNNAMED
 
     @property
     def head_seq(self) -> int:
@@ -122,6 +124,7 @@ def rewrite_record(
             open_seqs=_open_seqs(context),
             limits=trimmed_for or limits,
             is_trimmed=trimmed_for is not None,
+            speakers=window.speakers,
         )
     )
 
@@ -153,7 +156,7 @@ def restored_record(context: Context) -> bytes:
     summaries: list[Extent] = [
         extent for extent in context.window_extents() if isinstance(extent, WithBody)
     ]
-    return encode_rewrite(RewriteRecord(-1, summaries))
+    return encode_rewrite(RewriteRecord(-1, summaries, speakers=context.window.speakers))
 
 
 def needed_versions(record: RewriteRecord) -> set[int]:
@@ -229,7 +232,7 @@ def past_window(
     Raises:
         VersionGone: A message has changed, and its old content is no longer stored.
     """
-    window = Window()
+    window = Window(speakers=rewrite.speakers if rewrite else UNNAMED)
     newest = head = 0
     for _, info in messages.values():
         _check_revision(info, version)

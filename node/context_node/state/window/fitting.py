@@ -36,7 +36,11 @@ class Fitting:
     """
 
     def __init__(self, stored: Window, plan: Plan, batched: Container[int] = ()) -> None:
-        self.window = Window(rewritten_version=stored.rewritten_version, rewrites=stored.rewrites)
+        self.window = Window(
+            rewritten_version=stored.rewritten_version,
+            rewrites=stored.rewrites,
+            speakers=stored.speakers,
+        )
         self.items: list[Item] = []
         """The original window's messages and summaries that have been fed into this refitted copy
         so far. `follow` uses them to tell which ones are new."""
@@ -68,6 +72,7 @@ class Fitting:
             self._stuck >= STUCK_MAX
             or stored.rewritten_version != self._rewritten_version
             or stored.stable_seq != self._stable_seq
+            or stored.speakers != self.window.speakers
             or stored.items[:count] != self.items
             or plan != self._plan
             or self._may_repeat(new)

@@ -323,7 +323,7 @@ class Repair:
             self.losses.append(f"{row.id} has lost the patched metadata of its messages.")
         if gone := (lost | changed) & held:
             self.rebuilt.append(row.id)
-            window = new_window(_without(window.extents, gone), meta.version)
+            window = new_window(_without(window.extents, gone), meta.version, window.speakers)
             meta.opened = []
         # `find_lost` looks at the contents of its files later.
         end = as_loaded(copy.end(row.id, meta, window, encode_preamble(preamble)), 0)
