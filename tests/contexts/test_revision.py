@@ -12,8 +12,11 @@ import msgspec
 import pytest
 
 import context_windows
+from context_node.state.shard.commands import Rules
 from context_windows.compaction.plan import Plan
 from context_windows.compaction.revisions import OLDEST_REVISION, PREVIOUS_REVISION
+from support.contexts.window_messages import user
+from support.disks.stored_shard import StoredShard
 
 DIGESTS = {4: "49a55ce14c6cdf0b", 5: "9c9eed392bdcd326"}
 """By revision. Add a line for a new revision, and never change a released one."""
@@ -89,3 +92,19 @@ def test_w5_a_change_of_any_window_needs_a_new_revision(
             window = fit(messages[:end], model="gpt-4o", budget=800, format="ai-sdk")
             digest.update(msgspec.json.encode(window.messages))
     assert DIGESTS[revision] == digest.hexdigest()[:16], "the change needs a gate"
+
+
+def test_w5_w22_labels_wait_until_the_upgrade_is_finalized() -> None:
+    shard, old = StoredShard(), Rules(compaction_revision=5)
+    shard.put()
+
+    def labels() -> list[str | None]:
+        shard.restart()
+        return [each.get("said_by") for each in shard.window()["messages"]]
+
+    shard.append(user(sender="Ann"), user(sender="Bob"), rules=old)
+    assert labels() == [None, None]
+    shard.append(user(sender="Bob"))
+    assert labels() == ["user (Ann)", "user (Bob)", "user (Bob)"]
+    shard.append(user(sender="Ann"), rules=old)  # A new leader has not heard of it yet.
+    assert labels()[-1] == "user (Ann)"

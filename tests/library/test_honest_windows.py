@@ -25,6 +25,10 @@ BUDGET, CLAUDE = 3_000, "claude-opus-5"
 Window = Callable[..., list[Json]]
 
 
+def labelled(said: Json) -> Json:
+    return said | {"content": f"<said_by user ({said['name']})>\n{said['content']}\n</said_by>"}
+
+
 @pytest.fixture(scope="module")
 def through_gateway(node: RunningNode) -> Iterator[Window]:
     limit = "--context-tokens", str(BUDGET * 4 // 3)
@@ -252,7 +256,8 @@ def test_w4_a_chat_of_long_messages_is_seldom_compacted():
 def test_w18_a_long_task_outlasts_the_long_outputs_of_a_team(window: Window):
     hello, task, yes = (user(text) | {"name": "boss"} for text in ("Hi", prose("Task", 340), "Yes"))
     run = [(assistant("Go on."), user(prose("Page", 280)) | {"name": "surfer"})] * 15
-    assert task in window([hello, assistant("Hi."), task, assistant("Start?"), yes, *chain(*run)])
+    sent = window([hello, assistant("Hi."), task, assistant("Start?"), yes, *chain(*run)])
+    assert labelled(task) in sent
 
 
 @pytest.mark.slow
@@ -372,7 +377,8 @@ def test_w18_the_task_of_a_team_stays_behind_other_agents(window: Window):
     task = user("Plan the trip.") | {"name": "user"}
     outputs = [user(prose(f"Page {at}", 300)) | {"name": "surfer"} for at in range(15)]
     run = [each for output in outputs for each in (assistant("Search on."), output)]
-    assert task in window([user("Hello.") | {"name": "user"}, assistant("Hi."), task, *run])
+    sent = window([user("Hello.") | {"name": "user"}, assistant("Hi."), task, *run])
+    assert labelled(task) in sent
 
 
 @pytest.mark.slow

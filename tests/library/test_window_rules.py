@@ -18,7 +18,7 @@ MORE_SEEDS = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 40
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", [*range(4), *MORE_SEEDS])
-def test_w15_w16_w17_w18_w20_w21_hold_in_generated_chats(seed: int) -> None:
+def test_w15_w16_w17_w18_w20_w21_w22_hold_in_generated_chats(seed: int) -> None:
     assert set(faults_in(*generated(seed))) == {("calls", "")}
 
 

@@ -78,7 +78,7 @@ def test_the_examples_of_quick_start_windows_formats_and_promises_work(tmp_path:
         )
         assert send(f"{node.url}/v1/contexts/trip/context")["messages"][1]["covers"] == [2, 5]
     assert '"used_tokens":38' in windows and '"to_seq":5,"state":"evicted"' in windows
-    assert '"role":"model"' in formats
+    assert '"role":"model"' in formats and "<said_by user (Bob)>" in formats
     assert promises.count('"seq":1,') == 2
 
 

@@ -220,6 +220,22 @@ async def test_calls_of_other_sdks_are_read(
     assert ids_in(conversation) == ["c01", "c01", "c02", "c02", "c03", "c03"]
 
 
+@pytest.mark.parametrize(
+    "seat", [each for each in WITH_WINDOWS if each is not google_adk], indirect=True
+)
+async def test_w22_the_history_says_who_spoke(
+    seat: Callable[[], Seat], store: Store, chat_id: str
+) -> None:
+    for name in "Ann", "Bob":
+        said = {"role": "user", "parts": [{"type": "text", "text": "Hi."}]}
+        store.context(chat_id).append({**said, "metadata": {"sent_by": {"name": name}}})
+    add, read = seat()
+    await add("c01")
+    conversation = str(await read())
+    assert re.findall("<said_by (.*?)>", conversation) == ["user (Ann)", "user (Bob)", "user"]
+    assert ids_in(conversation) == ["c01", "c01"]
+
+
 @pytest.mark.parametrize("seat", WITH_WINDOWS, indirect=True)
 async def test_no_result_is_without_its_call(seat: Callable[[int], Seat]) -> None:
     """The budget cuts in the middle of a turn."""

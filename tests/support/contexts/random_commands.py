@@ -42,6 +42,7 @@ from support.disks.stored_shard import StoredShard
 from support.disks.switched_shard import hide, new_head, switch
 
 CALL_IDS = ("a", "b", "c")
+SENDERS = ("", "", "", "", "Ann", "Ann", "Bob")
 SMALL_RULES = Rules(window_items_max=24, keys_max=3, keys_ttl_ms=50, compaction_revision=REVISION)
 
 
@@ -101,7 +102,7 @@ def random_messages(rng: Random, *sizes: int) -> list[Message]:
 
 def _with_long_texts(rng: Random, messages: list[Message]) -> list[Message]:
     """Some of the messages get what the reference model lacks: a text that can be shortened,
-    identifiers, and compressed results."""
+    identifiers, compressed results, and a sender."""
 
     def varied(part: Part) -> Part:
         if part[0] == "result" and rng.random() < 0.5:
@@ -109,7 +110,10 @@ def _with_long_texts(rng: Random, messages: list[Message]) -> list[Message]:
         is_named = part[0] == "text" and rng.random() < 0.6
         return ("ids", rng.randrange(10**6), part[1]) if is_named else part
 
-    messages = [replace(each, parts=tuple(map(varied, each.parts))) for each in messages]
+    messages = [
+        replace(each, parts=tuple(map(varied, each.parts)), sender=rng.choice(SENDERS))
+        for each in messages
+    ]
     return [
         replace(each, parts=(*each.parts, ("long", rng.choice((40, 200, 900)))))
         if each.role != "system" and rng.random() < 0.15

@@ -1,4 +1,4 @@
-"""Checks the promises W15 to W18, W20 and W21 on the windows of `fit`, by what a model would read.
+"""Checks the promises W15 to W18 and W20 to W22 on the windows of `fit`, by what a model reads.
 
     PYTHONPATH=tests .venv/bin/python -m support.contexts.window_checker [BUDGET LOGS...]
 
@@ -12,7 +12,7 @@ import sys
 import warnings
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from itertools import groupby, pairwise
 from random import Random
@@ -40,9 +40,11 @@ class Message:
     lines: list[str]
     calls: int
     outputs: list[str]
-    tokens: int
     is_typed: bool
     is_answer: bool
+    # A second speaker changes these two in all earlier messages.
+    tokens: int = field(compare=False)
+    label: str = field(compare=False)
 
 
 def read(message: Json) -> Message:
@@ -61,6 +63,7 @@ def read(message: Json) -> Message:
         calls=calls,
         outputs=[flat(each[-60:]) for each in outputs if isinstance(each, str)],
         tokens=message["token_count"],
+        label=message.get("said_by", ""),
         is_typed=role == "user" and bool(text) and is_typed,
         is_answer=role == "assistant" and parts[-1]["type"] == "text",
     )
@@ -90,7 +93,8 @@ class Checker:
 
     def faults(self) -> Iterator[tuple[str, str]]:
         rules = self.what_fits, self.replies, self.gaps, self.authors
-        for number, rule in (*enumerate(rules, 15), (20, self.false_pairs), (21, self.frames)):
+        later = self.false_pairs, self.frames, self.labels
+        for number, rule in (*enumerate(rules, 15), *enumerate(later, 20)):
             if fault := next(rule(), None):
                 yield f"W{number}", fault
 
@@ -170,6 +174,13 @@ class Checker:
                     quote = flat(excerpt[label.end() :].replace("\n> ", "\n"))
                     if quote != "(a file)" and not any(is_fair(quote, each) for each in said):
                         yield f"the quote {quote!r} has lost its frame"
+
+    def labels(self) -> Iterator[str]:
+        is_group = len({self.history[at].name for at in self.typed}) > 1
+        for each in self.window:
+            own = f"user ({each.name})" if each.name else "user"
+            if each.label != (own if is_group and each.seq and each.is_typed else ""):
+                yield f"message {each.seq} has the label {each.label!r}"
 
     def gaps(self) -> Iterator[str]:
         turn, previous, lost = -1, -1, list[Message]()
@@ -274,7 +285,7 @@ def recorded(budget: int, paths: list[str]) -> Iterator[tuple[list[Json], int]]:
 
 def main(words: list[str]) -> None:
     warnings.simplefilter("ignore", FitWarning)
-    counts = Counter(dict.fromkeys(("calls", "W15", "W16", "W17", "W18", "W20", "W21"), 0))
+    counts = Counter(dict.fromkeys(("calls", "W15", "W16", "W17", "W18", "W20", "W21", "W22"), 0))
     chats = recorded(int(words[0]), words[1:]) if words else map(generated, range(40))
     for number, chat in enumerate(chats):
         found = [*faults_in(*chat)]

@@ -43,6 +43,8 @@ class Message:
     note: str = ""
     """A text in its metadata."""
     window_version: int | None = None
+    sender: str = ""
+    """The name of the person who has sent it."""
 
     @property
     def tokens(self) -> int:
@@ -104,10 +106,11 @@ def prepare_one(message: Message) -> PreparedMessage:
         for position, part in enumerate(message.parts)
         if part[0] == "ui" and part[-1] > 0
     }
+    metadata = {"note": message.note, "sent_by": message.sender and {"name": message.sender}}
     new = NewMessage(
         message.role,
         [part_json(part) for part in message.parts],
-        {"note": message.note} if message.note else {},
+        {name: value for name, value in metadata.items() if value},
         token_count=message.token_count,
         id=message.id,
         pinned=message.pinned,

@@ -90,10 +90,13 @@ class Chats:
         self._numbers = iter(range(1_000, 10_000))
         self._random = Random()
         self._id = "chat"
+        self._names = [""]
+        """Those who ask in `talk`, one after the other. All other questions have no name."""
 
     async def begin(self, seed: int, **settings: Any) -> None:
         """Create the chat, with more messages than its window takes."""
         self._random = Random(seed)
+        self._names = [*[""] * (seed % 11), "Ann", "Bob"] if seed % 2 else [""]
         drawn = {"model": self._random.choice(MODELS), "policy": self._random.choice(self.policies)}
         await self._ask("PUT", "", {**drawn, "token_budget": 800, **settings})
         await self._append({"role": "system", "content": f"Be brief. {self._marker()}"})
@@ -121,7 +124,9 @@ class Chats:
     # --- operations ---------------------------------------------------------------------------
 
     async def talk(self) -> None:
-        await self._append({"role": "user", "content": self._text()})
+        self._names.append(name := self._names.pop(0))
+        named = {"name": name} if name else {}
+        await self._append({"role": "user", "content": self._text(), **named})
         await self._append({"role": "assistant", "content": self._text()})
 
     async def call_tool(self) -> None:
@@ -390,7 +395,7 @@ class Chats:
     # --- promises -----------------------------------------------------------------------------
 
     async def check(self, context_id: str) -> None:
-        """H2, W1, W2, W7, W8, W11 and W12, and H8 for the present window."""
+        """H2, W1, W2, W7, W8, W11, W12 and W22, and H8 for the present window."""
         path = f"/v1/contexts/{context_id}"
         context, window = [(await self.api.get(path + end)).json for end in ("", "/context")]
         history = (await self.api.get(f"{path}/messages?branch=all&limit=1000")).json["messages"]
@@ -419,6 +424,7 @@ class Chats:
         self._check_hidden(context_id, active, window)
         marked = (await self.api.get(path + FOR_CLAUDE)).json
         self._check_thinking(marked)
+        _check_labels(window, marked)
         marks = count_breakpoints([marked.get("system"), marked["messages"]])
         assert bool(marked["messages"]) <= marks <= 4, "W4"
 
@@ -645,8 +651,22 @@ def _check_budget(window: Message, tokenizer: str, model: str) -> None:
         if position < max(summaries, default=0) and not message["token_count"]:
             continue  # The provider ignores what comes before its own summary.
         costs = tokens.count_parts(tokenizer, message["parts"], model)
+        if "said_by" in message:
+            label = {"type": "text", "text": f"<said_by {message['said_by']}>\n\n</said_by>"}
+            costs = [*costs, *tokens.count_parts(tokenizer, [label], model)]
         fresh = MESSAGE_OVERHEAD_TOKENS + sum(costs)
         assert fresh <= message["token_count"], f"W1: {model} counts {fresh} for {message}"
+
+
+def _check_labels(window: Message, request: Message) -> None:
+    """W22: either each question has its sender's label, or all have one sender and none has."""
+    asked = [each for each in window["messages"] if each["seq"] and each["role"] == "user"]
+    names = [each.get("source", {}).get("members", {}).get("name") for each in asked]
+    labels = [each["said_by"] for each in window["messages"] if "said_by" in each]
+    if labels or len(set(names)) > 1:
+        assert labels == [f"user ({name})" if name else "user" for name in names], "W22"
+    if "'compaction'" not in str(window):  # Claude ignores what comes before its own summary.
+        assert re.findall("<said_by (.*?)>", str(request["messages"])) == labels, "W22"
 
 
 def _check_filled(window: Message, context: Message, history: list[Message]) -> None:

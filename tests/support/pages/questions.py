@@ -56,7 +56,8 @@ class HeldModel:
     def of(self, route: str) -> Any:
         def ask(window: Window[Any]) -> Iterator[str]:
             users = [str(each["content"]) for each in window.messages if each["role"] == "user"]
-            self.read.append((route, [text.split()[-1].strip("'\"]}") for text in users]))
+            texts = [text.removesuffix("</said_by>") for text in users]
+            self.read.append((route, [text.split()[-1].strip("'\"]}") for text in texts]))
             self.has_begun.set()
             assert self.go_on.wait(30)
             yield f"By {route}."
