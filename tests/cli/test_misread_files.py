@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from context_node.cli.conversations.alignment import align
+from context_node.cli.conversations.owners import OwnerFinder
 from context_windows.errors import InvalidFileError
 from context_windows.formats import write_window
 from context_windows.readers.files import Conversation, ConversationFile, parse_record
@@ -84,10 +85,7 @@ def test_an_export_without_parents_is_read_in_the_order_of_time() -> None:
 
     check_nothing_is_lost(messages, chat)
     assert active(chat.messages, chat.head_seq) == ["q1", "a1", "q2", "a2"]
-    assert set(chat.notes) == {
-        "Conversations whose messages were put into the order of their times",
-        "Left out fields 'account' of conversations",
-    }
+    assert [*chat.notes] == ["Conversations whose messages were put into the order of their times"]
 
 
 @pytest.mark.parametrize(
@@ -201,7 +199,8 @@ def test_mastras_table_is_read_as_messages_of_its_user(encode: Any) -> None:
     sent = write_window(stored, "openai").body["messages"]
     assert [each["content"] for each in sent[:4]] == ["Weather?", None, "Sun", "Fine."]
     assert sent[4]["content"][1]["image_url"] == {"url": "https://example.com/a.png"}
-    assert chat.config["default_metadata"] == {"resourceId": "ana"}
+    owned = OwnerFinder(None, None).with_owner(chat)
+    assert owned.config["default_metadata"] == {"resourceId": "ana", "user": "ana"}
     assert "Conversations by the column 'thread_id', in the file's order" in chat.notes
 
 
@@ -225,7 +224,7 @@ def test_a_parent_id_makes_a_branch(rows: list[dict[str, Any]], shown: str) -> N
 
 @pytest.mark.parametrize(
     "columns",
-    [{"session_id": "s"}, {"user_id": 1, "owner_id": 2}, {"sent_at": 1.7e9, "created_at": 1.6e9}],
+    [{"session_id": "s"}, {"sent_at": 1.7e9, "created_at": 1.6e9}],
 )
 def test_an_import_asks_if_two_columns_could_be_meant(columns: dict[str, Any]) -> None:
     with pytest.raises(InvalidFileError, match=f"Which column.*{[*columns][-1]}"):

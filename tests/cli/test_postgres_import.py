@@ -146,7 +146,7 @@ def test_a_second_import_keeps_the_metadata_that_an_app_has_added(node: RunningN
     assert run_command(*command, stdin=rows).returncode == 0
     send(f"{url}/metadata", "PATCH", {"metadata": {"title": "Pets"}})
     assert run_command(*command, stdin=rows + b"a,,assistant,Hello\n").returncode == 0
-    assert send(url)["metadata"] == {"user_id": "42", "title": "Pets"}
+    assert send(url)["metadata"] == {"user_id": "42", "user": "42", "title": "Pets"}
 
 
 @pytest.mark.slow
@@ -163,7 +163,7 @@ def test_a_second_import_neither_extends_nor_takes_the_chat_of_another_user(
     assert done.returncode == 1 and b"two users, `user_id` '42' and '43'" in done.stderr
     found = [send(f"{url}/{name}") for name in "ab"]
     assert [each["last_seq"] for each in found] == [1, 1]
-    assert [each["metadata"] for each in found] == [{"user_id": "42"}, {}]
+    assert [each["metadata"] for each in found] == [{"user_id": "42", "user": "42"}, {}]
 
 
 def in_openai_format(stored: dict[str, Any]) -> dict[str, Any]:

@@ -127,37 +127,6 @@ def test_an_unknown_role_or_time_is_refused(row: dict[str, Any], said: str) -> N
     assert said in parse_entry("", json.dumps({"messages": [row]}).encode()).problem
 
 
-def test_the_one_user_of_the_rows_becomes_metadata_of_their_chat() -> None:
-    asked, answered = {**HI, "userId": 42}, {**HI, "role": "bot", "userId": 1}
-    found = chat(asked, answered, HI, asked)
-    assert found.config == {"default_metadata": {"userId": 42}}
-    assert found.notes["Conversations with 'userId' in their metadata, for --where"] == 1
-    assert chat(asked, owner_id=7).config == {"metadata": {"owner_id": 7}}
-    assert chat(asked, {**HI, "user_id": "42"}).config == found.config
-
-
-@pytest.mark.parametrize(
-    "content",
-    [
-        "session_id,user_id,role,content\n1,ana,user,Hi\n1,ben,user,Hi\n2,ben,user,Hi\n",
-        "session_id,customer_id,role,content\n1,ana,user,Hi\n1,ben,user,Hi\n2,,user,Hi",
-        json.dumps(
-            [
-                {"id": "1", "userId": "ben", "messages": [{**HI, "user_id": "ana"}]},
-                {"id": "2", "messages": [HI]},
-            ]
-        ),
-    ],
-)
-def test_a_conversation_with_the_rows_of_two_users_is_refused(content: str) -> None:
-    file = ConversationFile(io.BufferedReader(io.BytesIO(content.encode())), None)
-
-    refused, other = iter(file.next, None)
-
-    assert refused.conversation is None and other.conversation is not None
-    assert "'ana' and 'ben'" in refused.problem and "its own id" in refused.problem
-
-
 def test_an_exported_message_keeps_a_role_of_its_app_but_is_hidden() -> None:
     message = {"role": "bot", "parts": [{"type": "text", "text": "Hi"}], "inserted_at": NOON}
     found = chat({**message, "seq": 1})

@@ -14,7 +14,7 @@ from typing import Annotated, Any
 import msgspec
 
 from context_windows.formats.dialects.openai import arguments_value
-from context_windows.messages.shapes import compact, string_or_empty
+from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
 from context_windows.readers.transcripts import Transcript, newest_leaf, objects, timestamp, walk
 
 # ShareGPT, including the tool roles that LLaMA-Factory adds (see data/README.md in that project).
@@ -208,12 +208,15 @@ class _ClaudeChat(msgspec.Struct):
     current_leaf_message_uuid: str | None = None
     name: str | None = None
     created_at: str | None = None
+    account: Any = None
 
 
 def read_claude(record: dict[str, Any]) -> Transcript:
-    """Read one conversation from the conversations.json of a Claude export."""
+    """Read one conversation from the conversations.json of a Claude export. The id of its account
+    is kept as the metadata `user_id`, because the export of a team has several."""
     chat = msgspec.convert(record, _ClaudeChat)
-    transcript = Transcript(title=chat.name, created_at=timestamp(chat.created_at))
+    user_id = object_or_empty(chat.account).get("uuid")
+    transcript = Transcript(title=chat.name, created_at=timestamp(chat.created_at), user_id=user_id)
     transcript.note_unread([record], _ClaudeChat, "conversations", "uuid")
     transcript.note_unread(record["chat_messages"], _ClaudeMessage, "messages")
     for message in _claude_messages(transcript, chat):

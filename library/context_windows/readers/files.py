@@ -54,12 +54,14 @@ from context_windows.readers.rows import (
     ROLES,
     SPEAKERS,
     TEXTS,
+    USER_IDS,
     InvalidRecord,
     RowReader,
     ambiguous_columns,
     column,
     column_of_several_chats,
     dividing_column,
+    is_exported,
     keep_in_metadata,
 )
 from context_windows.readers.transcripts import AppCompaction, Transcript
@@ -161,6 +163,11 @@ class Conversation:
     compactions: list[AppCompaction] = field(default_factory=list)
     """The points where the app shortened its own history, in order. `messages` still contains the
     full history."""
+    user_sources: list[Mapping[str, Any]] = field(default_factory=list, compare=False)
+    """The objects of the file that may name the conversation's user: its record, its metadata, and
+    the rows that the user has written."""
+    is_export: bool = field(default=False, compare=False)
+    """Whether the conversation is as `contextstore export` writes it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,6 +244,7 @@ class ConversationFile:
         it could belong to any conversation."""
         chats: dict[str, list[bytes]] = {}
         first_rows: dict[str, Mapping[str, Any]] = {}
+        names: dict[str, None] = {}
         size = 0
         for entry in entries:
             row = entry.row
@@ -257,6 +265,7 @@ class ConversationFile:
                     " chat_id, and leave out both of them."
                 )
             del row[id_name]
+            names |= dict.fromkeys(row)
             rows = chats.setdefault(chat_id, [])
             rows.append(msgspec.json.encode(row))
             if (size := size + len(rows[-1])) > DOCUMENT_BYTES_MAX:
@@ -264,9 +273,11 @@ class ConversationFile:
                     f"The table has more than {DOCUMENT_BYTES_MAX >> 30} GiB. Split it by"
                     f" `{id_name}`, or give one conversation a line."
                 )
+        # Each chat has all columns that may name a user, also those that only other chats fill.
+        users = {name: None for name in names if column({name: ""}, USER_IDS)}
         for number, (chat_id, rows) in enumerate(chats.items(), 1):
             self._share = number / len(chats)
-            record = {"id": chat_id, "messages": [msgspec.json.decode(row) for row in rows]}
+            record = {**users, "id": chat_id, "messages": [*map(msgspec.json.decode, rows)]}
             entry = _entry(f"{id_name} {chat_id}", record, self._roles)
             if entry.conversation:
                 entry.conversation.notes[
@@ -544,7 +555,7 @@ def _from_app(record: dict[str, Any], transcript: Transcript) -> Conversation:
     config: dict[str, Any] = {"metadata": transcript.metadata}
     if transcript.instructions:
         config["instructions"] = transcript.instructions
-    if not transcript.messages:
+    if not (transcript.messages or +transcript.left_out):
         transcript.left_out["empty conversations"] += 1
     return Conversation(
         _context_id(given, record),
@@ -555,6 +566,7 @@ def _from_app(record: dict[str, Any], transcript: Transcript) -> Conversation:
         head_seq=transcript.position.seq,
         notes=+transcript.notes,
         compactions=transcript.compactions,
+        user_sources=[record, transcript.metadata],
     )
 
 
@@ -582,8 +594,8 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
     if given is not None and context_id != str(given):
         others = {"id": given, **others}
     left_out = keep_in_metadata(others, config) + reader.left_out
-    if user := reader.user(others):
-        config["default_metadata"] = user  # so a re-import keeps metadata that was added later
+    metadata = record.get("metadata")
+    is_export = isinstance(metadata, dict) and not column(others, USER_IDS)
     return Conversation(
         context_id,
         messages,
@@ -596,6 +608,8 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
         withheld_seq=withheld_seq,
         cleared_seq=cleared_seq,
         notes=reader.notes,
+        user_sources=[record, object_or_empty(metadata), *reader.user_rows],
+        is_export=is_export and is_like_export and all(map(is_exported, rows)),
     )
 
 

@@ -60,6 +60,11 @@ def is_record(record: dict[str, Any]) -> bool:
 
 def read(record: dict[str, Any]) -> Transcript:
     """Read one chat of an Open WebUI export. The chat's `user_id` is kept as metadata."""
+    # To share a chat, older releases copy it to the user `shared-CHAT_ID`, whom no erasure names.
+    if string_or_empty(record.get("user_id")).startswith("shared-"):
+        copy = Transcript()
+        copy.left_out["copies that were made to share a chat"] += 1
+        return copy
     chat = msgspec.convert(record.get("chat", record), _Chat)
     created_at = timestamp(msgspec.convert(record.get("created_at"), float | str | None))
     transcript = Transcript(title=chat.title, created_at=created_at, user_id=record.get("user_id"))

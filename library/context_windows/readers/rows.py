@@ -67,6 +67,8 @@ _PART_TYPES = ("text", "image", "image_url", "file", "thinking", "tool_use", "to
 _REPEATED_IN_PARTS = ("format", "content", "toolInvocations", "reasoning")
 _PARENT_IDS = ("parent_message_id", "parent_id")
 _ZONE = re.compile(r":[^:]*[Z+-]|UTC$")
+_MISSING_ID = re.compile(r"NULL|null|\\N|None|NaN|nan|NA|#?N/A|undefined")
+_FLOAT_ID = re.compile(r"\d+\.0+|\d([.,]\d+)?[Ee]\+\d+")
 _METADATA_BYTES_MAX = 16 * 1024
 """The server's default limit on the size of a metadata object, as JSON."""
 
@@ -85,8 +87,8 @@ class RowReader:
         phrase, such as "Times without a zone, read as UTC"."""
         self.left_out: Counter[str] = Counter()
         self._roles = {**ROLES, **roles}
-        self._user: dict[str, Any] = {}
-        """The user id columns, such as `user_id`, found so far in rows with the role `user`."""
+        self.user_rows: list[dict[str, Any]] = []
+        """The rows with the role `user`. Only they name the user: others may have a bot's id."""
 
     def read(self, rows: list[dict[str, Any]], chat: Mapping[str, Any]) -> list[dict[str, Any]]:
         """Convert the rows to messages that can be appended, or raise `InvalidRecord`.
@@ -98,7 +100,7 @@ class RowReader:
         messages = []
         times: list[str] = []
         for number, row in enumerate(rows, 1):
-            if {"seq", "parts"} <= row.keys() <= _STORE_FIELDS:  # from an export
+            if is_exported(row):
                 messages.append(row)
                 continue
             try:
@@ -122,19 +124,6 @@ class RowReader:
         if times != sorted(times):
             self.notes[GOES_BACKWARDS] += 1
         return self._with_branches(rows, messages)
-
-    def user(self, chat: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the user id that was found in the rows, as a field for the context's metadata. The
-        result is empty if the rows name no user, or if the `chat` already does.
-
-        Listing and erasing a user's chats rely on the context's metadata alone. Raises
-        `InvalidRecord` if the chat and its rows name different users.
-        """
-        self._check_user(chat)
-        if column(chat, USER_IDS) or not (name := column(self._user, USER_IDS)):
-            return {}
-        self.notes[f"Conversations with {name!r} in their metadata, for --where"] += 1
-        return {name: self._user[name]}
 
     def from_sharegpt(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Convert ShareGPT messages to rows for `read`. Unknown speakers, such as the characters of
@@ -229,8 +218,8 @@ class RowReader:
             row, others = _without_nulls(sdk_message), row
             time = time or self._take_time(row)
         self._take_role(row)
-        if row.get("role", "user") == "user":  # Other rows may contain a bot's id instead.
-            self._note_user(given)
+        if row.get("role", "user") == "user":
+            self.user_rows.append(given)
         if "role" in row:
             if "parts" not in row:
                 self._rename(row, column(row, TEXTS), "content")
@@ -269,19 +258,6 @@ class RowReader:
                 self.notes[f"Left out fields {name!r} of contents, which the parts repeat"] += 1
             elif content[name]:
                 others[f"content_{name}"] = content[name]
-
-    def _note_user(self, row: dict[str, Any]) -> None:
-        self._check_user(row)
-        names = filter(None, (column(row, [each]) for each in USER_IDS))
-        self._user = {name: row[name] for name in names} | self._user
-
-    def _check_user(self, fields: Mapping[str, Any]) -> None:
-        if difference := other_user(self._user, fields):
-            raise InvalidRecord(
-                f"The conversation has two users, {difference}, so one would get the messages of"
-                " the other. Give each user's chat its own id, for example by joining the user's id"
-                " to it. If it is a group chat, rename the user's column, such as to `member_id`."
-            )
 
     def _take_time(self, row: dict[str, Any]) -> dict[str, str]:
         if not (name := column(row, TIMES)):
@@ -375,6 +351,11 @@ def _current_ui_part(part: dict[str, Any]) -> dict[str, Any]:
     }
 
 
+def is_exported(row: Mapping[str, Any]) -> bool:
+    """Whether a row is a message as the store exports it."""
+    return {"seq", "parts"} <= row.keys() <= _STORE_FIELDS
+
+
 def stored_form(message: dict[str, Any]) -> dict[str, Any]:
     """Convert a message to the store's format, which has `parent`. Raises `InvalidRecord`."""
     try:
@@ -385,10 +366,10 @@ def stored_form(message: dict[str, Any]) -> dict[str, Any]:
 
 
 def ambiguous_columns(row: Mapping[str, Any]) -> str:
-    """Return a question if two columns of a row could name its chat, its user or its time."""
-    spellings = {_folded(name): name for name, value in row.items() if value is not None}
-    for what, known in ("chat", CHAT_IDS), ("user", USER_IDS), ("time", TIMES):
-        names = [spellings[name] for name in map(_folded, known) if name in spellings]
+    """Return a question if two columns of a row could name its chat or its time."""
+    spellings = {folded(name): name for name, value in row.items() if value is not None}
+    for what, known in ("chat", CHAT_IDS), ("time", TIMES):
+        names = [spellings[name] for name in map(folded, known) if name in spellings]
         read = column_time if known is TIMES else str
         if len(names) > 1 and len({read(row[name]) for name in names} - {None}) > 1:
             return (
@@ -428,18 +409,20 @@ def dividing_column(row: Mapping[str, Any], first: Mapping[str, Any]) -> str:
 def column(row: Mapping[str, Any], names: Iterable[str]) -> str:
     """Find the first of `names` that has a non-null value in the row, ignoring case and
     underscores. Returns the name as the row spells it, or an empty string if there is no match."""
-    spellings = {_folded(name): name for name, value in row.items() if value is not None}
-    return next((spellings[name] for name in map(_folded, names) if name in spellings), "")
+    spellings = {folded(name): name for name, value in row.items() if value is not None}
+    return next((spellings[name] for name in map(folded, names) if name in spellings), "")
 
 
-def other_user(one: Mapping[str, Any], other: Mapping[str, Any]) -> str:
-    """Compare the user ids of two rows or metadata objects. Returns a description of the conflict
-    for an error message, or an empty string if there is none. The number 42 equals the string "42"
-    here, because CSV has only strings."""
-    for each in USER_IDS if one else ():
-        name, other_name = column(one, [each]), column(other, [each])
-        if name and other_name and str(one[name]) != str(other[other_name]):
-            return f"`{name}` {one[name]!r:.40} and {other[other_name]!r:.40}"
+def id_problem(name: str, value: Any) -> str:
+    """Say why the id in the column `name` may stand for several chats or people, or return an empty
+    string."""
+    if _MISSING_ID.fullmatch(str(value)):
+        return f"`{name}` is {value!r}, which stands for a missing value. Fill it in, or empty it."
+    if _FLOAT_ID.fullmatch(str(value)):
+        return (
+            f"`{name}` is {value!r}: a spreadsheet or a data frame has made a decimal number of it,"
+            " and may have rounded it. Write that column as text."
+        )
     return ""
 
 
@@ -463,7 +446,8 @@ def keep_in_metadata(fields: dict[str, Any], owner: dict[str, Any]) -> Counter[s
 
 
 @lru_cache(1024)
-def _folded(name: str) -> str:
+def folded(name: str) -> str:
+    """Return a column's name in the form in which names are compared."""
     return name.lower().replace("_", "")
 
 

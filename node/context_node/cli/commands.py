@@ -61,6 +61,9 @@ COMMANDS = (
     LazyCommand(
         "export", "conversations.commands:export_command", "Export contexts as JSON Lines."
     ),
+    LazyCommand(
+        "set-user", "conversations.set_user:set_user_command", "Give contexts their missing owner."
+    ),
     LazyCommand("erase", "privacy:erase_command", "Erase all contexts of a user for good."),
     LazyCommand("erase-message", "privacy:erase_message_command", "Erase one message for good."),
     LazyCommand("list", "reading:list_command", "List contexts, by their last message."),

@@ -12,6 +12,7 @@ import click
 
 from context_node.cli.conversations.exporter import Exporter, resume_point
 from context_node.cli.conversations.importer import Importer, ImportOptions, ImportReport, dry_run
+from context_node.cli.conversations.owners import WITHOUT_OWNER
 from context_node.cli.remote.client import REQUEST_ERRORS, connected, reason
 from context_node.cli.remote.options import (
     concurrency_option,
@@ -55,6 +56,13 @@ def _roles(
     callback=_roles,
     help="What a role in FILE stands for, such as support=assistant. May be repeated.",
 )
+@click.option(
+    "--user-field",
+    metavar="FIELD",
+    help="The field that names a chat's owner, such as created_by or account.id. Default: the only"
+    " one of user, user_id, owner_id, customer_id and resource_id.",
+)
+@click.option("--user", metavar="ID", help="Owner of all chats, for the file of one person.")
 @click.option("--prefix", default="", metavar="TEXT", help="Text to add before every id.")
 @click.option(
     "--model",
@@ -94,6 +102,8 @@ async def import_command(
     key: str | None,
     is_dry_run: bool,
     roles: dict[str, str],
+    user_field: str | None,
+    user: str | None,
     prefix: str,
     model: str | None,
     budget: int | None,
@@ -135,19 +145,23 @@ async def import_command(
         contextstore import chats.jsonl
         contextstore import messages.csv --role support=assistant --dry-run
         contextstore import chats.jsonl.gz --model gpt-5.2 --budget 4000 --prefix archive:
-        contextstore import chatgpt-export.zip --prefix chatgpt:
+        contextstore import chatgpt-export.zip --user 42 --prefix chatgpt:
         zcat chats.jsonl.gz | contextstore import - --url http://node:4000
     """
     started = time.monotonic()
-    options = ImportOptions(prefix, model, budget, concurrency, batch, trust_policies, keep_order)
+    if "" in (user_field, user) or (user_field and user):
+        raise click.UsageError("Give a value to either --user-field or --user.")
+    options = ImportOptions(
+        prefix, model, budget, concurrency, batch, trust_policies, keep_order, user_field, user
+    )
     with _opened(file, roles) as conversations:
         if is_dry_run:
             with ProgressBar("read", conversations.size, unit="B", quiet=quiet) as progress:
-                report = await dry_run(conversations, progress, keep_order)
+                report = await dry_run(conversations, progress, options)
             click.echo(
                 f"Would import {report.contexts:,} contexts with {report.appended:,} messages."
             )
-            _finish(report, "would fail; see above.")
+            _finish(report, options, "would fail; see above.")
             return
         async with connected(url, key) as client:
             with ProgressBar("import", conversations.size, unit="B", quiet=quiet) as progress:
@@ -160,6 +174,7 @@ async def import_command(
     )
     _finish(
         report,
+        options,
         "failed; see above. Correct them and run the same command again. It skips messages that"
         " already exist.",
     )
@@ -174,7 +189,7 @@ def _opened(file: str, roles: Mapping[str, str]) -> Iterator[ConversationFile]:
         raise CannotStart(error.message) from None
 
 
-def _finish(report: ImportReport, failure: str) -> None:
+def _finish(report: ImportReport, options: ImportOptions, failure: str) -> None:
     """Print how the import interpreted the file and what it left out. If any conversations failed,
     raise `WorkFailed` with their count followed by the text `failure`."""
     for what, number in sorted(report.notes.items()):
@@ -184,6 +199,11 @@ def _finish(report: ImportReport, failure: str) -> None:
     if report.failed:
         noun = "conversation" if report.failed == 1 else "conversations"
         raise WorkFailed(f"{report.failed:,} {noun} {failure}")
+    if options.user_field and report.notes[WITHOUT_OWNER] >= report.contexts > 0:
+        raise WorkFailed(
+            f"No conversation has the field `{options.user_field}`, so none has an owner. Correct"
+            " --user-field, and run the command again."
+        )
 
 
 @click.command("export")

@@ -20,13 +20,14 @@ import msgspec
 
 from context_node.cli.conversations.alignment import align
 from context_node.cli.conversations.named_policies import ImportedPolicies, PolicyMissing
+from context_node.cli.conversations.owners import OwnerFinder, other_user
 from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, reason
 from context_node.cli.remote.concurrency import for_each
 from context_node.cli.remote.progress import ProgressBar
 from context_node.http.schema.responses import policy_for_request
 from context_node.state.api.requests import FORKED_FROM
 from context_windows.readers.files import Conversation, ConversationFile, Entry
-from context_windows.readers.rows import other_user
+from context_windows.readers.rows import InvalidRecord
 from context_windows.readers.transcripts import GOES_BACKWARDS
 from contextstore import AsyncStore, Conflict, TooLarge
 
@@ -53,6 +54,10 @@ class ImportOptions:
     keeps_order: bool = False
     """Whether to import messages in the file's order even if their timestamps are out of order.
     Otherwise such a conversation is refused."""
+    user_field: str | None = None
+    """The field that names each conversation's owner, if the file has several that could."""
+    user: str | None = None
+    """The owner of all conversations."""
 
 
 @dataclass(slots=True)
@@ -91,7 +96,7 @@ class Importer:
     async def run(self, file: ConversationFile) -> ImportReport:
         """Import every conversation. Raises `AccessDenied` if the node rejects the API key, and
         `InvalidFileError` if the file has no conversations."""
-        entries = _entries(file, self._options.keeps_order)
+        entries = _entries(file, self._options)
         await for_each(entries, partial(self._entry, file), self._options.concurrency)
         return self.report
 
@@ -243,15 +248,12 @@ class Importer:
 
 
 async def dry_run(
-    file: ConversationFile, progress: ProgressBar, keeps_order: bool = False
+    file: ConversationFile, progress: ProgressBar, options: ImportOptions
 ) -> ImportReport:
     """Report what importing `file` into an empty store would do. No node is contacted, so sizes and
-    settings are not checked.
-
-    With `keeps_order`, messages whose timestamps are out of order are accepted.
-    """
+    settings are not checked."""
     report = ImportReport()
-    async for entry in _entries(file, keeps_order):
+    async for entry in _entries(file, options):
         if (conversation := entry.conversation) is None:
             _failed(report, progress, entry, entry.problem)
             continue
@@ -298,18 +300,26 @@ def _with_prefix(conversation: Conversation, prefix: str) -> Conversation:
     return replace(conversation, id=prefix + conversation.id, config=config)
 
 
-async def _entries(file: ConversationFile, keeps_order: bool) -> AsyncIterator[Entry]:
+async def _entries(file: ConversationFile, options: ImportOptions) -> AsyncIterator[Entry]:
+    owners = OwnerFinder(options.user_field, options.user)
     # In a thread, because standard input may be a slow pipe, and running requests must not wait.
     while (entry := await asyncio.to_thread(file.next)) is not None:
-        if entry.conversation and entry.conversation.notes[GOES_BACKWARDS] and not keeps_order:
-            problem = (
-                f"The times of {entry.conversation.id} go backwards, or an answer comes before a"
-                " question of the same time, so its messages are probably shuffled. Write them in"
-                " order of time, as with ORDER BY created_at. If the file's order is right, add"
-                " --keep-order."
-            )
-            entry = replace(entry, conversation=None, problem=problem)
+        try:
+            if (found := entry.conversation) and (found.messages or not found.left_out):
+                _check_order(found, options.keeps_order)
+                entry = replace(entry, conversation=owners.with_owner(found))
+        except InvalidRecord as error:
+            entry = replace(entry, conversation=None, problem=str(error))
         yield entry
+
+
+def _check_order(conversation: Conversation, keeps_order: bool) -> None:
+    if conversation.notes[GOES_BACKWARDS] and not keeps_order:
+        raise InvalidRecord(
+            f"The times of {conversation.id} go backwards, or an answer comes before a question of"
+            " the same time, so its messages are probably shuffled. Write them in order of time, as"
+            " with ORDER BY created_at. If the file's order is right, add --keep-order."
+        )
 
 
 def batches(

@@ -88,17 +88,16 @@ def where_option(help: str = "Only contexts with this metadata field.") -> Decor
     )
 
 
+def prefix_option(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the option `--prefix`, which selects contexts by the start of their id."""
+    help = "Contexts whose id starts with this."
+    return click.option("--prefix", metavar="TEXT", callback=_prefix, help=help)(command)
+
+
 def selector_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options `--prefix` and `--where` to a click command. They select contexts by id
     prefix and by metadata."""
-    prefix = click.option(
-        "--prefix",
-        metavar="TEXT",
-        callback=_prefix,
-        help="Contexts whose id starts with this.",
-    )
-    where = where_option("Contexts with this metadata field.")
-    return prefix(where(command))
+    return prefix_option(where_option("Contexts with this metadata field.")(command))
 
 
 def metadata_query(metadata: dict[str, str]) -> dict[str, str]:
