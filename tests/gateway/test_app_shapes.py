@@ -180,9 +180,9 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
     [
         Long("aider", aider, kept=(RULE,)),
         Long("llm", llm, kept=(RULE,)),
-        # These two change earlier answers, so each is recorded as several chats.
+        # This one reorders earlier turns, so it is recorded as several chats.
         Long("aider with edits", partial(aider, edits=True), kept=(RULE,), chats=None),
-        Agent("smolagents", smolagents, kept=(TASK,), cached_min=0.65, chats=None),
+        Agent("smolagents", smolagents, kept=(TASK,), cached_min=0.65),
         Agent("pi", pi),
         Agent("Qwen Code", qwen_code),
         Agent("opencode", opencode),

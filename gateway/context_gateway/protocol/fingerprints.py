@@ -142,6 +142,11 @@ class History:
         answers = [self._digests[end - 1] for end in self.answer_ends[-3:]]
         return [first + second for first, second in pairwise(answers)]
 
+    def fingerprint_after(self, before: str, position: int) -> str:
+        """Return the fingerprint that the message at index `position` has if it follows the message
+        with the fingerprint `before`."""
+        return self._next(before, self._digests[position])
+
     def opening(self) -> str | None:
         """Return a hash of the history up to the end of the model's second answer, or None if there
         are fewer answers. The first turn alone would not do, because many chats share it."""

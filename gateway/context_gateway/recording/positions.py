@@ -14,7 +14,7 @@ from context_gateway.base.admission import in_thread_if_large
 from context_gateway.protocol.errors import ApiError, Json, needs_store, not_found
 from context_gateway.protocol.fingerprints import TURN_PREFIX, History, without_fingerprint
 from context_gateway.protocol.histories import is_system
-from context_gateway.protocol.ids import Group, Hasher, group_of, is_chain, random_text
+from context_gateway.protocol.ids import Group, group_of, is_chain, random_text
 from context_gateway.protocol.items import (
     CALLS,
     COMPACTION,
@@ -27,12 +27,13 @@ from context_gateway.protocol.items import (
 )
 from context_gateway.protocol.requests import Request
 from context_gateway.recording.chain import ALL_ITEMS, Chain, Record, Stored, View, stored_response
-from context_gateway.recording.recognition import Match, find_match
+from context_gateway.recording.recognition import Match, best_of, find_matches
 from context_gateway.recording.tenants import Known, Tenant
 from context_gateway.recording.users import (
     SHARED,
     USER,
     are_different,
+    is_named,
     missing_metadata,
     other_user,
     user_of,
@@ -76,6 +77,12 @@ class Position:
     carried: "Carried | None" = None
     """Hashes of the messages in the request. They are saved with the response, so that a later
     request without ids can find this chat. None if no hashes are to be saved."""
+    if_seq: int | None = None
+    """The last sequence number that the chat must still have, if other callers without a name may
+    have found it too."""
+    equal_chains: Sequence[Chain] = ()
+    """The chats that have gone on from the same history. An earlier attempt of this request
+    may have continued one of them."""
 
 
 class Carried(NamedTuple):
@@ -90,13 +97,19 @@ class Carried(NamedTuple):
 
 
 async def find_position(
-    tenant: Tenant | None, request: Request, names: Json, *, may_assume: bool = False
+    tenant: Tenant | None,
+    request: Request,
+    names: Json,
+    *,
+    may_assume: bool = False,
+    may_match: bool = True,
 ) -> Position:
     """Find which stored chat a request continues, after which message, and which items are new.
 
     `names` holds the request's `user` and `session`, if any. `may_assume` allows taking the
-    previous response from a cache that may be stale (see `Position.assumed`). Raises `ApiError` if
-    the request refers to missing or inaccessible data, or to another user's chat.
+    previous response from a cache that may be stale (see `Position.assumed`). `may_match` allows
+    finding the chat by its text. Raises `ApiError` if the request refers to missing or inaccessible
+    data, or to another user's chat.
     """
     param = "previous_response_id" if request.body.previous_response_id else "input"
     if not (request.is_stored or request.names_stored):
@@ -107,10 +120,7 @@ async def find_position(
     if request.names_stored:
         position = await _named_position(tenant, request, may_assume=may_assume)
     else:
-        # The store can erase and recall chats by any metadata field, so only requests with equal
-        # metadata may match each other.
-        hasher = tenant.hasher.scoped([request.chat_metadata(), names.get("session")])
-        position = await _position_of_history(tenant, request, hasher)
+        position = await _position_of_history(tenant, request, names, may_match)
     user, missing = request.user, position.metadata
     has_references = any(item["type"] == REFERENCE for item in position.items)
     if position.chain is not None and (user or request.is_private or has_references):
@@ -154,9 +164,14 @@ async def _named_position(tenant: Tenant, request: Request, *, may_assume: bool)
     return Position(None, 0, items, digest)
 
 
-async def _position_of_history(tenant: Tenant, request: Request, hasher: Hasher) -> Position:
+async def _position_of_history(
+    tenant: Tenant, request: Request, names: Json, may_match: bool
+) -> Position:
     """Find where a request continues if it contains its whole history: by the ids in the history,
     or else by matching its text."""
+    # The store can erase and recall chats by any metadata field, so only requests with equal
+    # metadata may match each other.
+    hasher = tenant.hasher.scoped([request.chat_metadata(), names.get("session")])
     items = request.items
     digests = await _digests(tenant, "", items)
     history = await in_thread_if_large(lambda: History(hasher, envelopes_first(items)))
@@ -165,10 +180,17 @@ async def _position_of_history(tenant: Tenant, request: Request, hasher: Hasher)
     start = len(items) - len(anchor[2]) if anchor else 0
     # A client that drops item ids still sends tool call ids. Answers after the last id may
     # therefore be stored too, and can only be found by their text.
-    if not anchor or start < max(history.answer_ends, default=0):
-        match = await find_match(tenant, "conv_", history, request.user)
+    if may_match and (not anchor or start < max(history.answer_ends, default=0)):
+        names = {**names, USER: request.user}
+        matches = await find_matches(tenant, "conv_", history, names)
+        match = best_of(matches, names)
         if match and match.earlier_messages > start:
-            return await _after_match(match, position.digest)
+            position = await _after_match(match, position.digest)
+            if is_named(names):
+                return position
+            if_seq = match.last_seq if match.is_free else None
+            return replace(position, if_seq=if_seq, equal_chains=_continued(matches))
+        position = replace(position, equal_chains=_continued(matches))
     if anchor:
         chain, stored, new = anchor
         position = _after(chain, stored, new, position.digest)
@@ -176,6 +198,10 @@ async def _position_of_history(tenant: Tenant, request: Request, hasher: Hasher)
             return position
         return await _carrying(position, history, stored.record.fingerprint, start, is_whole=False)
     return await _carrying(position, history, "", 0, is_whole=True)
+
+
+def _continued(matches: Sequence[Match]) -> list[Chain]:
+    return [each.chain for each in matches if each.is_convincing and not each.is_at_end]
 
 
 def _after(chain: Chain, stored: Stored, items: list[Json], digest: str) -> Position:

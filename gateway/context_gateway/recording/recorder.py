@@ -33,9 +33,18 @@ from context_gateway.protocol.fingerprints import History
 from context_gateway.protocol.ids import random_text
 from context_gateway.protocol.usage import CallUsage
 from context_gateway.recording.chain import Chain
-from context_gateway.recording.recognition import Match, continued_chat, find_match, remember_turns
+from context_gateway.recording.recognition import (
+    ATTEMPTS_MAX,
+    CALL,
+    Match,
+    Taken,
+    best_of,
+    continued_chat,
+    find_matches,
+    remember_turns,
+)
 from context_gateway.recording.tenants import Tenant
-from context_gateway.recording.users import user_of
+from context_gateway.recording.users import is_named, user_of
 from context_gateway.recording.writes import configure, in_batches
 from contextstore import Conflict, ContextStoreError, NotFound
 
@@ -43,10 +52,6 @@ logger = logging.getLogger(__name__)
 
 MODEL_CHARS_MAX = 200
 """The longest model name that the store accepts."""
-
-CALL = "gateway:call"
-"""The metadata key under which a saved answer carries a random id of its model call. The id lets
-the store tell apart two calls that gave the same answer."""
 
 CLOSE_S = 5.0
 """How many seconds the gateway waits at shutdown for chats that are still being saved to the store.
@@ -147,17 +152,17 @@ class Recorder:
             self.report(tenant, chat.usage)
             return self._metrics.recordings.labels("skipped").inc()
         # Wait for any running recording of this chat's previous turn, or of a retry with the same
-        # answer.
+        # answer. If the app rewrites its answers, only the start of the history finds that turn.
         turns, pairs = answered.turn_fields(2), answered.answer_pairs()
-        earlier = [self._running[name] for name in (*turns, *pairs) if name in self._running]
-        own, ended = (turns[-1], pairs[-1]), asyncio.Event()
+        *starts, whole = await in_thread_if_large(asked.fingerprints)
+        names = (*turns, *pairs, *starts)
+        earlier = [self._running[name] for name in names if name in self._running]
+        own, ended = (turns[-1], pairs[-1], whole), asyncio.Event()
         self._running |= dict.fromkeys(own, ended)
         is_counted = False
         try:
             async with self._writing(tenant.key.id, earlier):
-                match, start = await _find(tenant, asked, user_of(chat.names))
-                answered = answered.since(start) if start else answered
-                chain, is_whole, is_counted = await _store(tenant, chat, match, answered)
+                chain, answered, is_whole, is_counted = await _save(tenant, chat, asked, answered)
                 await remember_turns(chain, answered, is_whole=is_whole)
             self._metrics.recordings.labels("ok").inc()
         except (ApiError, ContextStoreError) as error:
@@ -202,7 +207,21 @@ async def _report(tenant: Tenant, usage: CallUsage) -> None:
         )
 
 
-async def _find(tenant: Tenant, asked: History, user: str | None) -> tuple[Match | None, int]:
+async def _save(
+    tenant: Tenant, chat: Chat, asked: History, answered: History
+) -> tuple[Chain, History, bool, bool]:
+    """Find the stored chat and add to it. Returns the values of `_store`, and after the chat the
+    part of `answered` that it was compared with."""
+    for _ in range(ATTEMPTS_MAX):
+        match, start = await _find(tenant, asked, chat.names)
+        compared = answered.since(start) if start else answered
+        with suppress(Taken):
+            chain, is_whole, is_counted = await _store(tenant, chat, match, compared)
+            return chain, compared, is_whole, is_counted
+    raise ApiError(503, "overloaded", "too many callers without a name have equal chats")
+
+
+async def _find(tenant: Tenant, asked: History, names: Json) -> tuple[Match | None, int]:
     """Find the stored chat that the request's messages, `asked`, continue.
 
     Returns the match or None, and the index of the first request message that was compared. That
@@ -210,14 +229,15 @@ async def _find(tenant: Tenant, asked: History, user: str | None) -> tuple[Match
     messages after the gap match.
     """
     # Most apps send the whole chat, and its first two turns give the id of its copy.
-    opening = asked.opening()
+    opening, user = asked.opening(), user_of(names)
     if opening and (match := await continued_chat(Chain(tenant, f"chat_{opening}"), asked, user)):
         return match, 0
     misses: list[Json] = []
-    match = await find_match(tenant, "chat_", asked, user, misses)
+    match = best_of(await find_matches(tenant, "chat_", asked, names, misses), names)
     if len(asked.answer_ends) > 1 and not (match and match.is_convincing):
         for start in asked.answer_ends[0], len(asked.prompt) + 1:
-            rest = await find_match(tenant, "chat_", asked.since(start), user, misses)
+            found = await find_matches(tenant, "chat_", asked.since(start), names, misses)
+            rest = best_of(found, names)
             if rest and rest.is_convincing:
                 first_id = asked.fingerprints()[start - 1]
                 if first_id and await rest.chain.message(first_id, media="reference"):
@@ -233,7 +253,7 @@ async def _store(
     """Save the messages of `answered` that the store lacks. Creates a new chat if `match` is None.
 
     Returns three values: the stored chat, whether `answered` starts at the beginning of that chat,
-    and whether the token usage was saved with the new answer.
+    and whether the token usage was saved with the new answer. Raises `Taken`.
     """
     if match:
         chain, origin, start = match.chain, match.alignment.origin, match.alignment.messages
@@ -245,25 +265,28 @@ async def _store(
     # Do not attach estimated usage, because the store would calibrate its token counts with it.
     if has_usage := bool(chat.answer) and not chat.usage.is_estimate:
         messages[-1]["usage"] = {**chat.usage.counts, "model": chat.usage.model}
+    if chat.answer:
         # Without a unique id, the store would mistake an equal answer from another call for a
         # repeat.
-        messages[-1]["metadata"] = {CALL: random_text()}
-    if chat.answer and chat.marks:
-        messages[-1]["metadata"] = {**messages[-1].get("metadata", {}), **chat.marks}
+        messages[-1]["metadata"] = {CALL: random_text(), **chat.marks}
+    # Several callers without a name may have found this chat, and only the first may have it.
+    if_seq = None if is_named(chat.names) else match.last_seq if match else 0
     is_new = False
     for batch in in_batches(messages):
-        parent_seq, is_new = await _append(chain, batch, chat, parent_seq)
+        parent_seq, is_new = await _append(chain, batch, chat, parent_seq, if_seq)
+        if_seq = None
     return chain, not origin, has_usage and is_new
 
 
 async def _first_context(tenant: Tenant, chat: Chat, answered: History) -> Chain:
     """Create the stored chat for a history that is saved for the first time. If another gateway has
-    just created it, that chat is returned."""
+    just created it for the same user or session, that chat is returned."""
     # Derive the id from the first two turns, so that all gateways choose the same id. If a deleted
-    # chat has that id, use a random id.
+    # chat or that of another caller has that id, use a random id.
     chain = Chain(tenant, f"chat_{answered.opening()}")
     with suppress(NotFound):
-        if (await chain.get())["status"] == "active":
+        info = await chain.get()
+        if info["status"] == "active" and (is_named(chat.names) or not info["last_seq"]):
             return chain
         chain = Chain(tenant, f"chat_{random_text(24)}")
     await configure(chain, {**chat.settings.own, "default_metadata": chat.names})
@@ -281,14 +304,20 @@ def _with_ids(history: History, before: str, start: int) -> Iterator[Json]:
         yield {**message, "id": fingerprint}
 
 
-async def _append(chain: Chain, batch: list[Json], chat: Chat, parent_seq: int) -> tuple[int, bool]:
+async def _append(
+    chain: Chain, batch: list[Json], chat: Chat, parent_seq: int, if_seq: int | None
+) -> tuple[int, bool]:
     """Append the messages of `batch` that are not stored yet. Returns the sequence number of the
-    batch's last message, and whether this call stored it."""
+    batch's last message, and whether this call stored it.
+
+    Raises `Taken` if `if_seq` is given, and is not the chat's last sequence number.
+    """
+    condition = {} if if_seq is None else {"if_seq": if_seq}
     path, query = f"{chain.path}/messages", {"format": chat.format, "recall": "false"}
     while batch:
         # The client's JSON encoder is so slow that a very large message would stall all requests.
         body = msgspec.json.encode(
-            {"messages": batch, "parent": parent_seq, **chat.settings.of_append}
+            {"messages": batch, "parent": parent_seq, **condition, **chat.settings.of_append}
         )
         try:
             appended = await chain.tenant.store.request(
@@ -296,6 +325,9 @@ async def _append(chain: Chain, batch: list[Json], chat: Chat, parent_seq: int) 
             )
             return appended["seq"], True
         except Conflict as conflict:
+            is_new = if_seq is not None and max(conflict.details.get("seqs") or [0]) > if_seq
+            if is_new or conflict.code == "version_conflict":
+                raise Taken from None
             if conflict.code != "idempotency_conflict" or not conflict.details.get("ids"):
                 raise
             # If a fingerprint is already stored, so are all the messages before it.

@@ -93,11 +93,14 @@ async def earlier_response(tenant: Tenant, position: Position, attempt: Attempt)
         if position.chain and not position.needs_fork
         else Chain(tenant, attempt.chain_id())
     )
-    group = Group.of_response(chain.id, position.digest, attempt.nonce())
-    message = await chain.message(group.response_id)
-    if message is not None and message.get("erased"):
-        raise _reused("belongs to a deleted response")
-    return await chain.whole(stored) if (stored := stored_response(message)) else None
+    for each in chain, *(other for other in position.equal_chains if other.id != chain.id):
+        group = Group.of_response(each.id, position.digest, attempt.nonce())
+        message = await each.message(group.response_id)
+        if message is not None and message.get("erased"):
+            raise _reused("belongs to a deleted response")
+        if stored := stored_response(message):
+            return await each.whole(stored)
+    return None
 
 
 async def retried_response(

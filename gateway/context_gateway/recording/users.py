@@ -22,6 +22,11 @@ def user_of(metadata: Json) -> str | None:
     return None if user in (None, "") else str(user)
 
 
+def is_named(names: Json) -> bool:
+    """Whether a request's `names` tell its caller from others who send the same messages."""
+    return user_of(names) is not None or "session" in names
+
+
 def are_different(user: str | None, other: str | None) -> bool:
     return user is not None and other is not None and user != other
 
