@@ -620,3 +620,25 @@ def test_h11_an_imported_chat_remembers_which_tools_need_an_approval(node: Runni
     assert imported(node, "-", "--prefix", "b", stdin=exported).returncode == 0
 
     assert json.loads(download(f"{node.url}/v1/contexts/ba"))["may_need_approval"] == ["pay"]
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("command", ["export a.jsonl", "export a.jsonl.gz", "export --resume old"])
+def test_other_users_cannot_read_the_chats_that_a_command_writes(
+    node: RunningNode, tmp_path: Path, command: str
+) -> None:
+    imported(node, write_lines(tmp_path / "chats.jsonl", [conversation(1)]))
+    (folder := tmp_path / "open").mkdir()
+    *words, name = command.split()
+    if name == "old":
+        (folder / name).touch()
+        (folder / name).chmod(0o644)
+
+    subprocess.run(
+        [*COMMAND, *words, folder / name, "--url", node.url],
+        env=clean_environment(),
+        umask=0o022,
+        check=True,
+    )
+
+    assert {each.stat().st_mode & 0o777 for each in folder.iterdir()} == {0o600}

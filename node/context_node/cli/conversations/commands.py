@@ -4,7 +4,7 @@ import gzip
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, cast
 
@@ -279,7 +279,7 @@ async def export_command(
 @contextmanager
 def output(file: str, resume: bool) -> Iterator[IO[bytes]]:
     """Open the file that an export writes to. `-` means standard output, and a name ending in `.gz`
-    is compressed.
+    is compressed. Only its owner can read the file.
 
     Raises `CannotStart` if the file cannot be written, or if it already has content and `resume` is
     false.
@@ -293,6 +293,11 @@ def output(file: str, resume: bool) -> Iterator[IO[bytes]]:
             raise CannotStart(
                 f"{file} already exists. Continue it with --resume, or use another name."
             )
+        if not path.exists():
+            path.touch(mode=0o600)
+        elif path.is_file():
+            with suppress(PermissionError):  # Another user's file keeps the mode that they chose.
+                path.chmod(0o600)
         opened = gzip.GzipFile(path, "wb") if file.endswith(".gz") else path.open("ab")
     except OSError as error:
         raise CannotStart(f"{file} cannot be written: {error.strerror}.") from error
