@@ -623,7 +623,9 @@ def test_h11_an_imported_chat_remembers_which_tools_need_an_approval(node: Runni
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("command", ["export a.jsonl", "export a.jsonl.gz", "export --resume old"])
+@pytest.mark.parametrize(
+    "command", ["export a.jsonl", "export a.jsonl.gz", "export --resume old", "backup create ."]
+)
 def test_other_users_cannot_read_the_chats_that_a_command_writes(
     node: RunningNode, tmp_path: Path, command: str
 ) -> None:
@@ -641,4 +643,6 @@ def test_other_users_cannot_read_the_chats_that_a_command_writes(
         check=True,
     )
 
-    assert {each.stat().st_mode & 0o777 for each in folder.iterdir()} == {0o600}
+    written = {*folder.iterdir()} - {folder / "latest"}  # That file has only a backup's name.
+    mode = 0o600 if "export" in words else 0o750
+    assert {each.stat().st_mode & 0o777 for each in written} == {mode}

@@ -163,6 +163,10 @@ class Folder(Destination):
         self._root = root
 
     async def put(self, path: str, data: bytes) -> None:
+        if folder := Path(path).parent.parts[:1]:
+            # The root may have existed, open to all users, and obstore gives them access too.
+            with self._errors(f"write {path} to"):
+                await asyncio.to_thread(self._root.joinpath(*folder).mkdir, 0o770, exist_ok=True)
         await super().put(path, data)
         with self._errors(f"write {path} to"), suppress(FileNotFoundError):  # pruned since
             await asyncio.to_thread(self._sync, Path(path))
