@@ -9,6 +9,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from context_node.cli import main
+from context_windows.messages.audience import AUDIENCE
 from contextstore import Store
 from support.nodes.processes import RunningNode, running_node
 
@@ -192,6 +193,26 @@ def test_an_export_arrives_with_the_metadata_that_it_had(
 
     assert run("import", (tmp_path / "export").read_text(), "--prefix", "new-").exit_code == 0
     assert metadata(store) == given | {f"new-{name}": given[name] for name in given}
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    ("options", "has_note"),
+    [("--where user=42", False), ("--prefix c", False), ("--prefix c --notes", True), ("", True)],
+)
+def test_an_export_for_one_user_omits_the_notes_of_the_staff(
+    run: Any, store: Store, tmp_path: Path, options: str, has_note: bool
+) -> None:
+    note = {"role": "assistant", "content": "A fraud?", "metadata": {AUDIENCE: "none"}}
+    store.context("c", metadata={"user": "42"}).append([HI, note, {**HI, "content": "Bye"}])
+
+    assert run("export", str(tmp_path / "export"), *options.split()).exit_code == 0
+
+    exported = (tmp_path / "export").read_text()
+    assert ("A fraud?" in exported) == has_note
+    assert run("import", exported, "--prefix", "new-").exit_code == 0
+    first, _, last = store.context("new-c").history()
+    assert [each["parts"][0]["text"] for each in (first, last)] == ["Hi", "Bye"]
 
 
 def test_set_user_fills_only_missing_owners(run: Any, store: Store) -> None:

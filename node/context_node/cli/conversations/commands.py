@@ -211,6 +211,11 @@ def _finish(report: ImportReport, options: ImportOptions, failure: str) -> None:
 @node_options
 @selector_options
 @click.option(
+    "--notes",
+    is_flag=True,
+    help="Keep the notes of your staff with --prefix or --where, such as to move a tenant.",
+)
+@click.option(
     "--resume",
     is_flag=True,
     help="Continue after the last complete line of FILE, after an interruption.",
@@ -224,6 +229,7 @@ async def export_command(
     key: str | None,
     prefix: str,
     metadata: dict[str, str],
+    notes: bool,
     resume: bool,
     concurrency: int,
     quiet: bool,
@@ -235,7 +241,8 @@ async def export_command(
     messages. `contextstore import` reads this format.
 
     By default, all contexts are exported except deleted ones. Use --prefix or --where to export one
-    user's data, including deleted contexts that can still be restored.
+    user's data, including deleted contexts that can still be restored. The notes of your staff look
+    erased in such an export, unless you add --notes.
 
     An export is not a backup. It keeps messages with their timestamps and edited versions, but not
     pins, summaries or past windows. A forked chat's messages may also be renumbered. Use
@@ -252,16 +259,16 @@ async def export_command(
     if resume and (file == "-" or file.endswith(".gz")):
         raise CannotStart("--resume works only with an uncompressed FILE.")
     selector = ({"prefix": prefix} if prefix else {}) | metadata_query(metadata)
+    has_notes = notes or not selector
     async with connected(url, key) as client:
         after = resume_point(Path(file)) if resume else ""
         with (
             output(file, resume) as out,
             ProgressBar("export", None, unit=" contexts", quiet=quiet) as progress,
         ):
+            exporter = Exporter(client, out, progress, has_notes=has_notes, concurrency=concurrency)
             try:
-                report = await Exporter(client, out, progress, concurrency=concurrency).run(
-                    selector, after
-                )
+                report = await exporter.run(selector, after)
             except REQUEST_ERRORS as error:
                 raise WorkFailed(
                     f"{reason(error)} The output has only complete lines; continue with --resume."
@@ -270,6 +277,8 @@ async def export_command(
     click.echo(
         f"Exported {report.contexts:,} contexts, {report.messages:,} messages{skipped}.", err=True
     )
+    if not has_notes:
+        click.echo("Any notes of your staff are left out; --notes keeps them.", err=True)
     if report.failed:
         raise WorkFailed(
             f"{report.failed:,} contexts failed; see above. The output does not contain them."

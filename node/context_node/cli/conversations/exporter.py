@@ -57,15 +57,22 @@ class Exported:
 
 class Exporter:
     """Downloads contexts from a node and writes each as one line of JSON, for `contextstore
-    export`."""
+    export`. Unless `has_notes` is set, the notes of the staff look erased."""
 
     def __init__(
-        self, client: AsyncStore, out: IO[bytes], progress: ProgressBar, *, concurrency: int = 4
+        self,
+        client: AsyncStore,
+        out: IO[bytes],
+        progress: ProgressBar,
+        *,
+        has_notes: bool,
+        concurrency: int = 4,
     ) -> None:
         self.report = ExportReport()
         self._client = client
         self._out = out
         self._progress = progress
+        self._has_notes = has_notes
         self._concurrency = concurrency
         self._policies = ExportedPolicies(client, progress.say)
 
@@ -134,7 +141,7 @@ class Exporter:
         if "ref" in fields.get("policy", ()):
             name = fields.pop("policy")["ref"]
             fields |= await self._policies.fields(name)
-        path = context_path(view["id"]) + "/export"
+        path = context_path(view["id"]) + ("/export" if self._has_notes else "/export?notes=false")
         return await self._client.download(path, partial(_spool, fields), retry_s=HISTORY_RETRY_S)
 
 
