@@ -207,7 +207,7 @@ def test_an_answer_of_claude_is_split_at_its_results() -> None:
         (b'{"id":"a","messages":[],"head_seq":1}', "`head_seq` must be"),
         (b'{"messages":[{"role":"user","parts":[],"parent":1}]}', "an earlier message"),
         (b'{"mapping":[]}', "`$.mapping`"),
-        (b'{"id":"\xff","messages":[]}', "not JSON"),
+        (b'{"id":"\xff","messages":[]}', "not UTF-8"),
         pytest.param(b"[" * 100_000, "not JSON", id="deep"),
     ],
 )

@@ -190,7 +190,10 @@ def test_interleaved_rows_are_grouped_by_their_conversation(content: str) -> Non
         (LINES + "(3 rows)\n", "line 4: It is not JSON"),
         (LINES.replace("\\", "\\\\"), "line 1: It is not JSON"),
         (LINES + json.dumps({**HI, "chatId": None}), "line 4"),
-        (CSV + "1,user\r\n", "line 6: It is not CSV in UTF-8: 2 values for 4 columns"),
+        (
+            CSV + "1,user\r\n",
+            "line 6: It is not CSV with the separator ',': 2 values for 4 columns",
+        ),
     ],
     ids=["footer", "copy", "no-id", "short"],
 )

@@ -14,10 +14,9 @@ The module `rows` converts the messages of the generic formats:
 Each app's own format has a module that reads it into a `Transcript`.
 """
 
-import codecs
-import csv
 import gzip
 import io
+import json
 import re
 import sys
 import zipfile
@@ -28,7 +27,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatch
 from hashlib import blake2b
-from itertools import chain, count, islice
+from itertools import chain, count, islice, takewhile
 from pathlib import Path, PurePosixPath
 from typing import IO, Any, cast
 
@@ -43,6 +42,7 @@ from context_windows.readers import (
     chat_apps,
     claude_code,
     codex,
+    csv_tables,
     gemini_cli,
     librechat,
     open_webui,
@@ -61,9 +61,12 @@ from context_windows.readers.rows import (
     column,
     column_of_several_chats,
     dividing_column,
+    id_problem,
     is_exported,
     keep_in_metadata,
+    without_repeats,
 )
+from context_windows.readers.text import NOT_UTF8, as_utf8, printable
 from context_windows.readers.transcripts import AppCompaction, Transcript
 
 LINE_BYTES_MAX = 2 << 30
@@ -182,12 +185,18 @@ class Entry:
     row: dict[str, Any] | None = None
     """The decoded record, if it is a table row: a single message with its conversation's id."""
 
+    def __post_init__(self) -> None:
+        # Both quote the file, and are printed.
+        object.__setattr__(self, "location", printable(self.location))
+        object.__setattr__(self, "problem", printable(self.problem))
+
 
 class ConversationFile:
     """Reads the conversations of one file, in order.
 
     `size` is the file's size in bytes, or None if unknown. `roles` maps the file's speaker names,
-    in lowercase, to roles. `name` is put at the start of error messages.
+    in lowercase, to roles. `name` is put at the start of error messages. `encoding` is that of a
+    file that is not in Unicode.
     """
 
     def __init__(
@@ -196,12 +205,16 @@ class ConversationFile:
         size: int | None,
         roles: Mapping[str, str] = ROLES,
         name: str = "The file",
+        encoding: str | None = None,
     ) -> None:
         self._name = name
         self.size = size
         self._file = file
         self._share = 1.0
         self._roles = roles
+        self._encoding = encoding
+        self._notes: Counter[str] = Counter()
+        """The notes on a table as a whole. Its first conversation gets them."""
         self._entries = _with_distinct_ids(self._conversations())
 
     @property
@@ -255,6 +268,8 @@ class ConversationFile:
                     f" must be one message with a `{id_name}`. With psql, use -At, not \\copy."
                 )
             chat_id = str(row[id_name])
+            if problem := id_problem(id_name, chat_id):
+                raise InvalidFileError(f"The table was not read. In {entry.location}: {problem}")
             first = first_rows.setdefault(chat_id, row)
             if question := ambiguous_columns(row):
                 raise InvalidFileError(f"The table was not read. {question}")
@@ -283,6 +298,8 @@ class ConversationFile:
                 entry.conversation.notes[
                     f"Conversations by the column {id_name!r}, in the file's order"
                 ] += 1
+                entry.conversation.notes.update(self._notes)
+                self._notes.clear()
             yield entry
 
     def _read(self) -> Iterator[Entry]:
@@ -291,9 +308,13 @@ class ConversationFile:
             if magic.startswith(ZIP_MAGIC):
                 yield from self._archive()
             elif magic.startswith(GZIP_MAGIC):
-                yield from self._json(cast(IO[bytes], gzip.GzipFile(fileobj=self._file)))
+                yield from self._json(gzip.GzipFile(fileobj=self._file))
             else:
                 yield from self._json(self._file)
+        except UnicodeError as error:
+            reason = error.reason if isinstance(error, UnicodeDecodeError) else error
+            name = self._encoding or "UTF-16 or UTF-32"
+            yield Entry("the rest", None, f"It is not text in {name}: {reason}.")
         except _DAMAGE as error:
             yield Entry(
                 "the rest",
@@ -313,31 +334,38 @@ class ConversationFile:
                 if fnmatch(PurePosixPath(name).name, "conversations*.json")
             ]
             if not names:
-                yield Entry("the archive", None, "It has no conversations.json.")
+                problem = "It has no conversations.json. If it is a spreadsheet, save it as CSV."
+                yield Entry("the archive", None, problem)
             for name in names:
                 try:
                     member = archive.open(name)
                 except RuntimeError as error:  # encrypted, or compressed by another method
                     raise InvalidFileError(
-                        f"{error}. Unpack the archive, and give {name}."
+                        printable(f"{error}. Unpack the archive, and give {name}.")
                     ) from error
                 with member:
                     for entry in self._json(member):
                         yield replace(entry, location=f"{name}, {entry.location}")
 
-    def _json(self, file: IO[bytes]) -> Iterator[Entry]:
+    def _json(self, stream: io.BufferedIOBase | IO[bytes]) -> Iterator[Entry]:
         """Read an uncompressed stream. Its first lines determine whether it is a single JSON value,
         CSV, an agent's log, or JSON Lines."""
+        file = as_utf8(cast(io.BufferedReader, stream), self._encoding)
         lines = ((number, file.readline(LINE_BYTES_MAX + 1)) for number in count(1))
         number, first = next((number, text) for number, text in lines if not text.isspace())
-        first = first.removeprefix(codecs.BOM_UTF8)
         if _begins_document(first):
             yield from self._document(first + file.read(DOCUMENT_BYTES_MAX))
             return
-        if _is_csv_header(first):
-            yield from _csv_rows(chain([first], iter(lambda: next(lines)[1], b"")))
+        start = [(number, first)]
+        if not first.lstrip().startswith(b"{"):
+            start += islice(lines, csv_tables.TITLE_LINES_MAX)
+        if header := csv_tables.find_header(text for _, text in start):
+            texts = takewhile(bool, (text for _, text in chain(start, lines)))
+            yield from self._csv(texts, header, number)
             return
-        seen, read_log = _find_log(chain([(number, first)], lines))
+        unread = iter(start)
+        seen, read_log = _find_log(chain(unread, lines))
+        seen += unread
         if read_log:
             rest = file.read(DOCUMENT_BYTES_MAX + 1)
             if len(rest) > DOCUMENT_BYTES_MAX:
@@ -354,6 +382,18 @@ class ConversationFile:
                 yield Entry(f"line {number}", None, problem)
             elif text.strip():
                 yield parse_entry(f"line {number}", text, self._roles)
+
+    def _csv(
+        self, lines: Iterable[bytes], header: csv_tables.Header, first_number: int
+    ) -> Iterator[Entry]:
+        try:
+            for position, row in csv_tables.read_rows(lines, header, self._notes):
+                yield _entry(f"line {first_number + position}", row, ROLES)
+        except csv_tables.InvalidRow as error:
+            raise InvalidFileError(
+                f"The table was not read. In line {first_number + error.position}:"
+                f" {printable(str(error))}"
+            ) from None
 
     def _document(self, text: bytes) -> Iterator[Entry]:
         if len(text) > DOCUMENT_BYTES_MAX:
@@ -376,12 +416,14 @@ class ConversationFile:
 
 
 @contextmanager
-def open_conversations(name: str, roles: Mapping[str, str] = ROLES) -> Iterator[ConversationFile]:
+def open_conversations(
+    name: str, roles: Mapping[str, str] = ROLES, encoding: str | None = None
+) -> Iterator[ConversationFile]:
     """Open a conversation file, or standard input if `name` is `-`. The format is detected from the
     content. Raises `InvalidFileError` if the file cannot be read."""
     if name == "-":
         with open(sys.stdin.fileno(), "rb", closefd=False) as stdin:
-            yield ConversationFile(stdin, None, roles, "Standard input")
+            yield ConversationFile(stdin, None, roles, "Standard input", encoding)
         return
     if "://" in name:  # The error does not repeat the URL, which may hold a password.
         raise InvalidFileError(
@@ -395,7 +437,7 @@ def open_conversations(name: str, roles: Mapping[str, str] = ROLES) -> Iterator[
     try:
         with path.open("rb") as file:
             size = path.stat().st_size if file.seekable() else None
-            yield ConversationFile(file, size, roles, name)
+            yield ConversationFile(file, size, roles, name, encoding)
     except OSError as error:
         raise InvalidFileError(f"{name} cannot be read: {error.strerror}.") from error
 
@@ -404,9 +446,21 @@ def parse_entry(location: str, text: bytes, roles: Mapping[str, str] = ROLES) ->
     """Parse the JSON text of one conversation. Invalid input returns an entry with a `problem`."""
     try:
         record = msgspec.json.decode(without_lone_surrogates(text))
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        return Entry(location, None, f"It is not JSON: {error}.")
-    return _entry(location, record, roles)
+    except UnicodeDecodeError:
+        return Entry(location, None, NOT_UTF8)
+    except (msgspec.DecodeError, RecursionError) as error:
+        if text.lstrip().startswith((b"{", b"[")):
+            return Entry(location, None, f"It is not JSON: {error}.")
+        problem = "It is not JSON, nor the header of a table with a column such as chat_id."
+        return Entry(location, None, problem)
+    entry = _entry(location, record, roles)
+    if entry.row:
+        try:
+            # msgspec keeps only the last value of a repeated key, as in row_to_json of a join.
+            without_repeats(json.loads(text, object_pairs_hook=list, parse_int=str))
+        except (InvalidRecord, RecursionError) as error:
+            return Entry(location, None, str(error))
+    return entry
 
 
 def _entry(location: str, record: Any, roles: Mapping[str, str]) -> Entry:
@@ -479,30 +533,6 @@ def _are_messages(values: Iterable[dict[str, Any]]) -> bool:
         if column(value, SPEAKERS) or value.get("type") in ("human", "ai"):
             has_speaker = True
     return has_speaker
-
-
-def _is_csv_header(line: bytes) -> bool:
-    is_names = re.fullmatch(rb'[\w ,"-]++\s*', line)
-    names = line.decode().strip().replace('"', "").split(",") if is_names else []
-    return bool(column(dict.fromkeys(names, ""), CHAT_IDS))
-
-
-def _csv_rows(lines: Iterable[bytes]) -> Iterator[Entry]:
-    """Yield an entry for each CSV row. Empty cells are treated as NULL and dropped, except in the
-    column with the message's text."""
-    csv.field_size_limit(LINE_BYTES_MAX - 1)
-    reader = csv.reader((line.decode() for line in lines), strict=True)
-    try:
-        names = next(reader)
-        text_name = column(dict.fromkeys(names, ""), TEXTS)
-        for values in filter(None, reader):
-            if len(values) != len(names):
-                raise csv.Error(f"{len(values)} values for {len(names)} columns")
-            pairs = zip(names, values, strict=True)
-            row = {name: value for name, value in pairs if value or name == text_name}
-            yield _entry(f"line {reader.line_num}", row, ROLES)
-    except (csv.Error, UnicodeDecodeError) as error:
-        yield Entry(f"line {reader.line_num}", None, f"It is not CSV in UTF-8: {error}.")
 
 
 def _begins_document(line: bytes) -> bool:

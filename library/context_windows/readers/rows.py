@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import lru_cache
+from functools import cache, lru_cache
 from itertools import groupby
 from typing import Any
 
@@ -30,8 +30,8 @@ from context_windows.preparation.new_messages import MessageBody, parse_message
 from context_windows.readers.chat_apps import read_sharegpt
 from context_windows.readers.transcripts import GOES_BACKWARDS, objects, spare_answers, timestamp
 
-# Recognized column names, in order of preference. Case and underscores are ignored, so `chatId`
-# matches `chat_id`.
+# Recognized column names, in order of preference. Case, underscores, hyphens and spaces are
+# ignored, so `chatId` and `Chat ID` match `chat_id`.
 CHAT_IDS = ("conversation_id", "chat_id", "thread_id", "session_id", "context_id")
 SUBCHAT_IDS = ("topic_id", "dialog_id", "dialogue_id", "room_id", "channel_id", "ticket_id")
 """Columns that name the chat in some tables, and only describe it in others."""
@@ -67,7 +67,9 @@ _PART_TYPES = ("text", "image", "image_url", "file", "thinking", "tool_use", "to
 _REPEATED_IN_PARTS = ("format", "content", "toolInvocations", "reasoning")
 _PARENT_IDS = ("parent_message_id", "parent_id")
 _ZONE = re.compile(r":[^:]*[Z+-]|UTC$")
-_MISSING_ID = re.compile(r"NULL|null|\\N|None|NaN|nan|NA|#?N/A|undefined")
+_MISSING_ID = re.compile(
+    r"\s*(NULL|Null|null|\(null\)|\[NULL\]|\\N|None|NaN|nan|NA|<NA>|#?N/A|#REF!|undefined|-|)\s*"
+)
 _FLOAT_ID = re.compile(r"\d+\.0+|\d([.,]\d+)?[Ee]\+\d+")
 _METADATA_BYTES_MAX = 16 * 1024
 """The server's default limit on the size of a metadata object, as JSON."""
@@ -407,8 +409,8 @@ def dividing_column(row: Mapping[str, Any], first: Mapping[str, Any]) -> str:
 
 
 def column(row: Mapping[str, Any], names: Iterable[str]) -> str:
-    """Find the first of `names` that has a non-null value in the row, ignoring case and
-    underscores. Returns the name as the row spells it, or an empty string if there is no match."""
+    """Find the first of `names` that has a non-null value in the row, by its `folded` form. Returns
+    the name as the row spells it, or an empty string if there is no match."""
     spellings = {folded(name): name for name, value in row.items() if value is not None}
     return next((spellings[name] for name in map(folded, names) if name in spellings), "")
 
@@ -417,13 +419,31 @@ def id_problem(name: str, value: Any) -> str:
     """Say why the id in the column `name` may stand for several chats or people, or return an empty
     string."""
     if _MISSING_ID.fullmatch(str(value)):
-        return f"`{name}` is {value!r}, which stands for a missing value. Fill it in, or empty it."
+        return f"`{name}` is {value!r:.40}, which stands for a missing value. Fill it in."
     if _FLOAT_ID.fullmatch(str(value)):
         return (
             f"`{name}` is {value!r}: a spreadsheet or a data frame has made a decimal number of it,"
             " and may have rounded it. Write that column as text."
         )
     return ""
+
+
+def without_repeats(cells: Iterable[tuple[str, Any]]) -> dict[str, Any]:
+    """Return the row of these names and values. A join may repeat a column, so this raises
+    `InvalidRecord` only if the values differ."""
+    row: dict[str, Any] = {}
+    known: dict[str, Any] = {}
+    for name, value in cells:
+        is_repeated = row.setdefault(name, value) != value
+        # Of `Content` and `content`, only one would be read. Columns such as `_id` and `id` stay.
+        if value is not None and folded(name) in _known_columns():
+            is_repeated |= known.setdefault(folded(name), value) != value
+        if is_repeated:
+            raise InvalidRecord(
+                f"The column `{name:.40}` is there twice, with different values. Rename one of"
+                " them, or leave it out."
+            )
+    return row
 
 
 def keep_in_metadata(fields: dict[str, Any], owner: dict[str, Any]) -> Counter[str]:
@@ -448,7 +468,12 @@ def keep_in_metadata(fields: dict[str, Any], owner: dict[str, Any]) -> Counter[s
 @lru_cache(1024)
 def folded(name: str) -> str:
     """Return a column's name in the form in which names are compared."""
-    return name.lower().replace("_", "")
+    return re.sub("[_ -]", "", name.lower())
+
+
+@cache
+def _known_columns() -> frozenset[str]:
+    return frozenset(map(folded, (*CHAT_IDS, *USER_IDS, *TIMES, *SPEAKERS, *TEXTS, *_PARENT_IDS)))
 
 
 def _without_nulls(row: dict[str, Any]) -> dict[str, Any]:

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from context_windows.errors import InvalidFileError
 from context_windows.readers import files
+from context_windows.readers.text import printable
 from context_windows.replay.recordings import count_calls
 
 SUFFIXES = ".jsonl", ".json", ".csv", ".gz", ".zip"
@@ -55,7 +56,7 @@ class Sample:
             self._left_out += each.chat.left_out
             yield each
         for what, count in self._left_out.items():
-            print(f"Left out: {count:,} {what}", file=sys.stderr)
+            print(f"Left out: {count:,} {printable(what)}", file=sys.stderr)
 
     def _drawn(self, calls_left: int) -> Iterator[Chosen]:
         chance = random.Random(0)

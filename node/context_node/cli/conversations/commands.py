@@ -28,6 +28,7 @@ from context_node.server.exits import CannotStart, WorkFailed
 from context_windows.errors import InvalidFileError
 from context_windows.preparation.new_messages import ROLES
 from context_windows.readers.files import ConversationFile, open_conversations
+from context_windows.readers.text import printable
 
 
 def _roles(
@@ -37,6 +38,14 @@ def _roles(
     if "" in roles or not ROLES.issuperset(roles.values()):
         raise click.BadParameter(f"use NAME=ROLE, with one of {', '.join(sorted(ROLES))}.")
     return roles
+
+
+def _encoding(_context: click.Context, _option: click.Parameter, given: str | None) -> str | None:
+    try:
+        "a".encode("utf-8" if given is None else given)
+    except (LookupError, UnicodeError):
+        raise click.BadParameter("use a name such as cp1252, mac-roman or shift-jis.") from None
+    return given
 
 
 @click.command("import")
@@ -55,6 +64,12 @@ def _roles(
     metavar="NAME=ROLE",
     callback=_roles,
     help="What a role in FILE stands for, such as support=assistant. May be repeated.",
+)
+@click.option(
+    "--encoding",
+    metavar="NAME",
+    callback=_encoding,
+    help="Encoding of FILE, such as cp1252. UTF-8, UTF-16 and UTF-32 are detected.",
 )
 @click.option(
     "--user-field",
@@ -102,6 +117,7 @@ async def import_command(
     key: str | None,
     is_dry_run: bool,
     roles: dict[str, str],
+    encoding: str | None,
     user_field: str | None,
     user: str | None,
     prefix: str,
@@ -154,7 +170,7 @@ async def import_command(
     options = ImportOptions(
         prefix, model, budget, concurrency, batch, trust_policies, keep_order, user_field, user
     )
-    with _opened(file, roles) as conversations:
+    with _opened(file, roles, encoding) as conversations:
         if is_dry_run:
             with ProgressBar("read", conversations.size, unit="B", quiet=quiet) as progress:
                 report = await dry_run(conversations, progress, options)
@@ -181,9 +197,11 @@ async def import_command(
 
 
 @contextmanager
-def _opened(file: str, roles: Mapping[str, str]) -> Iterator[ConversationFile]:
+def _opened(
+    file: str, roles: Mapping[str, str], encoding: str | None
+) -> Iterator[ConversationFile]:
     try:
-        with open_conversations(file, roles) as conversations:
+        with open_conversations(file, roles, encoding) as conversations:
             yield conversations
     except InvalidFileError as error:
         raise CannotStart(error.message) from None
@@ -193,9 +211,9 @@ def _finish(report: ImportReport, options: ImportOptions, failure: str) -> None:
     """Print how the import interpreted the file and what it left out. If any conversations failed,
     raise `WorkFailed` with their count followed by the text `failure`."""
     for what, number in sorted(report.notes.items()):
-        click.echo(f"{what}: {number:,}", err=True)
+        click.echo(f"{printable(what)}: {number:,}", err=True)
     for what, number in report.left_out.most_common():
-        click.echo(f"Left out {what}: {number:,}", err=True)
+        click.echo(f"Left out {printable(what)}: {number:,}", err=True)
     if report.failed:
         noun = "conversation" if report.failed == 1 else "conversations"
         raise WorkFailed(f"{report.failed:,} {noun} {failure}")

@@ -28,6 +28,7 @@ from context_node.http.schema.responses import policy_for_request
 from context_node.state.api.requests import FORKED_FROM
 from context_windows.readers.files import Conversation, ConversationFile, Entry
 from context_windows.readers.rows import InvalidRecord
+from context_windows.readers.text import printable
 from context_windows.readers.transcripts import GOES_BACKWARDS
 from contextstore import AsyncStore, Conflict, TooLarge
 
@@ -269,7 +270,7 @@ def _failed(report: ImportReport, progress: ProgressBar, entry: Entry, problem: 
     report.failed += 1
     if report.failed <= PROBLEMS_SHOWN_MAX:
         named = f" ({entry.conversation.id})" if entry.conversation is not None else ""
-        progress.say(f"{entry.location}{named}: {problem}")
+        progress.say(printable(f"{entry.location}{named}: {problem}"))
     elif report.failed == PROBLEMS_SHOWN_MAX + 1:
         progress.say("further failures are counted, but not shown")
 
