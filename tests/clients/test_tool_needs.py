@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator
+from contextvars import ContextVar
 from typing import Any
 
 import pytest
@@ -82,6 +83,16 @@ def test_a_route_without_the_function_asks_about_the_tools_that_it_has_paused_at
     assert respond("lifted", 900).result().ending == "completed"
 
 
+def test_a_need_that_is_stored_just_before_a_call_starts_pauses_the_turn(chat: Context) -> None:
+    def store_need(_: ToolCall) -> bool:
+        chat.update(needs_approval=["pay"])
+        return False
+
+    answer = chat.respond(QUESTION, paying(5), run_tool=never, needs_approval=store_need).result()
+
+    assert (answer.ending, [call.name for call in answer.undecided]) == (None, ["pay"])
+
+
 def test_a_stream_of_whole_messages_pauses_at_a_stored_need(chat: Context) -> None:
     def ask(window: Window[Any]) -> Iterator[Any]:
         yield paying(900)(window)
@@ -109,15 +120,77 @@ def test_a_page_cannot_approve_other_arguments(chat: Context) -> None:
 def test_the_sync_client_runs_tools_that_only_read_together(chat: Context) -> None:
     chat.update(tools=[{"name": name, "parameters": {}, "read_only": True} for name in "abc"])
     together, answers = threading.Barrier(3, timeout=30), iter([calling(*"abc", "d"), "Done."])
+    user = ContextVar("user", default="nobody's ")
 
     def run_tool(call: ToolCall) -> str:
         if call.read_only:
             together.wait()
+        return user.get() + call.name
+
+    user.set("")
+    chat.respond(QUESTION, lambda _: next(answers), run_tool=run_tool).result()
+
+    assert [each["content"] for each in chat.history("openai")][2:] == [*"abcd", "Done."]
+
+
+def test_a_stop_keeps_the_results_of_all_calls_that_ran_together(chat: Context) -> None:
+    chat.update(tools=[{"name": name, "parameters": {}, "read_only": True} for name in "abc"])
+
+    def run_tool(call: ToolCall) -> str:
+        chat.stop()
+        return call.name
+
+    answer = chat.respond(QUESTION, lambda _: calling(*"abc"), run_tool=run_tool).result()
+
+    assert answer.ending == "stopped"
+    assert lines_of(chat.window("openai").messages)[-3:] == ["tool: a", "tool: b", "tool: c"]
+
+
+def test_a_call_with_an_effect_runs_alone_between_those_that_only_read(chat: Context) -> None:
+    chat.update(tools=[{"name": name, "parameters": {}, "read_only": True} for name in "ac"])
+    answers, stored = iter([calling(*"abc"), "Done."]), {}
+
+    def run_tool(call: ToolCall) -> str:
+        stored[call.name] = [at["content"] for at in chat.history("openai") if at["role"] == "tool"]
         return call.name
 
     chat.respond(QUESTION, lambda _: next(answers), run_tool=run_tool).result()
 
-    assert [each["content"] for each in chat.history("openai")][2:] == [*"abcd", "Done."]
+    assert stored == {"a": [], "b": ["a"], "c": ["a", "b"]}
+
+
+def test_a_call_that_only_reads_still_waits_for_the_apps_own_approval(chat: Context) -> None:
+    chat.update(tools=[{"name": name, "parameters": {}, "read_only": True} for name in "ab"])
+    ran: list[ToolCall] = []
+
+    answer = chat.respond(
+        QUESTION,
+        lambda _: calling(*"ab"),
+        run_tool=ran.append,
+        needs_approval=lambda call: call.name == "b",
+    ).result()
+
+    assert [call.name for call in (*ran, *answer.undecided)] == ["a", "b"] and len(ran) == 1
+
+
+def test_a_short_result_is_stored_at_once_although_its_step_has_large_ones(chat: Context) -> None:
+    outputs, shown = {"a": "word " * 20_000, "b": "word " * 20_000, "pay": "Paid"}, []
+
+    def agent(window: Window[Any]) -> Iterator[Any]:
+        for name in outputs:
+            yield {
+                "type": "tool-input-available",
+                "toolCallId": name,
+                "toolName": name,
+                "input": {},
+            }
+        for name, output in outputs.items():
+            yield {"type": "tool-output-available", "toolCallId": name, "output": output}
+        shown.append(read_page(chat)["messages"][-1]["parts"][-1].get("output"))
+
+    chat.respond(QUESTION, agent).result()
+
+    assert shown == ["Paid"]
 
 
 def steps_of(form: str) -> tuple[list[Any], list[Any]]:

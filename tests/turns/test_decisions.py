@@ -1,15 +1,19 @@
 """The pure decisions about a turn, as tables."""
 
-from typing import Any
+from typing import Any, get_args
 
 import pytest
+from msgspec.structs import replace
 
 from context_node.service.answers.decisions import Standing, decide
 from context_node.service.answers.intents import read_write
 from context_node.service.answers.late_writes import classify
+from context_node.service.answers.orphans import orphan_of, with_needed_callers
 from context_node.service.answers.responses import FINISH_REASONS, judge
 from context_node.state.api.requests import Append
 from context_node.state.api.turns import Write
+from context_node.state.api.views import TurnState
+from context_node.state.shard.turns import Caller, Question, Turn
 from context_windows.preparation.new_messages import NewMessage
 
 TEXT = {"type": "text", "text": "Cold."}
@@ -112,3 +116,19 @@ def test_h10_what_is_taken_from_a_writer_whose_turn_has_ended(
     writing = read_write(Write("token", Append(messages), **fields))
     found = [classify(writing, ["c"], is_stopped) for is_stopped in (True, False)]
     assert found == [after_a_stop, after_a_death]
+
+
+@pytest.mark.parametrize("state", get_args(TurnState))
+def test_h12_no_worker_is_offered_the_copy_of_a_turn_or_its_waiting_question(state: Any) -> None:
+    first, second = Question(1, "A"), Question(3, "B")
+    turn = Turn(first, first, state, "token", waiting=(second,), approved=("c",), started=())
+    caller = Caller("shop", b"{}", seq=second.seq)
+    turn = with_needed_callers(replace(turn, caller=caller, next_caller=caller))
+    assert orphan_of(turn, 60) is not None
+
+    copy = turn.as_copy()
+
+    assert orphan_of(copy, 60) is None
+    if state not in ("completed", "length", "stopped"):
+        assert (copy.is_copy, copy.token, copy.approved) == (True, "", ())
+        assert copy.may_have_started("c")

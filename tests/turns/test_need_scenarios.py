@@ -4,9 +4,9 @@ from uuid import uuid4
 
 import pytest
 
-from support.turns.chats import Chat
+from support.turns.chats import UNKNOWN, Chat
 from support.turns.respond_app import PAY
-from turns.test_tool_scenarios import PAUSED, Site, chat, ended, site
+from turns.test_tool_scenarios import PAUSED, Site, chat, ended, running_tool, site
 
 __all__ = ["chat", "site"]
 
@@ -50,6 +50,37 @@ def test_h11_a_policy_sets_the_need_for_an_app_that_knows_of_none(chat: Chat):
     pays_once_approved(chat, pauses(chat, **FORGETS))
 
 
+def test_h11_a_need_that_is_stored_during_an_answer_holds_for_its_next_call(chat: Chat):
+    sent = chat.send("Look, and pay", **FORGETS)
+    running_tool(chat).finish("Found")
+    call = chat.model()
+
+    chat.ask("PUT", needs_approval=["pay"])
+    call.add_call("work")
+    call_id = call.call_tool("pay")
+
+    chat.tool().finish("Found more")
+    assert sent.result(60) == PAUSED and chat.puppet.is_unasked(chat.id)
+    approved = chat.decide(call_id, True, **FORGETS)
+    chat.tool().finish("Paid")
+    (call := chat.model()).finish("Done.")
+    assert call.window[-2:] == ["tool: Found more", "tool: Paid"]
+    assert approved.result(60) == ended("completed", "Done.")
+
+
+def test_h11_a_call_that_is_running_when_its_need_is_stored_is_not_asked_about(chat: Chat):
+    sent = chat.send("Pay twice", **FORGETS)
+    chat.model().call_tool("pay")
+    tool = chat.tool()
+
+    chat.ask("PUT", needs_approval=["pay"])
+    tool.finish("Paid")
+    call_id = (call := chat.model()).call_tool("pay")
+
+    assert (call.window[-1], sent.result(60)) == ("tool: Paid", PAUSED)
+    pays_once_approved(chat, call_id)
+
+
 def test_h11_only_an_explicit_change_lifts_the_need(chat: Chat):
     pauses(chat, approval="stated")
     assert chat.ask("GET")["needs_approval"] == ["pay"]
@@ -85,6 +116,18 @@ def test_h11_a_fork_keeps_the_need(chat: Chat, site: Site):
     fork.id = chat.ask("POST", "/fork", prefix="fork-")["id"]
 
     pays_once_approved(fork, pauses(fork, **FORGETS))
+
+
+def test_h11_a_fork_shows_a_paused_call_as_closed_and_never_runs_it(chat: Chat, site: Site):
+    call_id = pauses(chat, approval="stated")
+    fork = site.new_chat()
+    fork.id = chat.ask("POST", "/fork", prefix="fork-")["id"]
+
+    assert (chat.shown_calls(), fork.shown_calls()) == (["approval-requested"], [UNKNOWN])
+    fork.decide(call_id, True).result(60)
+    assert fork.talk("Hello?", "Hi.")[-1] == "user: Hello?"
+    assert fork.shown_calls() == [UNKNOWN] and fork.puppet.is_unasked(fork.id)
+    pays_once_approved(chat, call_id)
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from support.backups.restored_nodes import restore
 from support.machine.waiting import wait_until
 from support.nodes.in_process import served
 from support.turns.apps import APPS
-from support.turns.chats import UNKNOWN, Chat
+from support.turns.chats import CANCELLED, UNKNOWN, Chat
 from turns.test_tool_scenarios import Site, chat, ended, paused_payment, running_tool, site
 
 __all__ = ["chat", "site"]
@@ -195,6 +195,25 @@ def test_h11_a_removal_closes_a_running_call_and_its_real_result_is_kept(chat: C
     window = chat.talk("Hello", "Hi.")
     assert "user: Book it" not in window
     assert removal != "clear" or window == ["user: Hello"]
+
+
+@pytest.mark.parametrize("moment", ["tool", "pause"])
+def test_h11_a_chat_that_is_deleted_and_brought_back_has_no_open_call(chat: Chat, moment: str):
+    if moment == "pause":
+        paused_payment(chat)
+    else:
+        sent, tool = chat.send("Book it"), running_tool(chat)
+
+    chat.ask("DELETE")
+    if moment == "tool":
+        tool.finish("Booked")
+        assert sent.result(60)["ending"] == "stopped"
+    chat.ask("PUT")
+
+    result = CANCELLED if moment == "pause" else UNKNOWN
+    wait_until(lambda: chat.page()[1:] == ["call", result, "[stopped]"], "the ending", every_s=0.02)
+    assert chat.shown_calls() == [result]
+    assert chat.talk("Hello", "Hi.")[1:] == ["call", result, "user: Hello"]
 
 
 def test_h8_the_result_of_an_erased_call_is_dropped(chat: Chat):

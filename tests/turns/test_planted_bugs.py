@@ -47,7 +47,7 @@ BUGS = {
     "an answer is placed after a question that its model has not read": Bug(
         "WINDOW",
         2,
-        "before_seq = next(iter(ref.unread_questions()), 0) if is_placed else 0",
+        "before_seq = next(iter(unread), 0) if is_placed else 0",
         "before_seq = 0",
     ),
     "a retry trusts the cancelled calls of an older turn": Bug(

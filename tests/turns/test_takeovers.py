@@ -282,3 +282,17 @@ async def test_the_live_text_of_a_worker_that_has_gone_is_not_continued(chat: Ch
 
     await chat.call("POST", "/stop")
     assert await chat.page() == ["A", "Sorry, we have lost it.", "[stopped]"]
+
+
+@in_virtual_time
+async def test_h12_a_late_takeover_of_a_regeneration_keeps_its_name(chat: Chat) -> None:
+    await chat.talk("A", "One.")
+    await chat.ask("A", token="dead", regenerate="r", **OWN)
+    await asyncio.sleep(60)
+    assert await state(chat) == "abandoned"
+    await take(chat, "B")
+    await chat.write("B", MODEL.answer("Two."))
+
+    again = await chat.ask("A", token="C", regenerate="r")
+
+    assert (again["state"], again["answer"]) == ("completed", "Two.")

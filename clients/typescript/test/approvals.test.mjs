@@ -89,6 +89,24 @@ test("a tool whose name no provider accepts is remembered too", async () => {
   assert.deepEqual([await app.send(), app.paid], [["shop.pay: approval-requested"], []]);
 });
 
+test("toolApproval still judges a tool whose name no provider accepts", async () => {
+  const route = { name: "shop.pay", ...ROUTES["a function in toolApproval"] };
+  const app = createApp([pay(900, route.name), "Done.", pay(5, route.name), "Done."], route);
+  await app.send();
+  await app.approve();
+
+  assert.deepEqual(await app.send(), ["shop.pay: Paid.", "Done."]);
+});
+
+test("a need that is stored during an answer pauses it, and the other calls run", async () => {
+  const calls = [{ ...pay(900), toolCallId: "p" }, { toolName: "track" }];
+  const onStepStart = () => app.chat.update({ needsApproval: ["pay"] });
+  const app = createApp([calls, "Done."], { onStepStart });
+
+  assert.deepEqual([await app.send(), app.paid], [[...PAUSED, "track: In Oslo."], []]);
+  assert.deepEqual(await app.approve(), ["pay: Paid.", "track: In Oslo.", "Done."]);
+});
+
 test("a tool with a very long name pauses, and never runs unasked", async () => {
   const name = "pay".repeat(30);
   const app = createApp([pay(900, name), pay(900, name)], { name, flags: { needsApproval: true } });

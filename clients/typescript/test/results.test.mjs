@@ -3,6 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import { isStepCount, jsonSchema, streamText } from "ai";
 import { load, respond } from "contextstore-client/ai-sdk";
@@ -41,6 +42,30 @@ test("a large modelOutput and its raw output each become a file", async () => {
 
   assert.match(read.value, /^Begin\..*bytes omitted.*End\.$/s);
   assert.deepEqual(await wholeResults(chat), [JSON.stringify(raw), LOG]);
+});
+
+test("a short result is stored at once, although its step has large ones", async () => {
+  const chat = newChat({ budget: 1_000_000 });
+  const outputs = async () => (await load(chat)).at(-1).parts.map(({ output }) => output);
+  const stored = async (isWanted) => {
+    const signal = AbortSignal.timeout(20_000);
+    while (!(await outputs()).some(isWanted)) await sleep(20, undefined, { signal });
+  };
+  const large = "word ".repeat(60_000);
+  const tools = {
+    large: () => large,
+    pay: () => stored((output) => output === large).then(() => "Paid."),
+    slow: () => stored((output) => output === "Paid.").then(() => "Saved."),
+  };
+  const calls = Object.keys(tools).map((name) => ({
+    ...CALL,
+    toolCallId: name,
+    input: JSON.stringify({ name }),
+  }));
+
+  await post(chat, question, [calls, "Done."], { execute: ({ name }) => tools[name]() });
+
+  assert.ok((await outputs()).includes("Saved."));
 });
 
 test("the model gets the image of a large modelOutput as one", async () => {

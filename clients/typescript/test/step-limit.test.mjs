@@ -17,7 +17,10 @@ const TRACKED = ["track: 1", "track: 2", "track: 3"];
 
 function createApp(answers, { stopWhen = ai.isStepCount(2), page, isOwnStream, ...options } = {}) {
   const app = { chat: newChat(), model: mockModel(answers), runs: 0, endings: [] };
-  const tools = { track: { inputSchema, execute: async () => ++app.runs } };
+  const tools = {
+    track: { inputSchema, execute: async () => ++app.runs },
+    submit: { inputSchema, execute: () => Promise.reject(new Error("It is incomplete.")) },
+  };
   const onAnswer = ({ ending }) => app.endings.push(ending);
   function ask(input) {
     const result = ai.streamText({ model: app.model, stopWhen, ...input });
@@ -79,6 +82,19 @@ test("the result of a final tool completes the answer", async () => {
   const app = createApp([TRACK], { stopWhen: ai.hasToolCall("track"), finalTools: ["track"] });
   await app.page.sendMessage({ text: "Where?" });
   assert.deepEqual([await endingsOf(app), app.endings], [["completed"], ["completed"]]);
+});
+
+test("a final tool that has failed does not complete the answer", async () => {
+  const options = { stopWhen: ai.hasToolCall("submit"), finalTools: ["submit"], onError: String };
+  const app = createApp([{ toolName: "submit" }], options);
+  await app.page.sendMessage({ text: "Where?" });
+  assert.deepEqual(await endingsOf(app), ["step_limit"]);
+});
+
+test("the result of another tool than the final one does not complete the answer", async () => {
+  const app = createApp([TRACK, TRACK], { finalTools: ["submit"] });
+  await app.page.sendMessage({ text: "Where?" });
+  assert.deepEqual(await endingsOf(app), ["step_limit"]);
 });
 
 test("a model that has read the results, and says nothing, was not cut", async () => {

@@ -143,7 +143,7 @@ class Service:
             rules=rules,
             now_ms=now_ms,
         )
-        self.writes = Writes(
+        self.writes: Writes = Writes(
             **common,
             withdrawals=self.withdrawals,
             loader=loader,
@@ -151,6 +151,7 @@ class Service:
             settings=settings,
             has_archive=has_archive,
             random_bytes=random_bytes,
+            stop_turn=lambda context_id: self.turns.stop_before_deletion(context_id),
         )
         self.compactions = Compactions(
             **common, writes=self.writes, loader=loader, preparer=preparer
@@ -218,7 +219,7 @@ class Service:
         self.takeovers = Takeovers(
             **common, log=turn_log, histories=histories, answers=self.answers
         )
-        self.turns = Turns(
+        self.turns: Turns = Turns(
             **common,
             log=turn_log,
             questions=Questions(

@@ -21,6 +21,13 @@ from context_windows.messages.shapes import FormatError
 _NO_FLAGS = ToolFlags({}, frozenset())
 
 
+class Guard(NamedTuple):
+    """What a context's needs mean for one writer. `Turn` has the same fields."""
+
+    guarded: tuple[str, ...]
+    judged: tuple[str, ...]
+
+
 class ToolRules(NamedTuple):
     approvals: Approvals = Approvals()
     read_only: frozenset[str] = frozenset()
@@ -32,13 +39,13 @@ class ToolRules(NamedTuple):
         new = approvals_of([*old.always, *always], [*old.conditional, *conditional])
         return self._replace(approvals=new)
 
-    def guarded(self, judged: Collection[str] | bool) -> tuple[str, ...]:
-        """Return the tools of which a writer gets no call undecided. It judges the calls of the
-        tools `judged` itself, or with True those of all tools."""
-        if judged is True:
-            return self.approvals.always
-        own = {tool_name(name) for name in judged or ()}
-        return (*self.approvals.always, *[at for at in self.approvals.conditional if at not in own])
+    def guard(self, judged: Collection[str] | bool) -> Guard:
+        """Return the guard for a writer that judges the calls of the tools `judged` itself, or with
+        True those of all tools."""
+        always, conditional = self.approvals.always, self.approvals.conditional
+        own = conditional if judged is True else {tool_name(name) for name in judged or ()}
+        others = [name for name in conditional if name not in own]
+        return Guard((*always, *others), tuple(name for name in conditional if name in own))
 
 
 def rules_of(context: Context, policies: dict[str, Policy]) -> ToolRules:
@@ -63,7 +70,7 @@ def may_run_now(context: Context, policies: dict[str, Policy], call: Mapping[str
         # An open call that the record lacks is a tool part, which has its approval in itself.
         is_undecided = call["id"] in turn.calls and call["id"] not in turn.approved
         return not (is_undecided and is_among(call["name"], turn.guarded))
-    return not is_among(call["name"], rules_of(context, policies).guarded(judged=False))
+    return not is_among(call["name"], rules_of(context, policies).guard(judged=False).guarded)
 
 
 def approvals_of(always: Iterable[str], conditional: Iterable[str]) -> Approvals:

@@ -94,6 +94,15 @@ class Chat:
                 lines.append(f"[{ending}]")
         return lines
 
+    def shown_calls(self) -> list[str]:
+        """The calls of the UI messages, each as "tool: OUTPUT" or else as its state."""
+        lines = []
+        for message in self.ask("GET", "/ui/messages")["messages"]:
+            for part in (each for each in message["parts"] if "toolCallId" in each):
+                output = part.get("output") or part.get("errorText")
+                lines.append(f"tool: {output}" if output else part["state"])
+        return lines
+
     def show(self, call: Call, text: str) -> None:
         """Let the model say something, and return when a follower of the chat has it."""
         headers = {"Accept": "text/event-stream"}

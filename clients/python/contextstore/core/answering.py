@@ -171,7 +171,8 @@ def _run_or_pause(job: Job) -> Generator[Work, Any, None]:
         return
     turn.check_not_leaving()
     # The node stores that the calls have started, and so never hands them out again.
-    yield turn.start(calls)
+    if not (yield turn.start(calls)):
+        return
     returned = yield RunTools(calls)
     results = [*map(_message, calls, returned)]
     try:

@@ -35,6 +35,9 @@ FREE_BYTES, BYTES_PER_S = 32 << 10, 2 << 10
 """Each save has the whole draft. So the saves that can wait may add up only to `FREE_BYTES`, or
 half as much again as the draft has, plus so much for each second."""
 
+RECEIPT_BYTES = 1 << 10
+"""A result up to this size is saved at once. It may be the only record of a payment."""
+
 
 class Output:
     """Takes the items of one call of `ask`. Call `finish` after the last."""
@@ -216,8 +219,8 @@ class Output:
         elif kind.startswith("tool-"):
             ui.add_tool_chunk(chunk)
             self._has_news |= kind != "tool-input-delta"
-            # Its tool may run now. A retry must know of that, even if this worker dies.
-            yield from self._save(is_urgent=kind == "tool-input-available")
+            # A tool may run now, or has run. A retry must know of that, even if this worker dies.
+            yield from self._save(is_urgent=kind == "tool-input-available" or _is_receipt(chunk))
         elif kind == "start-step":
             self._marks_steps = True
             self._begin_step(ui)
@@ -341,6 +344,11 @@ class Output:
 
     def _begin_draft(self) -> None:
         self._saved_bytes, self._began_at, self._has_news = 0, self._clock(), False
+
+
+def _is_receipt(chunk: JsonObject) -> bool:
+    is_result = chunk["type"].startswith("tool-output-") and not chunk.get("preliminary")
+    return is_result and size_of(chunk.get("output")) <= RECEIPT_BYTES
 
 
 def _is_output(part: JsonObject) -> bool:

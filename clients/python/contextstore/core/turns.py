@@ -17,6 +17,7 @@ from contextstore.core.endings import Ending, reasons_in, word_of
 from contextstore.core.errors import (
     Conflict,
     ContextStoreError,
+    InvalidRequest,
     NotFound,
     Stopped,
     Unavailable,
@@ -269,10 +270,18 @@ class TurnCalls:
                 body["window_version"] = seen.version
         return (yield from self._write(body, read))
 
-    def start(self, calls: Sequence[ToolCall]) -> Steps[None]:
-        """Get the right to run calls. This raises if they must not run."""
+    def start(self, calls: Sequence[ToolCall]) -> Steps[bool]:
+        """Get the right to run calls. Returns False if one has come to need an approval since it
+        was listed. This raises if the turn has ended."""
         self.lease.check_running()
-        yield from self._write({"start": [call.id for call in calls]}, None)
+        try:
+            yield from self._write({"start": [call.id for call in calls]}, None)
+        except InvalidRequest as error:
+            if "undecided" not in error.details:
+                raise
+            yield from self._write({}, None)  # The node lists the calls again, or pauses.
+            return False
+        return True
 
     def pause(self, calls: Sequence[ToolCall], judged: Sequence[str] = ()) -> Steps[None]:
         """Leave the turn until a person has decided about these calls, none of which has run.

@@ -1,6 +1,7 @@
 /** Stores that a call starts, before its tool runs. */
 
 import { getToolName, isToolUIPart } from "ai";
+import { InvalidRequest } from "../errors.js";
 import { warnOnce } from "../settings.js";
 import type { TurnCalls } from "../turn-calls.js";
 import type { AnswerReader } from "./answer-reader.js";
@@ -15,6 +16,8 @@ type Named = Record<"start" | "running", string[]>;
 export class CallStarts {
   /** The calls that want to start, and the request that they share. */
   private starting: { named: Named; saved: Promise<unknown> } | undefined;
+  /** The calls that the node has just refused, until their `start` has learned that. */
+  private readonly refused = new Set<string>();
 
   /** @param betweenSteps - Called before the first calls of a step start. It may end the answer. */
   constructor(
@@ -48,12 +51,29 @@ export class CallStarts {
       const shared = (this.starting ??= { named: { start: [], running: [] }, saved: this.save() });
       shared.named[field].push(id);
       this.failUnless(await shared.saved);
+      if (this.refused.delete(id) && !this.signal.aborted) return false;
     } else if (!this.signal.aborted) {
       warnOnce("A tool runs unrecorded, because respond does not get the model's stream.");
       await this.turn.confirm();
     }
     this.signal.throwIfAborted();
     return true;
+  }
+
+  /** Make a write. Repeat it without the calls whose tool has come to need an approval. */
+  async withoutRefused<T>(
+    fields: Partial<Named>,
+    write: (fields: object) => Promise<T>,
+  ): Promise<T> {
+    try {
+      return await write(fields);
+    } catch (error) {
+      const undecided: string[] = error instanceof InvalidRequest ? error.details.undecided : [];
+      if (!undecided?.length || !fields.start?.length) throw error;
+      for (const id of undecided) this.refused.add(id);
+      const start = fields.start.filter((id) => !undecided.includes(id));
+      return this.withoutRefused({ ...fields, start }, write);
+    }
   }
 
   private get signal(): AbortSignal {

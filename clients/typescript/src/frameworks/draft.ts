@@ -22,6 +22,8 @@ const URGENT_SHARE = 0.05;
  */
 const FREE_CHARS = 32 * 2 ** 10;
 const CHARS_PER_MS = 2;
+/** A result up to this size is urgent. It may be the only record of a payment. */
+const RECEIPT_CHARS = 2 ** 10;
 
 /** Stores a write's messages. Only the last may be open. */
 type Save = (messages: object[], fields: object, read?: WindowRead) => Promise<Step>;
@@ -55,7 +57,7 @@ export class Draft {
 
   /** Record the newest form of the answer, without waiting for the store. */
   update(form: UIMessage, isUrgent = hasNewStep(this.form, form)): void {
-    const hasResult = hasNewResult(this.form, form);
+    const results = newResults(this.form, form);
     this.form = form;
     if (this.isClosed) return;
     if (isUrgent) this.urgent.made++;
@@ -66,8 +68,8 @@ export class Draft {
     else this.turn.show((parts[part] as { text: string }).text, part);
     const intervalMs = Math.max(SAVE_MS, this.saved.tokens * SAVE_MS_PER_TOKEN);
     const soon = this.savedAt + intervalMs * URGENT_SHARE;
-    if (isBehind) this.saveBy(soon);
-    else if (hasResult) this.saveBy(Math.max(soon, this.affordableAt()));
+    if (isBehind || results.some(isReceipt)) this.saveBy(soon);
+    else if (results.length) this.saveBy(Math.max(soon, this.affordableAt()));
     else this.saveBy(this.savedAt + intervalMs);
   }
 
@@ -171,10 +173,19 @@ function hasNewStep(before: UIMessage, form: UIMessage): boolean {
   return form.parts.length < before.parts.length || form.parts.some(isNew);
 }
 
-function hasNewResult(before: UIMessage, form: UIMessage): boolean {
+function newResults(before: UIMessage, form: UIMessage): UIMessage["parts"] {
   const isNew = (part: any, index: number) =>
-    part.state?.startsWith("output-") && part.state !== (before.parts[index] as any)?.state;
-  return form.parts.some(isNew);
+    part.state?.startsWith("output-") && stageOf(part) !== stageOf(before.parts[index]);
+  return form.parts.filter(isNew);
+}
+
+/** A preliminary output has the same state as the result after it. */
+function stageOf(part: any): string {
+  return `${part?.state} ${Boolean(part?.preliminary)}`;
+}
+
+function isReceipt({ output = null, preliminary }: any): boolean {
+  return !preliminary && (JSON.stringify(output) ?? "").length <= RECEIPT_CHARS;
 }
 
 /** The index of the text that goes with the heartbeats, or -1. */

@@ -101,7 +101,9 @@ export class AnswerWriter {
     this.window = window;
     this.billed = { steps: 0, usage };
     const messages = new StepMessages(begun.draftId);
-    this.draft = new Draft(turn, answer, messages, (...write) => this.store(...write));
+    this.draft = new Draft(turn, answer, messages, (messages, fields, read) =>
+      this.calls.withoutRefused(fields, (allowed) => this.store(messages, allowed, read)),
+    );
     this.reader = new AnswerReader(answer, this.signal, (form) => this.draft.update(form));
     const betweenSteps = () => this.leaveBetweenSteps();
     this.calls = new CallStarts(turn, this.reader, this.draft, runs, begun.approvals, betweenSteps);

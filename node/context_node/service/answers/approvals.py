@@ -110,7 +110,8 @@ class Approvals:
             # While the pause lasts, a page may still be running its own tools.
             started=paused.started if undecided else none_started(writer),
             caller=caller_of(ref, writer),
-            guarded=writer.guarded,
+            guarded=writer.guard.guarded,
+            judged=writer.guard.judged,
         )
         change = Change(pause=undecided or None)
         async with self.log.on_branch_of(ref, turn.tip_seq):

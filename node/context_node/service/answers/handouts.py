@@ -10,15 +10,30 @@ from msgspec.structs import replace
 
 from context_node.service.answers import tool_parts
 from context_node.service.answers.tool_parts import ToolPart
-from context_node.service.tool_rules import is_among
+from context_node.service.tool_rules import ToolRules, is_among
 from context_node.state.api.errors import Unprocessable
 from context_node.state.api.turns import ToolCall
 from context_node.state.shard.turns import Turn
+from context_windows.formats.rules.request_rules import tool_name
 from context_windows.preparation.new_messages import NewMessage, Part
 
 
 def lacks_approval(call: ToolCall, turn: Turn) -> bool:
-    return not call.approved and is_among(call.name, turn.guarded)
+    """A call that had started before its tool got the need is past any decision."""
+    has_started = call.id in (turn.started or ())
+    return not (call.approved or has_started) and is_among(call.name, turn.guarded)
+
+
+def new_needs(turn: Turn, rules: ToolRules) -> list[str]:
+    """Return the tools that have come to need an approval since the writer got the turn."""
+    return [name for name in rules.guard(turn.judged).guarded if name not in turn.guarded]
+
+
+def guarding(turn: Turn, names: Sequence[str], open_calls: Sequence[ToolCall]) -> Turn:
+    """Return a record that guards these tools too. A writer that does not ask may be running any of
+    the `open_calls`, so their tools follow with its write of their results."""
+    running = {tool_name(call.name) for call in open_calls} if turn.started is None else ()
+    return replace(turn, guarded=(*turn.guarded, *[at for at in names if at not in running]))
 
 
 def ready(calls: Sequence[ToolCall], turn: Turn, read_only: Collection[str]) -> list[ToolCall]:
@@ -41,13 +56,13 @@ def undecided_ids(calls: Sequence[ToolCall], parts: Sequence[Part], turn: Turn) 
 
 
 def check_may_start(start: Sequence[str], undecided: Collection[str]) -> None:
-    for id in start:
-        if id in undecided:
-            raise Unprocessable(
-                f"The call {id!r} needs a person's approval, so nothing was stored. Start only the"
-                " `calls` of the last response.",
-                field="start",
-            )
+    if refused := [id for id in start if id in undecided]:
+        raise Unprocessable(
+            f"The call {refused[0]!r} needs a person's approval, so nothing was stored. Pause the"
+            " turn at it.",
+            field="start",
+            undecided=refused,
+        )
 
 
 def asking_about(message: NewMessage, ids: Collection[str]) -> NewMessage:

@@ -9,6 +9,7 @@ from typing import Literal
 
 import msgspec
 
+from context_node.service.tool_rules import Guard
 from context_node.state.api.answers import Ending
 from context_node.state.api.requests import Append, MessageName
 from context_node.state.api.turns import Begin, Decision, Recovery, Write
@@ -30,8 +31,7 @@ class Writer(msgspec.Struct, frozen=True):
     """Its name for another answer to a question that has one."""
     at_ms: int
     """When its request came, in Unix milliseconds."""
-    guarded: tuple[str, ...]
-    """The tools of which it gets no call undecided."""
+    guard: Guard
     user: str | None
     """The checked user whom it serves, as `Sender.user` has them. None if it has named none."""
 
@@ -123,9 +123,7 @@ Post = PostQuestion | PostAnswer
 """Only the stored messages tell which `Intent` a page has."""
 
 
-def read_begin(
-    request: Begin, now_ms: int, guarded: tuple[str, ...], user: str | None
-) -> Intent | Post:
+def read_begin(request: Begin, now_ms: int, guard: Guard, user: str | None) -> Intent | Post:
     """Return what a request asks for. Its HTTP handler has refused any mix of kinds."""
     recovery, page, only_waits = request.recovery, request.page, request.retry is False
     writer = Writer(
@@ -135,7 +133,7 @@ def read_begin(
         request.answer,
         request.regenerate,
         now_ms,
-        guarded,
+        guard,
         user,
     )
     if page is not None and page.answer is not None:

@@ -20,7 +20,8 @@ def new_turn(ref: ContextRef, first: Question, last: Question, writer: Writer) -
         regenerate=writer.regenerate or "",
         started=none_started(writer),
         caller=caller_of(ref, writer),
-        guarded=writer.guarded,
+        guarded=writer.guard.guarded,
+        judged=writer.guard.judged,
     )
 
 

@@ -329,7 +329,8 @@ class Questions:
         if orphan.is_waiting:
             result = await self._end_wait(ref, writer, seq)
         elif old.state == "running":
-            turn = replace(old.with_writer(writer.token), guarded=writer.guarded)
+            guarded, judged = writer.guard
+            turn = replace(old.with_writer(writer.token), guarded=guarded, judged=judged)
             caller, started = caller_of(ref, writer), none_started(writer)
             await self.log.take_over(
                 ref, replace(turn, caller=caller, started=started, takeovers=takeovers)

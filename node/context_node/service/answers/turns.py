@@ -7,7 +7,7 @@ a barrier, so that it is linearizable too (H5).
 
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -41,8 +41,10 @@ from context_node.service.feature_level import FeatureLevel
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_context, find_seq
 from context_node.service.routing import On, Operations, read, write
+from context_node.service.tool_rules import Guard
 from context_node.state.api.answers import Interruption
 from context_node.state.api.errors import (
+    ApiError,
     ContextNotFound,
     ContextTombstoned,
     Stale,
@@ -186,6 +188,16 @@ class Turns(Operations):
 
         await self.write_locks.repeat(ref.id, attempt)
 
+    async def stop_before_deletion(self, context_id: str) -> None:
+        """End a turn that is in an open message. The deletion seals that message, so it could get
+        no ending if the context is brought back. Hold the context's lock."""
+        ref = ContextRef(self.shards.replica_for(context_id), context_id)
+        if ref.state not in ("running", "paused") or ref.turn.calls:
+            return
+        with suppress(ApiError):  # A full quota must not prevent a deletion.
+            await self.end(ref, "stopped", running=True, waiting=())
+            await self.write_locks.repeat(context_id, partial(self.log.close_draft, ref))
+
     async def resume_abandoned(self, ref: ContextRef, token: str) -> None:
         """Give an abandoned turn back to its writer, who was alive after all, unless the chat has
         gone on. The ending that the node wrote stays on a branch. Hold the context's lock."""
@@ -203,15 +215,15 @@ class Turns(Operations):
 
     async def _begin(self, ref: ContextRef, request: Begin, user: str | None) -> TurnResult:
         is_new = not ref.exists
-        intent = read_begin(request, self.now_ms(), await self._guarded(ref, request), user)
+        intent = read_begin(request, self.now_ms(), await self._guard(ref, request), user)
         result = await self.write_locks.repeat(ref.id, partial(self.questions.begin, ref, intent))
         if not result.is_own:
             return result
 
         async def follow_policy() -> None:
-            guarded = await self._guarded(ref, request)
+            guarded, judged = await self._guard(ref, request)
             if ref.is_run_by(request.token) and guarded != ref.turn.guarded:
-                await self.log.change(ref, replace(ref.turn, guarded=guarded))
+                await self.log.change(ref, replace(ref.turn, guarded=guarded, judged=judged))
 
         if is_new:  # Its policy is known only now.
             await self.write_locks.repeat(ref.id, follow_policy)
@@ -220,16 +232,30 @@ class Turns(Operations):
             return replace(result, state=ref.turn.state_for(request.token), is_own=False)
         return replace(result, guarded=ref.turn.guarded)
 
-    async def _guarded(self, ref: ContextRef, request: Begin) -> tuple[str, ...]:
-        """Return the tools of which a request's writer gets no call undecided, and let the context
-        remember what the request says about them."""
+    async def _guard(self, ref: ContextRef, request: Begin) -> Guard:
+        """Return the guard for a request's writer, and let the context remember what the request
+        says about approvals."""
         judged = request.may_need_approval
         named = () if isinstance(judged, bool) else judged
         rules = ref.tool_rules().adding(request.needs_approval, named)
         if rules.approvals != (ref.meta.approvals if ref.exists else Approvals()):
             await self.feature_level.require(TOOLS_LEVEL, "Stored approvals")
             ref.approvals = rules.approvals
-        return rules.guarded(judged)
+        return rules.guard(judged)
+
+    async def _follow_needs(self, ref: ContextRef, output: Output) -> None:
+        """Guard the tools whose need was stored while the turn ran, before this output counts."""
+        names = handouts.new_needs(turn := ref.turn, ref.tool_rules())
+        if not names or self.feature_level.reached() < TOOLS_LEVEL:
+            return
+        answered = calls.result_ids(part for each in output.messages for part in each.parts)
+        with ref.unchanged():
+            earlier = await StoredAnswers(self.histories, ref).calls(turn)
+        new = handouts.guarding(turn, names, [call for call in earlier if call.id not in answered])
+        if new != turn:
+            await self.log.change(ref, new)
+        if not ref.is_run_by(turn.token):
+            raise Stale("A clear or an erasure has stopped the turn.")
 
     async def _pause_if_due(self, ref: ContextRef, token: str) -> None:
         """Pause the writer's turn if its next call lacks an approval."""
@@ -310,6 +336,8 @@ class Turns(Operations):
         append = await self.appends.with_settings(ref.replica, ref.id, append, read)
         if not ref.is_run_by(token):
             raise Stale("The turn has ended while its window was refilled.")
+        if not isinstance(writing, End):
+            await self._follow_needs(ref, output)
         await self.log.forget_closed_draft(ref)
         # A draft can be saved on any branch.
         tip_seq = 0 if read is None and _only_saves(ref, output.messages) else ref.turn.tip_seq

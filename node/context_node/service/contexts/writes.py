@@ -99,6 +99,8 @@ class Writes(Operations):
     settings: ContextSettings
     has_archive: bool
     random_bytes: Callable[[int], bytes]
+    stop_turn: Callable[[str], Awaitable[None]]
+    """Called with a context's lock, just before that context is deleted."""
 
     @write(On.SHARD_LEADER)
     async def put_context(self, context_id: str, request: PutContext) -> StoredContext:
@@ -196,7 +198,8 @@ class Writes(Operations):
     async def delete_context(self, context_id: str) -> None:
         """Soft-delete (tombstone) a context. Idempotent."""
         replica = self.shards.replica_for(context_id)
-        async with self.withdrawing(context_id):
+        async with self.withdrawing(context_id), self.write_locks.borrow(context_id):
+            await self.stop_turn(context_id)
             accepted(await replica.propose(Tombstone(context_id, self.now_ms(), self.rules)))
 
     @write(On.SHARD_LEADER)

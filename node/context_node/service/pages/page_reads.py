@@ -8,7 +8,13 @@ import msgspec
 from context_node.admission.scheduler import in_thread, in_thread_if
 from context_node.service.lookups import shown_id
 from context_node.service.pages.rows import Row, read_row
-from context_node.service.pages.ui_messages import Group, UiMessage, grouped, ui_message
+from context_node.service.pages.ui_messages import (
+    Group,
+    UiMessage,
+    grouped,
+    ui_message,
+    with_calls_closed,
+)
 from context_node.service.reads.reads import Reads
 from context_node.state.api.errors import TooLarge
 from context_node.state.api.views import Page, TurnView
@@ -55,7 +61,7 @@ class UiPage:
 
 def for_page(group: Group, turn: TurnView | None, siblings: dict[int, list[int]]) -> UiMessage:
     """Return a group as a UI message, under the id that its page gave it."""
-    message = ui_message(group, turn, siblings)
+    message = with_calls_closed(ui_message(group, turn, siblings), group, turn)
     message["id"] = shown_id(message["id"])
     return message
 
@@ -138,7 +144,8 @@ def _tree(
         for row in branch:
             is_leftover = fork is not None and row.key is not None and row.key == fork.key
             if row.seq in begun and not is_leftover:
-                message = ui_message(begun[row.seq], turn, siblings)
+                group = begun[row.seq]
+                message = with_calls_closed(ui_message(group, turn, siblings), group, turn)
                 messages[row.seq], last_id = (last_id, message), message["id"]
             last_ids[row.seq] = last_id
     ordered = [messages[seq] for seq in sorted(messages)]

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from context_node.service.answers import tool_parts
+from context_node.service.answers import calls, tool_parts
 from context_node.service.answers.responses import FINISH_REASON
 from context_node.service.answers.tool_parts import ToolPart
 from context_node.service.pages.rows import Part, Row
@@ -84,6 +84,32 @@ def ui_message(
     undecided = turn.undecided or () if turn is not None and _is_of(group, turn) else ()
     parts = _answer_parts(group, undecided, UNFINISHED in metadata)
     return {"id": first.id, "role": "assistant", "metadata": metadata, "parts": parts}
+
+
+def with_calls_closed(message: UiMessage, group: Group, turn: TurnView | None) -> UiMessage:
+    """Return a group's message, in which no call waits for a turn that cannot go on.
+
+    A fork and an import copy an answer without its turn, and its stored parts cannot change. The
+    original may have run any of those calls since.
+    """
+    if not _is_left(group[-1], turn):
+        return message
+    parts = []
+    for part in message["parts"]:
+        tool = ToolPart.of(part)
+        if tool is not None and tool.is_waiting and not tool.is_hosted:
+            part = dict(tool.with_result(calls.TEXTS["unknown"], is_error=True))
+        parts.append(part)
+    return message | {"parts": parts}
+
+
+def _is_left(last: Row, turn: TurnView | None) -> bool:
+    """Whether the answer with this last message has broken off, or has no turn any more."""
+    if last.marks.ending is not None:
+        return last.marks.ending != "completed"
+    if last.marks.turn is None or last.is_unfinished:  # A stray draft gets an ending soon.
+        return False
+    return turn is None or (turn.id != last.marks.turn and turn.seq > last.seq)
 
 
 def _is_of(group: Group, turn: TurnView) -> bool:

@@ -126,9 +126,8 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The ids of the newest calls that have waited for a decision, in this turn or an earlier one.
     No new call gets one of them, so that a late or repeated decision cannot approve it."""
     guarded: tuple[str, ...] = ()
-    """The tools of which its writer gets no call undecided. They are fixed when the writer gets the
-    turn, so a call that was handed out is never asked about. This and the next fields are set from
-    feature level 6 on."""
+    """The tools of which its writer gets no call undecided. The list only grows while that writer
+    has the turn. This and the next fields are set from feature level 6 on."""
     dropped: tuple[Question, ...] = ()
     """The questions that were abandoned while they waited for this abandoned turn. They wait again
     if it is taken over."""
@@ -136,6 +135,8 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """Whether it comes from a backup. Its original may have run any of its calls since."""
     later_callers: tuple[Caller, ...] = ()
     """The requests of the turns after the next."""
+    judged: tuple[str, ...] = ()
+    """The context's conditional tools whose calls its writer judges itself."""
 
     def after(self, action: Action) -> "Turn":
         """Return the turn in its next state. Raises `TurnEnded` if the table forbids the action."""
