@@ -19,6 +19,7 @@ from contextstore import (
     responding,
 )
 from contextstore.core.leases import when_parent_stops
+from contextstore.core.running_calls import RunningCalls, running_ids
 from support.machine.manual import block_with
 from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode
@@ -318,3 +319,65 @@ def test_a_sub_agent_in_a_thread_ends_with_its_parent(chat: Context) -> None:
 
     wait_until(lambda: endings, "the sub-agent's end")
     assert endings == ["stopped"]
+
+
+def test_a_stopped_framework_is_over_once_each_call_has_its_result() -> None:
+    running = RunningCalls(["a-1", "b-1"], None, lambda: 0)
+    first, second = MODEL.results({"a-1": "Debited", "b-1": "Credited"})
+
+    for item in first, "Some text", None:
+        running.add(item)
+        assert not running.are_over
+    running.add(second)
+
+    assert running.are_over and running.results == [first, second]
+
+
+@pytest.mark.parametrize(
+    "item",
+    [
+        calling("c"),
+        {"type": "function_call", "call_id": "c", "name": "pay", "arguments": "{}"},
+        {"type": "start-step"},
+        {"type": "tool-input-start", "toolCallId": "c", "toolName": "pay"},
+        {"type": "tool-input-available", "toolCallId": "c", "toolName": "pay", "input": {}},
+        {"type": "tool-approval-request", "toolCallId": "a-1", "approvalId": "x"},
+    ],
+)
+def test_a_stopped_framework_is_cancelled_as_soon_as_it_does_more_than_finish(item: Any) -> None:
+    running = RunningCalls(["a-1"], None, lambda: 0)
+    running.add({"type": "tool-input-available", "toolCallId": "a-1", "toolName": "a", "input": {}})
+    assert not running.are_over
+
+    running.add(item)
+
+    assert running.are_over and not running.results
+
+
+def test_the_calls_of_a_stopped_framework_have_30_seconds() -> None:
+    running = RunningCalls(["a-1"], None, iter([100, 129, 131]).__next__)
+    assert [running.are_over, running.are_over] == [False, True]
+
+
+def test_only_the_calls_that_a_framework_runs_itself_count_as_running() -> None:
+    states = "input-available", "input-streaming", "approval-requested", "output-available"
+    parts = [{"type": "tool-pay", "toolCallId": state, "state": state} for state in states]
+    hosted = {**parts[0], "toolCallId": "hosted", "providerExecuted": True}
+
+    assert running_ids([*parts, hosted]) == ["input-available"]
+
+
+def test_a_framework_gets_no_open_call_that_nobody_has_approved(chat: Context) -> None:
+    turn = chat.turn(QUESTION)
+    turn.append(calling("a", "b"))
+    turn.pause(turn.calls[0])
+
+    answer = chat.respond(Decision("a-1", True), never).result()
+
+    assert (answer.ending, [call.id for call in answer.undecided]) == (None, ["b-1"])
+
+
+@pytest.mark.parametrize("given", ["pay", asyncio.sleep], ids=["text", "coroutine"])
+def test_an_option_that_would_misjudge_calls_is_refused(chat: Context, given: Any) -> None:
+    with pytest.raises(TypeError, match="list of tool names"):
+        chat.respond(QUESTION, never, run_tool=never, needs_approval=given)

@@ -7,7 +7,7 @@ from context_node.service.answers.orphans import HANDOVER_GRACE_S
 from context_node.service.answers.takeovers import BACKLOG_PER_S, CLAIMS_MAX
 from context_node.state.api.answers import LEASE_S
 from support.api.memory_http import MemoryHttp
-from support.turns.outputs import Json
+from support.turns.outputs import AiSdk, Json, ModelCall
 from support.turns.stories import MODEL, Chat, in_virtual_time
 
 APP = {"app": "shop", "user": "ann", "data": {"thread": 7}, "safe_tools": ["search"]}
@@ -296,3 +296,66 @@ async def test_h12_a_late_takeover_of_a_regeneration_keeps_its_name(chat: Chat) 
     again = await chat.ask("A", token="C", regenerate="r")
 
     assert (again["state"], again["answer"]) == ("completed", "Two.")
+
+
+@in_virtual_time
+async def test_h11_a_takeover_gets_no_call_whose_need_was_stored_since(chat: Chat) -> None:
+    await chat.ask("A", **OWN)
+    await chat.write("A", calling("pay"))
+    await chat.write("A", hand_over=True)
+    await chat.call("PUT", "", needs_approval=["pay"])
+
+    told = await take(chat, "B")
+
+    assert (told["state"], "calls" in told) == ("paused", False)
+
+
+@in_virtual_time
+async def test_h12_a_takeover_keeps_the_tool_parts_that_may_have_had_an_effect(chat: Chat) -> None:
+    answer = AiSdk("answer")
+    await chat.ask("A", answer=answer.first_form(), **OWN)
+    calls = [ModelCall("a", "pay"), ModelCall("b", "search"), ModelCall("c", "pay")]
+    await chat.write("A", answer.tool_step("", calls), start=["a", "b"])
+    await chat.write("A", answer.results({"a": "Paid"}))
+
+    told = await take(chat, "B")
+
+    found = [(part["toolCallId"], part["state"]) for part in told["draft"]["parts"][2:]]
+    assert found == [("a", "output-available"), ("b", "output-error")]
+
+
+@in_virtual_time
+async def test_h12_a_tool_part_that_may_be_running_is_left_to_the_user(chat: Chat) -> None:
+    answer = AiSdk("answer")
+    await chat.ask("A", answer=answer.first_form(), **OWN)
+    await chat.write("A", answer.tool_step("", [ModelCall("a", "pay")]), start=["a"])
+
+    assert (await claim(chat), await state(chat)) == ([], "abandoned")
+
+
+@in_virtual_time
+async def test_h12_an_unknown_outcome_counts_until_an_answer_has_ended_by_itself(
+    chat: Chat,
+) -> None:
+    offers = []
+    for ending in "failed", "stopped":
+        each = Chat(chat.http, chat.node, ending)
+        await each.ask("A")
+        await each.write("A", calling("pay"))
+        await each.write("A", ending=ending)
+        await each.ask("B", **OWN)
+        offers += await claim(each)
+
+    assert [offer["context_id"] for offer in offers] == ["stopped"]
+
+
+@in_virtual_time
+async def test_h12_the_limit_on_tries_also_holds_for_late_takeovers(chat: Chat) -> None:
+    await chat.ask("A", **OWN)
+    for token in "BC":
+        await asyncio.sleep(40)
+        assert (await take(chat, token))["token"] == token
+
+    await asyncio.sleep(40)
+
+    assert await claim(chat) == []

@@ -1,0 +1,220 @@
+"""What an ending leaves of a turn, and what its writer may still hand in."""
+
+import asyncio
+from typing import Any
+
+from support.turns.outputs import AiSdk, Anthropic, Json, ModelCall
+from support.turns.stories import MODEL, Chat, in_virtual_time
+
+HOLDS = {"hold_calls": True}
+
+
+async def stored(chat: Chat) -> list[Json]:
+    return list((await chat.call("GET", "/messages"))["messages"])
+
+
+async def outcomes(chat: Chat) -> Json:
+    marked = [each["metadata"].get("outcomes", {}) for each in await stored(chat)]
+    return {id: outcome for each in marked for id, outcome in each.items()}
+
+
+async def shown_states(chat: Chat, path: str = "/ui/messages") -> list[str]:
+    messages = (await chat.call("GET", path))["messages"]
+    parts = [part for each in messages for part in each.get("message", each)["parts"]]
+    return [part["state"] for part in parts if "toolCallId" in part]
+
+
+async def begin_ui(chat: Chat, *ids: str, **fields: Any) -> AiSdk:
+    answer = AiSdk("answer")
+    await chat.ask("A", answer=answer.first_form(), **HOLDS)
+    await chat.write("A", answer.tool_step("", [*map(ModelCall, ids)]), **fields)
+    return answer
+
+
+@in_virtual_time
+async def test_h11_a_cut_response_rejects_only_its_own_calls(chat: Chat) -> None:
+    await chat.ask("A", **HOLDS)
+    await chat.write("A", MODEL.calls("", ["a", "b"]), start=["a"])
+
+    told = await chat.write("A", MODEL.calls("", ["c"]), start=["c"], finish_reason="length")
+
+    assert told["state"] == "length"
+    assert await outcomes(chat) == {"a": "unknown", "b": "cancelled", "c": "rejected"}
+
+
+@in_virtual_time
+async def test_h11_a_writer_cannot_complete_a_response_that_was_cut(chat: Chat) -> None:
+    await chat.ask("A")
+
+    told = await chat.write("A", MODEL.answer("It"), ending="completed", finish_reason="length")
+
+    assert told["state"] == "length"
+
+
+@in_virtual_time
+async def test_h11_the_ending_length_rejects_the_calls_that_come_with_it(chat: Chat) -> None:
+    await chat.ask("A")
+
+    await chat.write("A", MODEL.calls("", ["a"]), ending="length")
+
+    assert await outcomes(chat) == {"a": "rejected"}
+
+
+@in_virtual_time
+async def test_h11_a_tool_part_whose_arguments_break_off_cuts_its_answer(chat: Chat) -> None:
+    answer = AiSdk("answer")
+    await chat.ask("A", answer=answer.first_form())
+    step = answer.tool_step("", [ModelCall("a", arguments='{"order": "A')])
+
+    assert (await chat.write("A", step, finish_reason="tool_calls"))["state"] == "length"
+
+
+@in_virtual_time
+async def test_a_message_that_looks_final_stays_the_draft_if_more_may_come(chat: Chat) -> None:
+    await chat.ask("A")
+    told = await chat.write("A", MODEL.answer("Let me see."), more=True)
+    assert (told["state"], told["draft"]["parts"][0]["text"]) == ("running", "Let me see.")
+
+    await chat.write("A", [*MODEL.answer("Let me see."), *MODEL.calls("", ["a"])], more=True)
+    told = await chat.write("A", MODEL.answer("It runs."), more=True)
+    assert (told["state"], "draft" in told, told["calls"][0]["id"]) == ("running", False, "a")
+
+    told = await chat.write("A", MODEL.calls("", ["b"]), more=True, finish_reason="length")
+    assert told["state"] == "length"
+
+
+@in_virtual_time
+async def test_a_framework_names_its_results_by_the_ids_that_it_knows(chat: Chat) -> None:
+    await chat.ask("A")
+    await chat.write("A", MODEL.calls("", ["a"] * 3), more=True)
+
+    for text in "123":
+        await chat.write("A", MODEL.results({"a": text}), more=True)
+
+    results = [part for each in (await stored(chat))[2:5] for part in each["parts"]]
+    found = [(part["tool_call_id"], part["output"]) for part in results]
+    assert found == [("a", "1"), ("a-2", "2"), ("a-3", "3")]
+
+
+@in_virtual_time
+async def test_a_pause_in_the_middle_of_a_text_gives_the_answer_up(chat: Chat) -> None:
+    await chat.ask("A")
+    await chat.write("A", MODEL.draft("It is"))
+
+    await chat.write("A", pause=True)
+
+    assert await chat.page() == ["A", "It is", "[abandoned]"]
+
+
+@in_virtual_time
+async def test_h11_one_late_message_has_the_results_of_several_calls(chat: Chat) -> None:
+    claude = Anthropic("answer")
+    await chat.ask("A", **HOLDS)
+    await chat.write("A", claude.calls("", [*"abc"]), start=[*"ab"])
+    await chat.call("POST", "/stop")
+
+    await chat.write("A", claude.results({"a": "One", "b": "Two", "c": "Forged"}))
+
+    text = str(await stored(chat))
+    assert "One" in text and "Two" in text and "Forged" not in text
+    assert await outcomes(chat) == {"c": "cancelled"}
+
+
+@in_virtual_time
+async def test_h11_each_tool_part_takes_its_late_result(chat: Chat) -> None:
+    answer = await begin_ui(chat, *"abc", start=[*"ab"])
+    await chat.call("POST", "/stop")
+    await chat.write("A", answer.snapshot(open=True), ending="stopped")
+    assert await outcomes(chat) == {"a": "unknown", "b": "unknown", "c": "cancelled"}
+
+    await chat.write("A", MODEL.results({"a": "One"}))
+    failure = {"type": "tool_result", "tool_call_id": "b", "output": "Down", "is_error": True}
+    await chat.write("A", [{"role": "tool", "parts": [failure]}])
+
+    message = (await stored(chat))[1]
+    results = [(part.get("output"), part.get("errorText")) for part in message["parts"][-3:]]
+    assert results == [("One", None), (None, "Down"), (None, "It was cancelled.")]
+    assert await outcomes(chat) == {"c": "cancelled"} and not message.get("open")
+
+
+@in_virtual_time
+async def test_h11_a_call_that_a_framework_started_after_the_stop_is_unknown(chat: Chat) -> None:
+    answer = await begin_ui(chat)
+    await chat.call("POST", "/stop")
+    step = answer.tool_step("", [*map(ModelCall, "ab")])
+
+    await chat.write("A", step, ending="stopped", running=["a"])
+
+    assert await outcomes(chat) == {"a": "unknown", "b": "cancelled"}
+
+
+@in_virtual_time
+async def test_h11_a_preliminary_output_is_no_result(chat: Chat) -> None:
+    answer = await begin_ui(chat, "a", start=["a"])
+    (save,) = answer.results({"a": "Half"})
+    save["parts"][-1]["preliminary"] = True
+    await chat.write("A", [save])
+
+    await chat.call("POST", "/stop")
+
+    assert await outcomes(chat) == {"a": "unknown"} and "Half" not in str(await stored(chat))
+
+
+@in_virtual_time
+async def test_a_lost_writer_does_not_get_a_turn_back_whose_messages_are_gone(chat: Chat) -> None:
+    for number, removal in enumerate([("DELETE", "/messages/2"), ("PUT", "/messages/1/hidden")]):
+        each = Chat(chat.http, chat.node, f"chat-{number}")
+        await each.ask("A")
+        await each.write("A", MODEL.answer("It"), ending="abandoned")
+        await each.call(*removal)
+
+        assert (await each.write("A", MODEL.answer("It is.")))["error"] == "turn_ended"
+
+
+@in_virtual_time
+async def test_h11_a_repeated_start_is_refused_after_a_stop(chat: Chat) -> None:
+    await chat.ask("A", **HOLDS)
+    await chat.write("A", MODEL.calls("", ["a"]))
+    assert (await chat.write("A", start=["a"], key="k"))["state"] == "running"
+
+    await chat.call("POST", "/stop")
+
+    assert (await chat.write("A", start=["a"], key="k"))["error"] == "turn_ended"
+
+
+@in_virtual_time
+async def test_a_hidden_or_erased_question_is_not_answered_again(chat: Chat) -> None:
+    for number, removal in enumerate([("DELETE", "/messages/1"), ("PUT", "/messages/1/hidden")]):
+        each = Chat(chat.http, chat.node, f"chat-{number}")
+        await each.talk("A", "One.")
+        await each.call(*removal)
+
+        assert "error" in await each.call("POST", "/turns", question=1, regenerate="r")
+
+
+@in_virtual_time
+async def test_a_deletion_keeps_the_text_so_far_and_starts_no_waiting_question(chat: Chat) -> None:
+    await chat.ask("A")
+    await chat.write("A", MODEL.draft("It is"))
+    await chat.ask("B")
+    waiting = asyncio.create_task(chat.call("POST", "/turns", question="B", wait_s=20))
+    await asyncio.sleep(1)
+
+    await chat.call("DELETE", "")
+
+    assert "token" not in await waiting
+    await chat.http.send("PUT", f"/v1/contexts/{chat.id}", {}, None)
+    assert await chat.page() == ["A", "It is", "[stopped]", "B"]
+    assert "lease" not in (await stored(chat))[1]["metadata"]
+
+
+@in_virtual_time
+async def test_a_fork_shows_the_running_call_of_its_source_as_closed(chat: Chat) -> None:
+    await begin_ui(chat, "a", start=["a"])
+    await chat.call("POST", "/fork", id="fork")
+    fork = Chat(chat.http, chat.node, "fork")
+    assert await shown_states(chat) == await shown_states(fork) == ["input-available"]
+
+    await asyncio.sleep(30)
+
+    assert await shown_states(fork) == await shown_states(fork, "/ui/tree") == ["output-error"]
