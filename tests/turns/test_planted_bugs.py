@@ -52,7 +52,7 @@ BUGS = {
     ),
     "a retry trusts the cancelled calls of an older turn": Bug(
         "TWICE",
-        98,
+        17,
         'answer.calls_from(cut_seq, "cancelled") if is_current else set()',
         'answer.calls_from(cut_seq, "cancelled")',
     ),
@@ -64,7 +64,7 @@ BUGS = {
     ),
     "a retry takes its calls for approved": Bug(
         "UNAPPROVED",
-        4,
+        6,
         "approved=tuple(id for id in approved if id in runnable),",
         "approved=runnable,",
     ),
@@ -76,7 +76,7 @@ BUGS = {
     ),
     "arguments that break off do not cut the response": Bug(
         "INCOMPLETE",
-        4,
+        2,
         "self.is_cut |= _is_cut(text)",
         "pass",
     ),
@@ -88,19 +88,19 @@ BUGS = {
     ),
     "an entry is applied although another write came first": Bug(
         "ENDING",
-        0,
+        7,
         "if (meta.version, meta.turn) != (change.version, change.old) or is_closed:",
         "if is_closed:",
     ),
     "a turn gets a window although another write came into it": Bug(
         "WINDOW",
-        55,
+        2,
         "if stepped.window is not None and stepped.window.version > version:",
         "if False:",
     ),
     "a regeneration copies nothing": Bug(
         "PAGE",
-        22,
+        0,
         "added = await history.added_behind(answer, cut_seq) or []",
         "added = []",
     ),
