@@ -138,6 +138,20 @@ async def test_h11_each_tool_part_takes_its_late_result(chat: Chat) -> None:
 
 
 @in_virtual_time
+async def test_a_late_save_keeps_what_the_model_is_to_read_of_its_result(chat: Chat) -> None:
+    answer = await begin_ui(chat, "a", start=["a"])
+    await chat.write("A", ending="abandoned")
+    await chat.ask("B")
+    (save,) = answer.results({"a": "For the page"})
+    save["parts"][-1]["modelOutput"] = {"type": "text", "value": "For the model"}
+
+    await chat.write("A", [save])
+
+    window = str((await chat.call("GET", "/context?format=openai"))["messages"])
+    assert "For the model" in window and "For the page" not in window
+
+
+@in_virtual_time
 async def test_h11_a_call_that_a_framework_started_after_the_stop_is_unknown(chat: Chat) -> None:
     answer = await begin_ui(chat)
     await chat.call("POST", "/stop")

@@ -2,6 +2,7 @@
 // A result never fails its turn, however large or odd it is.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -42,6 +43,25 @@ test("a large modelOutput and its raw output each become a file", async () => {
 
   assert.match(read.value, /^Begin\..*bytes omitted.*End\.$/s);
   assert.deepEqual(await wholeResults(chat), [JSON.stringify(raw), LOG]);
+});
+
+test("toModelOutput gets all of a large result that comes after a stop", async () => {
+  const chat = newChat();
+  let stored;
+  const read = {
+    inputSchema,
+    async execute(_, { abortSignal }) {
+      await Promise.all([once(abortSignal, "abort"), chat.stop()]);
+      return { isPaid: true, log: LOG };
+    },
+    toModelOutput: ({ output }) => ({ type: "text", value: output.isPaid ? "Paid." : "Unpaid." }),
+  };
+  const ask = (window) => streamText({ model: mockModel([CALL]), ...window });
+  const options = { tools: { read }, waitUntil: (promise) => (stored = promise) };
+  await respond(chat, { message: question }, ask, options);
+  await stored;
+
+  assert.equal((await chat.window("openai")).messages.at(-1).content, "Paid.");
 });
 
 test("a short result is stored at once, although its step has large ones", async () => {

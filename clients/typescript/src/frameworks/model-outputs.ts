@@ -15,6 +15,7 @@ import {
 } from "ai";
 import type { Context } from "../context.js";
 import type { Window } from "../window.js";
+import type { ToolResult } from "./unguarded-runs.js";
 
 const FAILED = { type: "error-text", value: "The tool has run, but its result cannot be shown." };
 
@@ -43,6 +44,20 @@ export async function withModelOutputs<MESSAGE extends UIMessage>(
     lacksModelOutput(part, tools) ? { ...part, modelOutput: await run(part, tools) } : part,
   );
   return { ...message, parts: await Promise.all(parts) };
+}
+
+/** The same for a result that comes after the end of its `answer`. */
+export async function withModelOutput(
+  result: ToolResult,
+  answer: UIMessage,
+  tools: ToolSet | undefined,
+): Promise<object> {
+  const call = answer.parts.findLast((part: any) => part.toolCallId === result.tool_call_id);
+  if (!call || result.is_error) return result;
+  const part = { ...call, state: "output-available", output: result.output, preliminary: false };
+  return lacksModelOutput(part, tools)
+    ? { ...result, modelOutput: await run(part, tools) }
+    : result;
 }
 
 /** Convert the `messages` of a window for the model. */

@@ -24,7 +24,7 @@ import { isWaiting, lastCalls, undecidedCalls } from "./forms.js";
 import { forward, lastChunk, type Outcome, type Send } from "./forwarding.js";
 import { withInnerFitted } from "./inner-parts.js";
 import { ENDING } from "./marks.js";
-import { toModelMessages, withModelOutputs } from "./model-outputs.js";
+import { toModelMessages, withModelOutput, withModelOutputs } from "./model-outputs.js";
 import type { ToolRuns } from "./tool-runs.js";
 import { HANDED_OVER } from "./relay.js";
 import { hasResultNotIn, withoutNewSteering, withRealErrors } from "./step-inputs.js";
@@ -286,7 +286,8 @@ export class AnswerWriter {
   async storeLateResults(): Promise<void> {
     const storing = this.runs.due().map(async (due) => {
       const result = await due;
-      if (result) await this.turn.writeResult(result);
+      if (result)
+        await this.turn.writeResult(await withModelOutput(result, this.newest, this.tools));
     });
     for (const each of await Promise.allSettled(storing)) {
       if (each.status === "rejected")

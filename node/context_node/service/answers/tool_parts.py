@@ -120,7 +120,7 @@ class ToolPart:
 
     def result(self) -> Part | None:
         """Return its output or its error as a part of its own, if it has one."""
-        result = {"type": "tool_result", "tool_call_id": self.id, **files_of(self.json)}
+        result = {"type": "tool_result", "tool_call_id": self.id, **_with_output(self.json)}
         if self.state == "output-error":
             return {**result, "output": self.json.get("errorText"), "is_error": True}
         if self.state == "output-available" and self.has_result:
@@ -196,7 +196,7 @@ def with_results(message: NewMessage, results: Sequence[Part]) -> NewMessage:
         result = by_id[tool.id]
         output = result.get(kinds.output_field(result))
         ended = tool.with_result(output, is_error=result.get("is_error") is True)
-        parts[position] = {**ended, **files_of(result)}
+        parts[position] = {**ended, **_with_output(result)}
     return replace(message, parts=parts)
 
 
@@ -221,6 +221,13 @@ def finished_parts(parts: Sequence[Part], marks: Marks) -> list[Part]:
             shown = takewhile(lambda part: part["type"].startswith("data-"), parts[position + 1 :])
             return [*parts[: position + 1], *shown]
     return []
+
+
+def _with_output(part: Part) -> Part:
+    """Return the fields that go with a part's output. What the model reads of a result cannot be
+    made again from an excerpt."""
+    own = {kinds.MODEL_OUTPUT: part[kinds.MODEL_OUTPUT]} if kinds.MODEL_OUTPUT in part else {}
+    return {**own, **files_of(part)}
 
 
 def _newest(parts: Sequence[Part], ids: Collection[str]) -> dict[int, ToolPart]:
