@@ -232,3 +232,110 @@ async def test_a_fork_shows_the_running_call_of_its_source_as_closed(chat: Chat)
     await asyncio.sleep(30)
 
     assert await shown_states(fork) == await shown_states(fork, "/ui/tree") == ["output-error"]
+
+
+@in_virtual_time
+async def test_a_lost_writer_gets_its_turn_back_with_its_calls_unless_the_chat_has_gone_on(
+    chat: Chat,
+) -> None:
+    other = Chat(chat.http, chat.node, "other")
+    for each in chat, other:
+        await each.ask("A", **HOLDS)
+        await each.write("A", MODEL.calls("", [*"ab"]), start=["a"])
+        await each.write("A", ending="abandoned")
+    await other.call("POST", "/messages", message={"role": "user", "content": "Never mind"})
+
+    revived, late = [await each.write("A", MODEL.results({"a": "Paid"})) for each in (chat, other)]
+
+    assert (revived["state"], [call["id"] for call in revived["calls"]]) == ("running", ["b"])
+    assert (late["state"], await outcomes(other)) == ("abandoned", {"b": "cancelled"})
+
+
+@in_virtual_time
+async def test_a_stopped_writer_hands_in_only_one_answer(chat: Chat) -> None:
+    await chat.ask("A")
+    await chat.call("POST", "/stop")
+
+    for messages in MODEL.answer("It") * 2, MODEL.results({"z": "Paid"}):
+        assert (await chat.write("A", messages, ending="stopped"))["error"] == "turn_ended"
+
+
+@in_virtual_time
+async def test_the_retry_of_a_regeneration_stays_that_answer(chat: Chat) -> None:
+    await chat.talk("A", "One.")
+    await chat.ask("A", token="B", regenerate="r")
+    await chat.write("B", MODEL.calls("", ["a"]))
+    await chat.write("B", MODEL.results({"a": "Paid"}))
+    await chat.write("B", ending="failed")
+
+    await chat.talk("A", "Two.", token="C")
+
+    assert len((await chat.call("GET", "/ui/messages"))["messages"]) == 2
+
+
+@in_virtual_time
+async def test_a_retry_may_pass_a_message_that_its_page_does_not_show(chat: Chat) -> None:
+    states = []
+    for role in "system", "assistant":
+        each = Chat(chat.http, chat.node, role)
+        await each.ask("A")
+        await each.write("A", MODEL.answer("It"), ending="failed")
+        await each.call("POST", "/messages", message={"role": role, "content": "A note"})
+        states.append((await each.ask("A", token="B"))["state"])
+        assert "A note" in await each.page()
+
+    assert states == ["running", "failed"]
+
+
+@in_virtual_time
+async def test_h10_each_sender_gets_a_turn_of_their_own_in_order(chat: Chat) -> None:
+    await chat.ask("A", name="Ann")
+    for text, name in ("B", "Bob"), ("C", "Bob"), ("D", "Ann"):
+        await chat.ask(text, name=name)
+    await chat.write("A", MODEL.answer("One."))
+
+    assert (await chat.ask("E", name="Ann"))["state"] == "waiting"
+    assert (await chat.ask("D", name="Ann"))["state"] == "waiting"
+    await chat.talk("C", "Two.", name="Bob")
+    await chat.talk("F", "Three.", name="Ann")
+
+    answers = [(await chat.call("POST", "/turns", question=id))["answer"] for id in "BCDEF"]
+    assert answers == [*["Two."] * 2, *["Three."] * 3]
+
+
+@in_virtual_time
+async def test_only_a_retry_waits_to_learn_whether_the_running_writer_lives(chat: Chat) -> None:
+    await chat.ask("A")
+
+    poll, retry = [await chat.ask("A", token=f"{at}", retry=at) for at in (False, True)]
+
+    assert ("silent" in poll, retry["silent"]) == (False, True)
+    await asyncio.sleep(14)
+    assert (await chat.ask("A", token="False", retry=False))["state"] == "abandoned"
+    assert (await chat.ask("A", token="True", retry=False))["token"] == "True"
+
+
+@in_virtual_time
+async def test_h11_a_retry_in_a_fork_runs_no_call_that_its_source_may_run(chat: Chat) -> None:
+    await chat.ask("A", **HOLDS)
+    await chat.write("A", MODEL.calls("", ["a"]))
+    await chat.write("A", ending="failed")
+    await chat.call("POST", "/fork", id="fork")
+    fork = Chat(chat.http, chat.node, "fork")
+
+    own, copy = [await each.ask("A", token="B") for each in (chat, fork)]
+
+    assert ([call["id"] for call in own["calls"]], await outcomes(chat)) == (["a"], {})
+    assert ("calls" in copy, await outcomes(fork)) == (False, {"a": "unknown"})
+
+
+@in_virtual_time
+async def test_a_regeneration_that_failed_before_its_first_word_can_be_retried(chat: Chat) -> None:
+    await chat.talk("A", "One.")
+    await chat.ask("A", token="B", regenerate="r")
+    await chat.write("B", ending="failed")
+    assert await chat.page() == ["A", "One."]
+
+    await chat.talk("A", "Two.", token="C", regenerate="r")
+
+    assert await chat.page() == ["A", "Two."]

@@ -154,3 +154,50 @@ async def test_h11_a_need_that_is_lifted_holds_until_the_writer_leaves(chat: Cha
     await chat.call("PUT", "", needs_approval=["refund"])
 
     assert listed(await chat.write("A", calling("pay"))) == ("paused", [], ["pay"])
+
+
+@in_virtual_time
+async def test_h11_the_worker_that_gets_a_decision_has_its_own_guard_and_app(chat: Chat) -> None:
+    await chat.ask("A", may_need_approval=["pay", "ship"])
+    await chat.write("A", calling("pay1", "pay2", "ship"), pause=["pay1", "pay2"])
+    await decide(chat, "pay2", False, token="first")
+
+    own = {"may_need_approval": ["ship"], "recovery": {"app": "shop"}}
+    told = await decide(chat, "pay1", **own, **HOLDS)
+
+    assert (told["needs_approval"], listed(told)) == (["pay"], ("running", ["pay1", "ship"], []))
+    assert listed(await chat.write("click", MODEL.results({"pay1": "Paid"})))[1] == ["ship"]
+    assert "error" in await decide(chat, "pay2", token="contrary")
+    _, claimed = await chat.http.send("POST", "/v1/takeovers", {"app": "shop", "wait_s": 20}, None)
+    assert len(claimed["takeovers"]) == 1, "`ship` has not started, so the turn is safe"
+
+
+@in_virtual_time
+async def test_h11_a_denial_is_no_approval(chat: Chat) -> None:
+    await chat.ask("A", needs_approval=["pay"])
+    await chat.write("A", calling("pay1", "pay2"))
+    await decide(chat, "pay1", False)
+
+    assert "error" in await decide(chat, "pay1", token="contrary")
+    assert (await decide(chat, "pay1", False, token="again"))["state"] == "paused"
+
+
+@in_virtual_time
+async def test_h11_a_decision_reaches_only_its_own_tool_part(chat: Chat) -> None:
+    answer = AiSdk("answer")
+    await chat.ask("A", answer=answer.first_form())
+    calls = [ModelCall(id, "pay", needs_approval=True) for id in "ab"]
+    await chat.write("A", answer.tool_step("", calls), pause=[*"ab"])
+
+    assert (await decide(chat, "for-a"))["state"] == "paused"
+    told = await decide(chat, "for-b", False, token="last")
+
+    assert [part["approval"]["approved"] for part in told["draft"]["parts"][-2:]] == [True, False]
+
+
+@in_virtual_time
+async def test_h11_a_writer_that_judges_all_tools_gets_the_conditional_ones(chat: Chat) -> None:
+    await chat.call("PUT", "", needs_approval=["ship"], may_need_approval=["pay"])
+    await chat.ask("A", may_need_approval=True)
+
+    assert listed(await chat.write("A", calling("pay", "ship"))) == ("running", ["pay"], ["ship"])

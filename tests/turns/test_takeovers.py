@@ -359,3 +359,19 @@ async def test_h12_the_limit_on_tries_also_holds_for_late_takeovers(chat: Chat) 
     await asyncio.sleep(40)
 
     assert await claim(chat) == []
+
+
+@in_virtual_time
+async def test_a_takeover_may_be_repeated_and_leaves_its_own_request(chat: Chat) -> None:
+    await chat.ask("A", **OWN)
+    await chat.write("A", hand_over=True)
+    (offer,) = await claim(chat)
+    own = {**OWN, "recovery": {**APP, "data": "next"}, "question": 1, "takeover": True}
+    await chat.call("POST", "/turns", token="B", **own)
+
+    again, other = await take(chat, "B", offer), await take(chat, "C", offer)
+
+    assert (again["token"], other["state"], "token" in other) == ("B", "running", False)
+    await take(chat, "D", offer := (await claim(chat))[0])
+    counts = chat.node.service.answers.takeovers
+    assert (offer["data"], counts["after_handover"], counts["after_crash"]) == ("next", 1, 1)
