@@ -24,6 +24,7 @@ import { hashIfLarge, toApiFields, type Settings, warnOnce } from "./settings.js
 import type { Shared } from "./shared.js";
 import type { Step, WindowRead } from "./turn-calls.js";
 import { Turn, type TurnOptions } from "./turn.js";
+import { type Checked, requiredUserId, type UserId } from "./users.js";
 import {
   type Format,
   type Formatted,
@@ -136,6 +137,8 @@ export interface PageOptions<F extends Format = "parts"> {
    * choose it.
    */
   otherContext?: string;
+  /** With false, leave out what no page shows: system messages, and the notes of your staff. */
+  internal?: boolean;
 }
 
 /** Messages in chronological order. `previous` and `next` lead to the neighbouring pages. */
@@ -316,8 +319,7 @@ export class Context {
   forCall(call: Settings): Context {
     const context = new Context(this.shared, this.id, call);
     const { model = call.model } = this.settings;
-    context.view = this.view;
-    context.incarnation = this.incarnation;
+    context.checked = this.checked;
     context.settings = { ...this.settings, ...context.settings, ...(model ? { model } : {}) };
     return context;
   }
@@ -334,10 +336,29 @@ export class Context {
     return this.settings;
   }
 
-  /** @internal The query of all requests. With a visitor's, the node refuses most calls. */
-  view: Record<string, string> = {};
-  /** @internal The context whose owner `openChat` has checked. */
-  incarnation: string | undefined;
+  /** @internal The user for whom the node checks every request. Undefined for the app itself. */
+  checked: Checked | undefined;
+
+  /** @internal Return a copy that makes all its calls for this user. */
+  checkedFor(checked: Checked): Context {
+    const context = this.forCall({});
+    context.checked = checked;
+    return context;
+  }
+
+  /** @internal The query of all requests. */
+  get view(): Record<string, string> {
+    if (!this.checked) return {};
+    const { user, incarnation } = this.checked;
+    return { user: `${user}`, ...(incarnation && { incarnation }) };
+  }
+
+  /** @internal Check the user before a request that takes none. Throws `NotFound`. */
+  async requireMember(): Promise<void> {
+    if (this.checked && (await this.info()).role === "visitor") {
+      throw new NotFound("There is no such chat.", "context_not_found", 404);
+    }
+  }
 
   /** @internal Return a copy whose requests time out after `ms`, including retries. */
   within(ms: number): Context {
@@ -414,18 +435,27 @@ export class Context {
    * Store a question and begin its turn (`POST /contexts/{id}/turns`). See `Turn` for an example.
    *
    * A chat runs one turn at a time, so this waits while another worker is answering. The next turn
-   * answers all questions that have waited. If another worker has answered this question, the
+   * answers the waiting questions of one sender. If another worker has answered this one, the
    * result has that answer. If an earlier attempt broke off, this one goes on from there.
    *
    * @param question - One message with an `id`. The id stays the same when the question is sent
    *   again, for instance by a browser that got no response. For a stored question, its seq or id
    *   is enough, or that of its answer.
    * @throws `TypeError` if the question has no id, or `answerMs` is not positive.
-   * @throws `Conflict` if the id was used for another message, or the question is erased or hidden.
+   * @throws `Conflict` if the id was used for another message, or the question is erased, hidden
+   *   or somebody else's.
    * @throws `NotFound` if no message has this seq or id.
    */
   turn(question: object | number | string, options: TurnOptions = {}): Promise<Turn> {
-    checkOptions(options, ["format", "replaces", "regenerate", "ifBusy", "recall", "answerMs"]);
+    checkOptions(options, [
+      "name",
+      "format",
+      "replaces",
+      "regenerate",
+      "ifBusy",
+      "recall",
+      "answerMs",
+    ]);
     return Turn.begin(this, question, options);
   }
 
@@ -483,14 +513,15 @@ export class Context {
       "format",
       "media",
       "otherContext",
+      "internal",
     ]);
-    const { beforeSeq, afterSeq, limit = 50, branch, format, media } = options;
+    const { beforeSeq, afterSeq, limit = 50, branch, format, media, internal } = options;
     const path = beforeSeq === undefined && afterSeq === undefined ? "/tail" : "/messages";
     const { prefix } = this.shared;
     const other = options.otherContext;
     const other_context = other && (other.startsWith(prefix) ? other : prefix + other);
     const cursors = { before_seq: beforeSeq, after_seq: afterSeq };
-    const query = { ...cursors, limit, branch, format, media, other_context };
+    const query = { ...cursors, limit, branch, format, media, other_context, internal };
     try {
       return toPage(withBytes(read(await this.send("GET", path, { query })), format));
     } catch (error) {
@@ -514,16 +545,17 @@ export class Context {
    *
    * @param text - Any text. A message needs only one of its words.
    * @param options - `limit` is 1 to 100, by default 20. `branch` is as for `page`. With `scope`,
-   *   it searches the visible messages of all contexts in the scope of the recall.
+   *   it searches the visible messages of all contexts in the scope of the recall. `internal` is as
+   *   in `Store.search`, but a handle of `openChat` never finds those messages.
    */
   async search(
     text: string,
-    options: Pick<PageOptions, "limit" | "branch"> & { scope?: boolean } = {},
+    options: Pick<PageOptions, "limit" | "branch"> & { scope?: boolean; internal?: boolean } = {},
   ): Promise<SearchResults> {
-    checkOptions(options, ["limit", "branch", "scope"]);
-    const { limit, branch, scope } = options;
+    checkOptions(options, ["limit", "branch", "scope", "internal"]);
+    const { limit, branch, scope, internal } = options;
     try {
-      const query = { q: searchQuery(text), limit, branch, scope };
+      const query = { q: searchQuery(text), limit, branch, scope, internal };
       return toResults(read(await this.send("GET", "/search", { query })), this.shared.prefix);
     } catch (error) {
       if (!isMissing(error)) throw error;
@@ -547,14 +579,7 @@ export class Context {
   ): AsyncGenerator<Formatted<F>, void, undefined> {
     checkOptions(options, FOLLOW_OPTIONS);
     const { exchange, ticket } = this.shared;
-    yield* follow(
-      exchange,
-      this.path,
-      ticket && (() => ticket(this.id)),
-      options,
-      this.view,
-      this.incarnation,
-    );
+    yield* follow(exchange, this.path, ticket && (() => ticket(this.id)), options, this.view);
   }
 
   /**
@@ -566,7 +591,8 @@ export class Context {
   }
 
   /**
-   * Return the context's configuration and state (`GET /contexts/{id}`).
+   * Return the context's configuration and state (`GET /contexts/{id}`), with its `members`. A handle
+   * of `openChat` also gets its user's `role`.
    *
    * @throws `NotFound` if the context does not exist.
    */
@@ -654,11 +680,34 @@ export class Context {
     const name =
       options.id === undefined ? { prefix: prefix || undefined } : { id: prefix + options.id };
     const body = { ...options, ...name };
-    const { id } = this.shared.withoutPrefix(read(await this.write("POST", "/fork", body)));
-    const fork = new Context(this.shared, id, {});
+    const info = this.shared.withoutPrefix(read(await this.write("POST", "/fork", body)));
+    const fork = new Context(this.shared, info.id, {});
     const { metadata, ...settings } = this.settings;
     fork.settings = settings;
+    if (this.checked && options.metadata?.user === undefined) {
+      fork.checked = { ...this.checked, incarnation: info.incarnation };
+    }
     return fork;
+  }
+
+  /**
+   * Let other users read this chat and ask in it (`PUT /contexts/{id}/members`). From now on it
+   * shares nothing with profiles and other chats.
+   *
+   * @throws `Conflict` with the code `not_yours` if this handle is a member's.
+   */
+  addMember(...users: UserId[]): Promise<ContextResponse> {
+    return this.changeMembers("add", users);
+  }
+
+  /** Undo `addMember`. Their messages stay, and their open pages end. */
+  removeMember(...users: UserId[]): Promise<ContextResponse> {
+    return this.changeMembers("remove", users);
+  }
+
+  private async changeMembers(change: string, users: UserId[]): Promise<ContextResponse> {
+    const body = { [change]: users.map(requiredUserId) };
+    return this.shared.withoutPrefix(read(await this.send("PUT", "/members", { body })));
   }
 
   /**
@@ -675,7 +724,8 @@ export class Context {
     const { model_family, ...fields } = toApiFields(settings);
     const context = this.shared.prefix + this.id;
     const body = encode({ context, ...fields, model: model_family ?? fields.model });
-    const path = `/v1/policies/preview${buildQuery(this.view)}`;
+    const path = "/v1/policies/preview";
+    await this.requireMember();
     return read(await this.shared.exchange.send({ method: "POST", path, body }));
   }
 
@@ -743,22 +793,17 @@ export class Context {
 
   /**
    * Hide a message from the model, by its seq or id (`PUT /contexts/{id}/messages/{seq}/hidden`).
-   * It stays in the history.
+   * It stays in the history. The id under which a page shows an answer means all its steps.
    *
    * @throws `NotFound` if there is no such context or message.
    */
-  hide(message: number | string): Promise<VersionResponse> {
-    return this.sendHidden("PUT", message);
+  async hide(message: number | string): Promise<VersionResponse> {
+    return read(await this.send("PUT", `${messagePath(message)}/hidden`));
   }
 
   /** Undo `hide`. A message that `clear` has hidden stays hidden. */
-  unhide(message: number | string): Promise<VersionResponse> {
-    return this.sendHidden("DELETE", message);
-  }
-
-  private async sendHidden(method: string, message: number | string): Promise<VersionResponse> {
-    const seq = typeof message === "string" ? (await this.messageById(message)).seq : message;
-    return read(await this.send(method, `/messages/${seq}/hidden`));
+  async unhide(message: number | string): Promise<VersionResponse> {
+    return read(await this.send("DELETE", `${messagePath(message)}/hidden`));
   }
 
   /** @internal Read a message of any branch, with files as paths. Throws `NotFound`. */
@@ -785,9 +830,10 @@ export class Context {
   }
 
   /**
-   * Erase a message for good, by its seq or id (`DELETE /contexts/{id}/messages/{seq}`). It also
-   * leaves past windows, summaries and the archive. Forks keep their copies: the result lists
-   * them in `forks`, and `forks_complete` is false if there may be more.
+   * Erase a message for good, by its seq or id (`DELETE /contexts/{id}/messages/{seq}`). The id
+   * under which a page shows an answer means all its steps. It also leaves past windows, summaries,
+   * the archive and the owner's public forks. Other forks keep their copies: the result lists them
+   * in `forks`, and `forks_complete` is false if there may be more.
    *
    * @throws `NotFound` if there is no such context or message.
    */
@@ -815,7 +861,8 @@ export class Context {
     try {
       await this.send("DELETE", "", { query: { purge: options.purge ? "true" : undefined } });
     } catch (error) {
-      if (!isMissing(error)) throw error; // One that does not exist is deleted already.
+      // One that does not exist is deleted already.
+      if (!isMissing(error) || this.checked?.role === "visitor") throw error;
     }
     this.hasRead = false;
     this.shared.windows.forget(this.id);

@@ -40,7 +40,10 @@ export class TooLarge extends ContextStoreError {
   override name = "TooLarge";
 }
 
-/** The context is not in the state that the call expects. Read it again and decide. */
+/**
+ * The context is not in the state that the call expects. Read it again and decide. With the code
+ * `not_yours`, only the chat's owner or a question's sender may make this call.
+ */
 export class Conflict extends ContextStoreError {
   override name = "Conflict";
 
@@ -147,7 +150,9 @@ const ADVICE: Record<string, string> = {
     "The API key is missing or unknown. Give the store an apiKey, or set CONTEXTSTORE_API_KEY.",
   route_not_found:
     "The node does not know this path. Give its URL without one, such as http://127.0.0.1:4000.",
-  context_not_found: "This context does not exist. Append a user message, or use { create: true }.",
+  context_not_found:
+    "This context does not exist, or is not this user's. To begin one, append a user message, or " +
+    "use { create: true }.",
   context_tombstoned: "The context was deleted and takes no writes. restore() brings it back.",
 };
 

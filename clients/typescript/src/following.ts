@@ -71,8 +71,6 @@ export async function* follow<F extends Format>(
   ticket: (() => Promise<string>) | undefined,
   options: FollowOptions<F>,
   view: Record<string, string> = {},
-  /** The context that is meant. After its purge, another user may take its id. */
-  incarnation?: string,
 ): AsyncGenerator<Formatted<F>, void, undefined> {
   const { format, media, signal, onDelta, onBranch, onMetadata, onErased, onHidden } = options;
   /** The highest seq that the app has. */
@@ -82,6 +80,8 @@ export async function* follow<F extends Format>(
   /** Messages up to this one never grow again, unless `revisions` has them. */
   let sealedSeq = 0;
   let newest: any;
+  /** The context that is meant. After its purge, another user may take its id. */
+  let { incarnation } = view;
   /** What `onHidden` got last, as JSON. */
   let reported = "";
   const { runtime, headers, timeoutMs, urls } = exchange;

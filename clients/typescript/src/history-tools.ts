@@ -101,6 +101,9 @@ export async function runHistoryTool(
   if (!(charsMax >= 1)) throw new RangeError("charsMax must be positive.");
   const isChange = name === REMEMBER || name === FORGET;
   try {
+    if (chat.checked?.role === "visitor") {
+      throw new Mistake("A visitor of a shared chat cannot use this tool.");
+    }
     if (name === SEARCH) return await search(chat, parsed(input));
     if (name === READ) return await read(chat, parsed(input), charsMax);
     if (isChange) return await change(chat, name, parsed(input));
@@ -137,6 +140,7 @@ function whole(input: Arguments, name: string, fallback?: number): number {
 }
 
 async function change(chat: Context, name: string, input: Arguments): Promise<string> {
+  await chat.requireMember();
   const profile = profileCalls(chat.shared, chat.id);
   try {
     if (name === FORGET) {
@@ -183,7 +187,9 @@ async function read(chat: Context, input: Arguments, charsMax: number): Promise<
   // Every stored shape can be read in this format.
   const options = { limit: 1, branch: "visible", format: "openai", media: "reference" } as const;
   const otherContext = `${input.conversation || ""}`.slice(0, 256) || undefined;
-  const page = await chat.page({ afterSeq: Math.max(0, seq - 1), otherContext, ...options });
+  // Pages show the result, so it must not quote what is only for the model.
+  const afterSeq = Math.max(0, seq - 1);
+  const page = await chat.page({ afterSeq, otherContext, internal: false, ...options });
   if (page.erased.includes(seq)) throw new Mistake(`Message #${seq} was erased. Go on without it.`);
   const messages = page.messages.filter((_, at) => page.seqs[at] === seq);
   // In code points, so that no part ends with half a character.

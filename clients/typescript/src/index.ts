@@ -34,6 +34,7 @@ export type {
 export type { Change, Delta } from "./deltas.js";
 export type { Ending } from "./endings.js";
 export * from "./errors.js";
+export { AnswerError, ToolError } from "./failures.js";
 export type { Hiding } from "./following.js";
 export * from "./history-tools.js";
 export type * from "./policies.js";
@@ -45,4 +46,5 @@ export type { Takeover, TakeoverOptions } from "./takeovers.js";
 export type { Tools } from "./tools.js";
 export type { TurnState } from "./turn-calls.js";
 export type { Decision, Turn, TurnOptions } from "./turn.js";
+export type { UserId } from "./users.js";
 export type { Format, Window } from "./window.js";

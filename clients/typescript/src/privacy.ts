@@ -26,6 +26,11 @@ export type Receipt = Pick<ErasureResponse, "dry_run" | "contexts" | "messages" 
    * user's own, the erasure is not complete: erase the user by that profile's metadata.
    */
   kept_profiles: string[];
+  /**
+   * The chats of others in which the user was a member. They have lost that user's messages, and
+   * the answers to them.
+   */
+  shared: string[];
 };
 
 /** Filters for the audit trail. An event must match all given fields. */
@@ -63,13 +68,21 @@ export async function erase(
     request_ids.push(part.request_id);
   } while (part.next_cursor);
   sum.ids.sort();
-  return { ...sum, request_ids, kept_profiles: [...kept].sort() };
+  return {
+    ...sum,
+    request_ids,
+    kept_profiles: [...kept].sort(),
+    shared: part.shared?.map(own) ?? [],
+  };
 }
 
-export async function exportContexts(shared: Shared, selector: Selector): Promise<Response> {
-  checkOptions(selector, ["prefix", "metadata"]);
+export async function exportContexts(
+  shared: Shared,
+  selector: Selector & { notes?: boolean },
+): Promise<Response> {
+  checkOptions(selector, ["prefix", "metadata", "notes"]);
   const { prefix, metadata } = checked(shared, selector);
-  const query: Record<string, string> = { prefix };
+  const query: Record<string, string> = { prefix, ...(selector.notes && { notes: "true" }) };
   for (const name in metadata) query[`metadata.${name}`] = `${metadata[name]}`;
   const { exchange } = shared;
   const retries = new RetryBudget(exchange);

@@ -14,6 +14,8 @@ export interface SearchOptions {
   limit?: number;
   /** Maximum number of results from one context; by default 3. */
   perContext?: number;
+  /** Also find what no page shows: system messages, and the notes of your staff. */
+  internal?: boolean;
 }
 
 /**

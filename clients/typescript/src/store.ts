@@ -15,6 +15,7 @@ import type { Settings } from "./settings.js";
 import { Shared } from "./shared.js";
 import { type Resume, type TakeoverOptions, Takeovers } from "./takeovers.js";
 import type { TurnState } from "./turn-calls.js";
+import { requiredUserId, type UserId } from "./users.js";
 
 export interface StoreOptions {
   /**
@@ -77,6 +78,8 @@ const STORE_OPTIONS = [
 export interface ListOptions {
   /** Only ids that begin with it. */
   prefix?: string;
+  /** Only chats of which this user is the owner or a member. Undefined is a `TypeError`. */
+  user?: UserId;
   /** Only contexts whose metadata has these values. */
   metadata?: Record<string, string | number | boolean | null>;
   /** By default `active`. Deleted contexts are `tombstoned`. */
@@ -193,7 +196,7 @@ export class Store {
   /**
    * The contexts, read page by page (`GET /contexts`).
    *
-   *     for await (const { id } of store.list({ metadata: { user: "42" } })) console.log(id);
+   *     for await (const { id } of store.list({ user: 42 })) console.log(id);
    */
   async *list(options: ListOptions = {}): AsyncGenerator<ContextResponse, void, undefined> {
     let { cursor } = options;
@@ -207,11 +210,12 @@ export class Store {
   /**
    * One page of contexts, such as a user's sidebar (`GET /contexts`).
    *
-   *     await store.listPage({ metadata: { user: "42" }, newestFirst: true, limit: 20 });
+   *     await store.listPage({ user: 42, newestFirst: true, limit: 20 });
    */
   async listPage(options: ListOptions = {}): Promise<ContextsResponse> {
     checkOptions(options, [
       "prefix",
+      "user",
       "metadata",
       "status",
       "turn",
@@ -223,6 +227,7 @@ export class Store {
     const { status, limit, cursor } = options;
     const query = {
       ...selection(shared, options),
+      user: "user" in options ? requiredUserId(options.user) : undefined,
       order: options.newestFirst ? "-last_message_at" : "id",
       status,
       turn: options.turn && [options.turn].flat().join(),
@@ -242,12 +247,13 @@ export class Store {
    * @param text - Any text. A message needs only one of its words.
    */
   async search(text: string, options: SearchOptions = {}): Promise<SearchResults> {
-    checkOptions(options, ["prefix", "metadata", "limit", "perContext"]);
+    checkOptions(options, ["prefix", "metadata", "limit", "perContext", "internal"]);
     const { shared } = this;
     const query = buildQuery({
       q: searchQuery(text),
       limit: options.limit,
       per_context: options.perContext,
+      internal: options.internal,
       ...selection(shared, options),
     });
     const found = await shared.exchange.send({ method: "GET", path: `/v1/search${query}` });
@@ -309,9 +315,10 @@ export class Store {
    * (`GET /export`). A route can return the response as it is. `contextstore import` reads it, so
    * the ids keep the store's prefix. Reading the body throws if the export breaks off.
    *
+   * @param selector - The notes of your staff look erased in the export, unless it has `notes`.
    * @throws `TypeError` as `erase` does.
    */
-  export(selector: Selector): Promise<Response> {
+  export(selector: Selector & { notes?: boolean }): Promise<Response> {
     return exportContexts(this.shared, selector);
   }
 

@@ -5,6 +5,7 @@
 
 import type { Takeover as Offer } from "./api.js";
 import { Context } from "./context.js";
+import { NotFound } from "./errors.js";
 import { read } from "./exchange.js";
 import { checkOptions } from "./options.js";
 import type { Shared } from "./shared.js";
@@ -20,9 +21,9 @@ export const NO_APP = 'Name your app, as in new Store({ app: "support" }), for t
  * request. If your function returns without that, the answer is left to its user.
  */
 export interface Takeover {
-  /** The chat, with the settings of the call that has begun the answer. */
+  /** The chat, with the settings and the checked user of the call that has begun the answer. */
   chat: Context;
-  /** The user for whom `openChat` had opened it. */
+  /** The user who has asked: the `owner` of that call, or the user of `openChat`. */
   user: any;
   /** The `data` of that call of `respond`. */
   data: any;
@@ -114,13 +115,26 @@ export class Takeovers {
     const { worker, prefix } = this.shared;
     const { user, data, settings, question_seq: questionSeq } = offer;
     const id = offer.context_id.slice(prefix.length);
-    const chat = new Context(this.shared, id, {}).withFields(settings);
-    const takeover = { chat, user, data, settings, questionSeq };
+    const unchecked = new Context(this.shared, id, {}).withFields(settings);
+    const chat = await openedFor(unchecked, user);
+    const takeover = { chat: chat ?? unchecked, user, data, settings, questionSeq };
     const isLeaving = worker.leaving.aborted;
     worker.takeovers.set(takeover, undefined);
-    if (!isLeaving) await this.resume(takeover);
+    if (chat && !isLeaving) await this.resume(takeover);
     const answered = worker.takeovers.get(takeover);
     const query = { for_others: isLeaving || worker.isClosed || undefined };
-    await (answered ?? chat.send("DELETE", `/takeovers/${questionSeq}`, { query }));
+    await (answered ?? unchecked.send("DELETE", `/takeovers/${questionSeq}`, { query }));
+  }
+}
+
+/** Return the chat for the user who has asked, or undefined if they may no longer ask in it. */
+async function openedFor(chat: Context, user: unknown): Promise<Context | undefined> {
+  if (typeof user !== "string" && typeof user !== "number") return chat;
+  try {
+    const { incarnation, role } = await chat.checkedFor({ user }).info();
+    return role === "visitor" ? undefined : chat.checkedFor({ user, incarnation, role });
+  } catch (error) {
+    if (!(error instanceof NotFound)) throw error;
+    return undefined;
   }
 }

@@ -8,6 +8,7 @@
 import type { LiveStatus, Progress, TurnResponse, TurnView } from "./api.js";
 import { AccessDenied, NotFound, parseError, Stopped, Unavailable } from "./errors.js";
 import { contextInPath, type Exchange, newKey, type RequestOptions } from "./exchange.js";
+import { Stalled } from "./failures.js";
 import type { LiveChannel } from "./live.js";
 import { sendResults } from "./refused-results.js";
 import type { Format, Window, WindowOptions } from "./window.js";
@@ -228,7 +229,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
 
   private giveUp(): void {
     const text = `A turn has made no progress for ${this.idleMs} ms (answerMs), and is given up.`;
-    if (this.isBackground) this.fail(new Error(text));
+    if (this.isBackground) this.fail(new Stalled(text));
     else console.warn(`contextstore: ${text}`);
   }
 

@@ -4,12 +4,15 @@ import type { Message, ToolCall } from "./api.js";
 import { checkHasText, Chunks } from "./chunks.js";
 import { type Ending, reasonsIn } from "./endings.js";
 import { Conflict, Stopped, TurnTaken, Unavailable } from "./errors.js";
+import { failureOf } from "./failures.js";
 import { extractMessages } from "./messages.js";
 import { checkOptions } from "./options.js";
 import { type Step, TurnCalls, type TurnContext, type WindowRead } from "./turn-calls.js";
 import type { Format, Window, WindowOptions } from "./window.js";
 
 export interface TurnOptions {
+  /** The name under which the question's sender speaks. The model and pages see it. */
+  name?: string;
   /** The format that you will pass to `Turn.window`. It saves that request. */
   format?: Format;
   /** The seq or id of the question that the user has edited. The edited one needs a new id. */
@@ -86,13 +89,13 @@ export class Turn {
 
   /** @internal See `Context.turn`. */
   static async begin(context: TurnContext, given: unknown, options: TurnOptions): Promise<Turn> {
-    const { format, replaces, regenerate, ifBusy, recall, answerMs = 600_000 } = options;
+    const { name, format, replaces, regenerate, ifBusy, recall, answerMs = 600_000 } = options;
     const node = new TurnCalls(context, answerMs);
     const [turn, read] = [new Turn(node), format && { format }];
     const named = namedIn(given);
     const placed = "message" in named ? { replaces, if_busy: ifBusy } : {};
     const first = await node.begin(
-      { ...named, ...placed, regenerate },
+      { ...named, ...placed, name, regenerate },
       { create: true, recall },
       read,
     );
@@ -212,15 +215,15 @@ export class Turn {
   }
 
   /**
-   * End the answer as `failed`, and rethrow the error. If the answer was stopped, nothing is
-   * thrown, and the text so far becomes `answer`.
+   * End the answer as `failed`, and rethrow the error. Its text is stored only if it is an
+   * `AnswerError`. If the answer was stopped, nothing is thrown, and the text so far becomes `answer`.
    */
   async fail(error: unknown): Promise<void> {
     // Each SDK has its own error for an aborted signal.
     const isStopped = error instanceof Stopped || this.ending === "stopped";
     // After `Unavailable`, a request would only wait again. The node ends the turn by itself.
     if (error instanceof Unavailable) this.leaving ??= Promise.resolve(this.node.leave());
-    await (this.leaving ??= this.end(isStopped ? "stopped" : "failed"));
+    await (this.leaving ??= this.end(isStopped ? "stopped" : "failed", error));
     if (!isStopped) throw error;
   }
 
@@ -271,13 +274,14 @@ export class Turn {
     return window;
   }
 
-  private async end(ending: Ending | undefined): Promise<void> {
+  private async end(ending: Ending | undefined, error?: unknown): Promise<void> {
     const { node, text } = this;
     if (this.isPaused || (this.ending && this.ending !== "stopped")) return;
     // Text that the node has refused would take the ending with it.
     const messages = text && !node.error ? [{ role: "assistant", content: text }] : undefined;
+    const failure = ending === "failed" && failureOf(error);
     try {
-      const step = await node.write(ending ? { ending, messages } : { pause: true });
+      const step = await node.write(ending ? { ending, messages, ...failure } : { pause: true });
       if (node.state !== "stopped") this.messages.push(...step.messages);
     } catch (error) {
       if (!(error instanceof Conflict))

@@ -22,13 +22,16 @@ import {
 } from "ai";
 import type { Context } from "../context.js";
 import { Conflict, ContextStoreError, Deleted, NotFound, TooLarge } from "../errors.js";
+import { AnswerError, failureOf } from "../failures.js";
 import { checkOptions } from "../options.js";
 import { type Step as TurnStep, TurnCalls } from "../turn-calls.js";
 import type { Takeover } from "../takeovers.js";
+import { type UserId, userId } from "../users.js";
 import { AnswerStream, type Chunks, openStream, type Writer } from "./answer-stream.js";
 import { Approvals, checkSettings, judgedNames } from "./approvals.js";
 import { withoutUsedApprovals, withStepStarts } from "./bridges.js";
 import { withCall } from "./calls.js";
+import { ErrorMasks } from "./error-masks.js";
 import { KEEP_ALIVE_MS } from "./follow.js";
 import { approvedIds, markOf, storable, without } from "./forms.js";
 import { ENDING, MARKS, OUTCOMES } from "./marks.js";
@@ -57,13 +60,17 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
 > & {
   /**
    * The user who asks. It does what `openChat` does with `create`, in the same request as the
-   * question. The response is 404 if the chat is deleted or somebody else's, or if you give
-   * undefined for a visitor who is not signed in.
+   * question. So a member may ask too. The response is 404 if the chat is deleted or somebody
+   * else's, or if you give undefined for a visitor who is not signed in.
    */
-  owner?: string | null | undefined;
+  owner?: UserId | null | undefined;
+  /** The name under which that user speaks. The model and pages see it. */
+  name?: string | undefined;
+  /** The metadata to store with a question. What the page has posted as metadata is dropped. */
+  metadata?: Record<string, unknown>;
   /**
    * Whether a tool's exception is only logged, and kept from the page and the model. By default it
-   * is, unless you give `onError`.
+   * is, unless you give `onError`, or it is a `ToolError`.
    */
   redactToolErrors?: boolean | undefined;
   /**
@@ -107,6 +114,8 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
 
 const OWN_OPTIONS = [
   "owner",
+  "name",
+  "metadata",
   "tools",
   "branches",
   "ifBusy",
@@ -152,21 +161,22 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
 /**
  * Store the question from `useChat`, call the model, and stream the answer while storing it with
  * its usage. The answer continues even if the page is closed. A question that arrives during it
- * waits, and one call of the model answers all that have waited. A repeated request gets the same
- * answer. An edit or `regenerate` starts a branch.
+ * waits, and one call of the model answers the waiting questions of one sender. A repeated request
+ * gets the same answer. An edit or `regenerate` starts a branch.
  *
  * The response is 400 for a message that is neither a user's nor a stored answer, 409 for a
- * question that is hidden or whose id has other words already, 413 for one that is too large, and
- * 503 after `Store.close`.
+ * question that is hidden or somebody else's, or whose id has other words already, 413 for one that
+ * is too large, and 503 after `Store.close`.
  *
- * @param chat - The context of the chat. Check yourself who may use it, or give the option `owner`.
+ * @param chat - A handle of `openChat`. With any other, give the option `owner`, or check yourself
+ *   who may use it.
  * @param request - The JSON body that `useChat` has sent, or a `Takeover`.
  * @param ask - Calls the model: `(window) => streamText({ model, ...window })`. Its second
  *   argument writes data parts. It may also return the result of `createUIMessageStream`, or merge
  *   the model's stream into the writer and return nothing.
  * @returns The stream of UI messages that `useChat` reads. A takeover has no page, and gets 204.
- * @throws `TypeError` if the request has no message, or if the chat has a tool that needs an
- *   approval and is not among `tools`.
+ * @throws `TypeError` if the request has no message, if `owner` is no id, or if the chat has a tool
+ *   that needs an approval and is not among `tools`.
  */
 export async function respond<TOOLS extends ToolSet = {}>(
   chat: Context,
@@ -177,7 +187,11 @@ export async function respond<TOOLS extends ToolSet = {}>(
   checkOptions(options, [...OWN_OPTIONS, ...STREAM_OPTIONS]);
   const { worker } = chat.shared;
   if (worker.isClosed) return new Response("The server is shutting down.", { status: 503 });
-  if ("owner" in options && !options.owner) return noSuchChat();
+  if ("owner" in options) {
+    const user = userId(options.owner);
+    if (`${chat.checked?.user ?? user}` !== `${user}`) return noSuchChat();
+    chat = chat.checkedFor(chat.checked ?? { user });
+  }
   // No browser can send an object that the client itself has made.
   const isTakeover = worker.takeovers.has(request);
   const starting = start(chat, request, isTakeover, ask, options);
@@ -206,7 +220,7 @@ async function start<TOOLS extends ToolSet>(
   ask: Ask<TOOLS>,
   options: AnswerOptions<TOOLS>,
 ): Promise<Answering> {
-  const own = new AnswerStream(new ToolRuns(), options.onError);
+  const own = new AnswerStream(new ToolRuns(), new ErrorMasks(options));
   const tools = typeof options.tools === "function" ? options.tools(own.writer) : options.tools;
   checkSettings(chat, tools);
   const context = withCall(chat, { tools: await definitionsOf(tools) });
@@ -219,15 +233,20 @@ async function start<TOOLS extends ToolSet>(
     follow: true,
     hold_calls: true,
     may_need_approval: judgedNames(tools),
-    owner: options.owner,
     recovery: recoveryOf(context, takeover, options),
   };
   const named = takeover
     ? { question: takeover.questionSeq, takeover: true }
-    : { request: pageRequest(posted, tools, options.branches), if_busy: options.ifBusy };
+    : {
+        request: pageRequest(posted, tools, options),
+        if_busy: options.ifBusy,
+        name: options.name,
+        // A new chat's `user` is a number if this is one.
+        owner: chat.checked?.user === "" ? undefined : chat.checked?.user,
+      };
   const first = await turn.begin({ ...named, ...body }, { create: true, ...WINDOW }, WINDOW);
   // After a purge, another user may take the id. The page must not get that user's answer.
-  context.incarnation = first.incarnation ?? context.incarnation;
+  context.checked &&= { incarnation: first.incarnation, ...context.checked };
 
   const answer = async (step: TurnStep): Promise<Answering> => {
     const position = takeover ? undefined : first.position;
@@ -248,7 +267,7 @@ async function start<TOOLS extends ToolSet>(
       return { stream: await followed(chat, undefined) }; // The chat was cleared or deleted.
     },
   );
-  const page = openStream(options.onError);
+  const page = openStream(own.masks.onError);
   page.close(answering.then(({ stream }) => page.writer.merge(stream)));
   return { stream: page.chunks, stored: answering.then(({ stored }) => stored), waits: true };
 }
@@ -277,8 +296,8 @@ async function callModel<TOOLS extends ToolSet>(
 ): Promise<Answering> {
   const { answer, window, approvals } = begun;
   const tools = withOutputsOnce(approvals.applied(options.tools));
-  const { runs } = own;
-  const writer = new AnswerWriter(turn, begun, tools, runs, options.finalTools);
+  const { runs, masks } = own;
+  const writer = new AnswerWriter(turn, begun, tools, runs, masks, options.finalTools);
   writer.hasPage = hasPage;
   const start = (id: string) => writer.calls.start(id);
   const hooks = { start, write: own.writer.write, signal: writer.signal };
@@ -306,15 +325,16 @@ async function callModel<TOOLS extends ToolSet>(
         started();
       };
       const asking = Promise.resolve(ask(input, { ...own.writer, merge })).then((asked) => {
-        if (asked || !hasMerged) own.mergeOwn(toChunks(asked, writer, answer, options));
+        if (asked || !hasMerged) own.mergeOwn(toChunks(asked, writer, answer, masks, options));
         started();
       });
       asking.catch(failed);
       own.close(asking);
     });
   } catch (error) {
-    await writer.finish("failed"); // So the next try need not wait for this one.
-    throw error;
+    await writer.finish("failed", failureOf(error)); // So the next try need not wait for this one.
+    if (!(error instanceof AnswerError)) throw error;
+    return { stream: streamOf([{ type: "error", errorText: error.message }]) };
   }
   // The answer goes on if the page is closed. Its stream ends when all of it is stored.
   let page!: ReadableStreamDefaultController<UIMessageChunk>;
@@ -343,6 +363,7 @@ function toChunks(
   asked: Asked | void,
   writer: AnswerWriter,
   answer: UIMessage,
+  { onError }: ErrorMasks,
   options: AnswerOptions & { tools?: ToolSet },
 ): ReadableStream<UIMessageChunk> {
   if (asked && "getReader" in asked) {
@@ -356,6 +377,9 @@ function toChunks(
     throw new TypeError("Return the result of streamText or of createUIMessageStream to respond.");
   return toUIMessageStream({
     ...options,
+    onError,
+    // Without the app's `onError`, the masks tell a tool's exception from a refusal of the SDK.
+    redactToolErrors: Boolean(options.onError) && options.redactToolErrors !== false,
     stream: writer.counted(stream),
     originalMessages: [answer],
     generateMessageId: () => answer.id,
@@ -402,7 +426,7 @@ async function windowOf(turn: TurnCalls<Context>, step: TurnStep): Promise<Begun
   try {
     return step.window ?? (await turn.context.window("ai-sdk"));
   } catch (error) {
-    await turn.write({ ending: "failed" }).catch(() => turn.leave());
+    await turn.write({ ending: "failed", ...failureOf(error) }).catch(() => turn.leave());
     throw error;
   }
 }

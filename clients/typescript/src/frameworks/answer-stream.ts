@@ -1,6 +1,7 @@
 /** Joins all that an app writes and merges into one stream of the answer's chunks. */
 
 import { createUIMessageStream, type UIMessageChunk, type UIMessageStreamWriter } from "ai";
+import type { ErrorMasks } from "./error-masks.js";
 import { InnerStream } from "./inner-parts.js";
 import { Nesting } from "./nesting.js";
 import type { ToolRuns } from "./tool-runs.js";
@@ -13,7 +14,7 @@ export type Writer = UIMessageStreamWriter<any>;
 type OnError = (error: unknown) => string;
 
 /** A stream that ends after `close`, once all streams that were merged into it have ended. */
-export function openStream(onError?: OnError) {
+export function openStream(onError: OnError) {
   let writer!: Writer;
   let close!: (after?: Promise<void>) => void;
   const chunks = createUIMessageStream({
@@ -36,10 +37,14 @@ export class AnswerStream {
 
   constructor(
     readonly runs: ToolRuns,
-    onError?: OnError,
+    readonly masks: ErrorMasks,
   ) {
-    this.joined = openStream(onError);
-    this.writer = { ...this.joined.writer, merge: (stream) => this.keepOpen(this.merge(stream)) };
+    this.joined = openStream(masks.onError);
+    this.writer = {
+      ...this.joined.writer,
+      write: (chunk) => this.joined.writer.write(masks.masked(chunk)),
+      merge: (stream) => this.keepOpen(this.merge(stream)),
+    };
   }
 
   /** Add the stream of the answer's model. */
@@ -90,7 +95,7 @@ export class AnswerStream {
   private async copyOwn(stream: Chunks): Promise<void> {
     this.ownCount++;
     try {
-      for await (const chunk of stream) this.joined.writer.write(chunk);
+      for await (const chunk of stream) this.writer.write(chunk);
     } finally {
       this.ownCount--;
     }
@@ -103,7 +108,7 @@ export class AnswerStream {
       this.joined.writer.write(chunk);
     };
     try {
-      for await (const chunk of stream) inner.convert(chunk).forEach(write);
+      for await (const chunk of stream) inner.convert(this.masks.masked(chunk)).forEach(write);
     } catch (error) {
       // The tool decides what the failure of its sub-agent means.
       console.error("contextstore: a stream that a tool has merged has failed.", error);

@@ -22,8 +22,8 @@ const JSON_HEADERS = { "Content-Type": "application/json", "Cache-Control": "no-
  *
  *     export const GET = async (request) => follow(await openChat(request), request);
  *
- * @param chat - Check yourself who may read it. They get all its messages with their metadata,
- *   unless `openChat` has opened it for a visitor.
+ * @param chat - A handle of `openChat`. With any other, check yourself who may read it: they get
+ *   what its owner would.
  * @throws `Unavailable` if the store does not respond within `timeoutMs`.
  */
 export async function follow(
@@ -72,7 +72,7 @@ export async function resume(chat: Context): Promise<Response> {
 export const KEEP_ALIVE_MS = 10_000;
 
 async function file(chat: Context, sha256: string, { headers }: Request): Promise<Response> {
-  if (!/^[0-9a-f]{64}$/.test(sha256) || chat.incarnation === "none") {
+  if (!/^[0-9a-f]{64}$/.test(sha256)) {
     throw new NotFound("There is no such file.", "file_not_found", 404);
   }
   try {

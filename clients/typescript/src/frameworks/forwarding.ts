@@ -3,12 +3,13 @@
 import type { UIMessageChunk } from "ai";
 import type { Ending } from "../endings.js";
 import type { TurnCalls } from "../turn-calls.js";
+import { ANSWER_FAILED } from "./error-masks.js";
 import { isInnerCall } from "./inner-parts.js";
 import { OpenParts, withoutResult } from "./open-parts.js";
 import type { UnguardedRuns } from "./unguarded-runs.js";
 
 const ERRORS: Partial<Record<Ending, string>> = {
-  failed: "The answer has failed. Try again.",
+  failed: ANSWER_FAILED,
   abandoned: "The server that wrote this answer has stopped. Try again.",
 };
 
@@ -18,8 +19,8 @@ export type Send = (chunk: UIMessageChunk) => void;
 export interface Outcome {
   /** Whether the stream itself has reported an abort. */
   isAborted: boolean;
-  /** The first error. It is held back, because `useChat` reads nothing after one. */
-  error?: UIMessageChunk;
+  /** The first error's text, unmasked. It is held back: `useChat` reads nothing after an error. */
+  errorText?: string;
   finishReason?: string;
 }
 
@@ -48,7 +49,7 @@ export async function forward(
       if (signal.aborted) continue;
       if (chunk.type === "finish") outcome.finishReason = chunk.finishReason;
       if (chunk.type === "abort") outcome.isAborted = true;
-      if (chunk.type === "error") outcome.error ??= chunk;
+      if (chunk.type === "error") outcome.errorText ??= `${chunk.errorText}`;
       else hooks.send(chunk);
       open.note(chunk);
       sent.add(chunk);
@@ -56,12 +57,12 @@ export async function forward(
   };
   await new Promise<unknown>((done) => {
     pump()
-      .catch(() => (outcome.error ??= lastChunk("failed")))
+      .catch((error) => (outcome.errorText ??= `${error}`))
       .then(() => done(unguarded.end()));
     if (signal.aborted) done(undefined);
     signal.addEventListener("abort", done);
   });
-  if (signal.aborted || (outcome.isAborted && !outcome.error)) {
+  if (signal.aborted || (outcome.isAborted && outcome.errorText === undefined)) {
     open.textEnds().forEach(hooks.send);
     [...open.calls].filter(isInnerCall).map(withoutResult).forEach(hooks.send);
     // A framework may have started calls while `confirm` was waiting for the node.

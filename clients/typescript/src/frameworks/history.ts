@@ -20,7 +20,7 @@ export interface Stored {
    * The message's position in the history, for `patchMessageMetadata`, `hide` and `eraseMessage`.
    */
   seq: number;
-  /** All stored messages of an answer that has several steps. Hide or erase each of them. */
+  /** All stored messages of an answer that has several steps. Its id means all of them. */
   seqs?: number[];
   /** When it was written, in ISO 8601. For an answer, that is when it was last saved. */
   time: string;
@@ -96,8 +96,8 @@ export async function loadTree(chat: Context, options: LoadOptions = {}): Promis
 }
 
 /**
- * A chat's metadata, status and sizes, for example to check its owner. It is undefined if the chat
- * does not exist, or was purged.
+ * A chat's metadata, status and sizes. It is undefined if the chat does not exist, was purged, or is
+ * not for the user of this handle.
  *
  * @throws `Unavailable` if the store does not respond within `timeoutMs`.
  */

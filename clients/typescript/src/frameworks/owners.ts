@@ -1,42 +1,57 @@
-/** Checks who may use a chat. The store does not know an app's users, so its metadata names them. */
+/** Opens a chat for one of an app's users. The node checks each call (docs/api/contexts.md). */
 
+import type { ContextResponse } from "../api.js";
 import type { Context } from "../context.js";
+import { Deleted, NotFound } from "../errors.js";
+import { newKey, read } from "../exchange.js";
 import type { Settings } from "../settings.js";
 import type { Store } from "../store.js";
+import { type UserId, userId } from "../users.js";
 import { loadInfo } from "./history.js";
 
+const ACCESS = ["read", "follow", "write", "create"] as const;
+
 /**
- * Return a chat if this user may use it. Its owner is the `user` in its metadata, and everybody may
- * read it if that has `visibility: "public"`. Such a visitor gets only the visible conversation.
+ * Return a chat for one of your users: its owner, who is the `user` in its metadata, or a member.
+ * Everybody may read it if that has `visibility: "public"`, and gets only the visible conversation.
+ * Every call of this handle gets only what that user may have.
  *
  * @param user - Undefined for a visitor who is not signed in.
  * @param access - `create` is like `write`, but also begins a missing chat, which the user then owns.
  *   `follow` is like `read`, but lets the route with `follow` wait for a missing chat.
  * @param settings - The settings for `Store.context`.
  * @returns Undefined if the chat is missing, deleted or somebody else's.
+ * @throws `TypeError` if `user` is not a string, a safe integer or a bigint.
  * @throws `Unavailable` if the store does not respond within five seconds.
  */
 export async function openChat(
   store: Store,
   id: string,
-  user: string | undefined,
-  access: "read" | "follow" | "write" | "create",
+  user: UserId | null | undefined,
+  access: (typeof ACCESS)[number],
   settings: Settings = {},
 ): Promise<Context | undefined> {
-  // This metadata only fills missing fields, so of two users who begin one id, the first owns it.
-  const chat = store.context(id, { ...settings, metadata: { ...settings.metadata, user } });
-  const info = (await loadInfo(chat)) ?? (user && access === "create" && (await chat.update()));
-  if (!info && access === "follow") {
-    // Only the routes for pages take this, so the node refuses every other call.
-    chat.incarnation = "none";
-    chat.view = { incarnation: "none" };
-    return chat;
+  if (!ACCESS.includes(access)) throw new TypeError(`access is one of: ${ACCESS.join(", ")}.`);
+  const [unchecked, asking] = [store.context(id, settings), { user: userId(user) }];
+  const chat = unchecked.checkedFor(asking);
+  let info = await loadInfo(chat);
+  // To a user, the chat of another looks missing too.
+  if (!info && access === "follow" && !(await loadInfo(unchecked))) {
+    return chat.checkedFor({ ...asking, incarnation: "none" });
   }
-  if (!info || info.status !== "active") return undefined;
-  chat.incarnation = info.incarnation;
-  if (user && info.metadata.user === user) return chat;
-  const isReading = access === "read" || access === "follow";
-  if (!isReading || info.metadata.visibility !== "public") return undefined;
-  chat.view = { visitor: "true" };
-  return chat;
+  if (!info && access === "create") info = await create(chat, asking.user);
+  if (info?.status !== "active") return undefined;
+  if (info.role === "visitor" && (access === "write" || access === "create")) return undefined;
+  return chat.checkedFor({ ...asking, incarnation: info.incarnation, role: info.role });
+}
+
+/** Returns undefined if the node refuses, as when the id is another user's. */
+async function create(chat: Context, user: string | number): Promise<ContextResponse | undefined> {
+  const body = { default_metadata: { ...chat.fields.metadata, user } };
+  try {
+    return read(await chat.send("PUT", "", { body, key: newKey() }));
+  } catch (error) {
+    if (!(error instanceof NotFound || error instanceof Deleted)) throw error;
+    return undefined;
+  }
 }

@@ -23,10 +23,9 @@ export const SSE_HEADERS = {
 
 type Query = Record<string, string | number | undefined>;
 
-/** The path of one of the node's routes for pages, for the chat whose owner the app has checked. */
+/** The path of one of the node's routes for pages, for the user of this handle. */
 export function uiPath(chat: Context, name: string, query: Query = {}): string {
-  const bound = { ...query, ...chat.view, incarnation: chat.incarnation };
-  return `${chat.path}/ui/${name}${buildQuery(bound)}`;
+  return `${chat.path}/ui/${name}${buildQuery({ ...query, ...chat.view })}`;
 }
 
 /**

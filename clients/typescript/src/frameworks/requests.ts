@@ -14,13 +14,18 @@ export interface ChatRequest {
 }
 
 /** Return the field `request`. Throws `TypeError` if the page has sent no message. */
-export function pageRequest(posted: ChatRequest, tools: ToolSet = {}, branches = false): object {
+export function pageRequest(
+  posted: ChatRequest,
+  tools: ToolSet = {},
+  { branches, metadata }: { branches?: boolean; metadata?: object },
+): object {
   const messages = Array.isArray(posted.messages) ? posted.messages : undefined;
   const message = posted.message ?? messages?.at(-1);
   if (!message) throw new TypeError("The request has no message. Give respond what useChat sent.");
   const names = Object.keys(tools);
   return {
     message,
+    metadata,
     trigger: posted.trigger,
     message_id: posted.messageId,
     path: branches ? messages?.slice(0, -1).map((each) => `${each?.id}`) : undefined,
@@ -36,9 +41,9 @@ export function pageRequest(posted: ChatRequest, tools: ToolSet = {}, branches =
 export function recoveryOf(
   chat: Context,
   takeover: Takeover | undefined,
-  options: { owner?: string | null | undefined; data?: unknown; safeTools?: readonly string[] },
+  options: { data?: unknown; safeTools?: readonly string[] },
 ): object | undefined {
-  const { owner, data, safeTools } = options;
+  const { data, safeTools } = options;
   const { app } = chat.shared.worker;
   if (!app && (data !== undefined || safeTools)) throw new TypeError(NO_APP);
   if (!app) return undefined;
@@ -47,7 +52,7 @@ export function recoveryOf(
     value === null || !["instructions", "tools", "metadata"].includes(name);
   return {
     app,
-    user: takeover ? takeover.user : (owner ?? chat.fields.metadata?.user),
+    user: takeover ? takeover.user : chat.checked?.user,
     data: data ?? takeover?.data,
     settings: Object.fromEntries(Object.entries(chat.fields).filter(isNeeded)),
     safe_tools: safeTools,

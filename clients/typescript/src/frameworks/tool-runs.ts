@@ -14,12 +14,11 @@ import {
   type UIMessage,
   type UIMessageChunk,
 } from "ai";
+import { ToolError } from "../failures.js";
 import { asJson } from "../refused-results.js";
+import { TOOL_FAILED } from "./error-masks.js";
 import { isWaiting } from "./forms.js";
 import { type ToolResult, UnguardedRuns } from "./unguarded-runs.js";
-
-/** What the model and the page read if a tool throws. An exception's own text may have secrets. */
-const TOOL_FAILED = "The call has failed with an error.";
 
 /** What the runs need of the answer that they belong to. */
 export interface RunHooks {
@@ -69,7 +68,7 @@ export class ToolRuns {
       const id = await this.idOf(input, options.toolCallId);
       if (!(await hooks.start(id))) {
         this.held.add(id);
-        throw new Error("This call was not run, because it needs a person's approval.");
+        throw new ToolError("This call was not run, because it needs a person's approval.");
       }
       const abortSignal = AbortSignal.any([hooks.signal, options.abortSignal ?? hooks.signal]);
       this.runningCount++;
@@ -78,9 +77,9 @@ export class ToolRuns {
         .then(asJson);
       this.results.set(id, resultOf(id, running, abortSignal));
       return running.catch((error) => {
-        if (!masksErrors || abortSignal.aborted) throw error;
+        if (!masksErrors || abortSignal.aborted || error instanceof ToolError) throw error;
         console.error("contextstore: a tool has thrown an error.", error);
-        throw new Error(TOOL_FAILED);
+        throw new ToolError(TOOL_FAILED);
       });
     };
     const entries = Object.entries(tools).map(([name, tool]) => [
@@ -180,7 +179,7 @@ async function checkArguments(tool: ToolSet[string], input: unknown): Promise<vo
   const schema = asSchema(tool.inputSchema);
   // A schema that validates may have turned the object into something else.
   if (!schema.validate && (await schema.jsonSchema).type === "object") {
-    throw new Error("This call was not run, because its arguments are no JSON object.");
+    throw new ToolError("This call was not run, because its arguments are no JSON object.");
   }
 }
 
@@ -224,9 +223,10 @@ async function resultOf(
   const call = { type: "tool_result", tool_call_id: id } as const;
   try {
     return { ...call, output: (await running) ?? null };
-  } catch {
+  } catch (error) {
     // A tool that was aborted halfway may or may not have had its effect.
     if (signal.aborted) return undefined;
-    return { ...call, output: TOOL_FAILED, is_error: true };
+    const output = error instanceof ToolError ? error.message : TOOL_FAILED;
+    return { ...call, output, is_error: true };
   }
 }

@@ -12,6 +12,7 @@ import type { Message, MessageUsage } from "../api.js";
 import type { Context } from "../context.js";
 import type { Ending } from "../endings.js";
 import { Conflict, Unavailable } from "../errors.js";
+import { type Failure, failureOf } from "../failures.js";
 import { warnOnce } from "../settings.js";
 import type { TurnCalls, WindowRead } from "../turn-calls.js";
 import type { Window } from "../window.js";
@@ -20,6 +21,7 @@ import type { Approvals } from "./approvals.js";
 import { CallStarts } from "./call-starts.js";
 import { withCall } from "./calls.js";
 import { Draft } from "./draft.js";
+import type { ErrorMasks } from "./error-masks.js";
 import { isWaiting, lastCalls, undecidedCalls } from "./forms.js";
 import { forward, lastChunk, type Outcome, type Send } from "./forwarding.js";
 import { withInnerFitted } from "./inner-parts.js";
@@ -79,8 +81,6 @@ export class AnswerWriter {
   private window: { version: number };
   /** Whether this worker gives the answer up, because it shuts down. */
   private isLeaving = false;
-  /** Why the answer has failed, in words for its user. */
-  private errorText: string | undefined;
   private readonly stopListening: () => void;
   /** The finish reason of the whole stream of UI messages. */
   private finishReason: string | undefined;
@@ -94,6 +94,7 @@ export class AnswerWriter {
     private readonly begun: Begun,
     private readonly tools: ToolSet | undefined,
     private readonly runs: ToolRuns,
+    private readonly masks: ErrorMasks,
     private readonly finalTools: readonly string[] | undefined,
   ) {
     const { answer, usage, window } = begun;
@@ -173,18 +174,18 @@ export class AnswerWriter {
     };
     const betweenSteps = () => this.leaveBetweenSteps();
     const outcome = await forward(chunks, this.turn, this.runs.unguarded, { send, betweenSteps });
-    let [ending, error] = [this.endingOf(outcome), outcome.error];
+    let ending = this.endingOf(outcome);
     if (this.turn.failure) console.error("contextstore: an answer has failed.", this.turn.failure);
     this.finishReason = outcome.finishReason;
     await this.reader.close();
     if (this.reader.isInvalid) ending = "failed";
     if (ending === "completed" && this.isCutAtLimit()) ending = "step_limit";
-    this.errorText = error?.type === "error" ? error.errorText.slice(0, 2_000) : undefined;
+    let failure = ending === "failed" ? this.failureOf(outcome) : undefined;
     try {
-      ending = await this.finish(ending);
-    } catch (failure) {
-      console.error("contextstore: an answer was not stored.", failure);
-      [ending, error] = ["failed", { type: "error", errorText: "The answer was not stored." }];
+      ending = await this.finish(ending, failure);
+    } catch (error) {
+      console.error("contextstore: an answer was not stored.", error);
+      [ending, failure] = ["failed", failureOf(error, "The answer was not stored.")];
     }
     // Another worker of the app goes on, also if this one was frozen and has lost the turn.
     const { app } = this.turn.context.shared.worker;
@@ -204,15 +205,21 @@ export class AnswerWriter {
     }
     // At either limit, the stream's own `finish` has the reason.
     const hasReason = !this.signal.aborted && (ending === "length" || ending === "step_limit");
-    if (error && ending === "failed") show(error);
+    if (failure?.error && ending === "failed") show({ type: "error", errorText: failure.error });
     else if (ending !== "completed" && !hasReason) show(lastChunk(ending));
   }
 
-  private endingOf({ error, isAborted }: Outcome): Ending {
+  private endingOf({ errorText, isAborted }: Outcome): Ending {
     if (this.isLeaving) return "abandoned";
     if (this.signal.aborted) return this.turn.failure ? "failed" : "stopped";
-    if (error) return "failed";
+    if (errorText !== undefined) return "failed";
     return isAborted ? "stopped" : "completed";
+  }
+
+  private failureOf({ errorText }: Outcome): Failure {
+    if (this.turn.failure) return failureOf(this.turn.failure);
+    if (errorText !== undefined) return this.masks.failureOf(errorText);
+    return { cause: "The answer's stream has had an invalid chunk." };
   }
 
   private isCutAtLimit(): boolean {
@@ -236,18 +243,20 @@ export class AnswerWriter {
   }
 
   /** Store the final answer, and so end the turn. Returns its ending. */
-  async finish(ending: Ending): Promise<Ending> {
+  async finish(ending: Ending, failure?: Failure): Promise<Ending> {
     const { turn, newest } = this;
     this.stopListening();
     await this.draft.close();
     try {
       if (turn.failure instanceof Unavailable) throw turn.failure;
       if (turn.state === "running" && this.handsOver) await this.handOver();
-      else if (turn.state === "running" && ending !== "stopped") await this.storeEnd(ending);
+      else if (turn.state === "running" && ending !== "stopped")
+        await this.storeEnd(ending, failure);
     } catch (error) {
       if (turn.state === "running") {
         // Without an ending, the next question would have to wait until the node gives up.
-        if (!(error instanceof Unavailable)) await turn.write({ ending: "failed" }).catch(() => {});
+        const end = { ending: "failed", ...failureOf(error) };
+        if (!(error instanceof Unavailable)) await turn.write(end).catch(() => {});
         throw error;
       }
     } finally {
@@ -260,7 +269,7 @@ export class AnswerWriter {
     return "stopped";
   }
 
-  private async storeEnd(ending: Ending): Promise<void> {
+  private async storeEnd(ending: Ending, failure?: Failure): Promise<void> {
     const rest = this.draft.rest(this.newest);
     // After tool calls, the browser may ask for the next step of the same message.
     const calls = ending === "completed" || ending === "step_limit" ? lastCalls(rest) : [];
@@ -270,8 +279,7 @@ export class AnswerWriter {
     // Only a pause shows what `toolApproval` asks for. Another route may lack that option.
     const judged = undecided.map(getToolName).filter((name) => this.tools?.[name]);
     const end = calls.some(isWaiting) ? { pause, may_need_approval: judged } : { ending };
-    const error = (ending === "failed" && this.errorText) || undefined;
-    const fields = { ...end, error, finish_reason: this.reasons() };
+    const fields = { ...end, ...failure, finish_reason: this.reasons() };
     await this.store([{ ...rest, open: calls.length > 0 }], fields);
   }
 

@@ -1,0 +1,105 @@
+/** Says why an answer has failed. An exception's own text may have secrets, so it is only logged. */
+
+import { BrokenStream, ContextStoreError } from "./errors.js";
+
+const CHARS_MAX = 2_000;
+/** How many texts of the newest marked errors are remembered. */
+const MARKED_MAX = 1_000;
+const FRAME = /^ +at (?:(?:async )?([\w.$]+) .*)?[^\n]*?([\w.-]+\.[cm]?[jt]sx?:\d+):\d+\)?$/m;
+
+const markedTexts = new Set<string>();
+
+/** An error whose text the app has written for others to read. */
+class Marked extends Error {
+  constructor(message: string, options?: ErrorOptions) {
+    super(message, options);
+    markedTexts.delete(message);
+    markedTexts.add(message);
+    if (markedTexts.size > MARKED_MAX) markedTexts.delete(markedTexts.keys().next().value!);
+  }
+}
+
+/**
+ * Throw this in the callback of `respond` to tell the user why the answer has failed. Pages show the
+ * text. The text of any other exception is only logged.
+ */
+export class AnswerError extends Marked {
+  override name = "AnswerError";
+}
+
+/**
+ * Throw this in a tool to tell the model why its call has failed. The model reads the text, and
+ * pages may show it. The text of any other exception is only logged.
+ */
+export class ToolError extends Marked {
+  override name = "ToolError";
+}
+
+/** Neither the model nor a tool has made progress in time. */
+export class Stalled extends Error {
+  override name = "TimeoutError";
+}
+
+/** A framework's stream has had an error chunk, with this text. */
+export class FrameworkError extends Error {
+  override name = "FrameworkError";
+}
+
+/** The reason for the user as `error`, and that for whoever runs the app as `cause`. */
+export interface Failure {
+  error?: string;
+  cause: string;
+}
+
+/**
+ * Whether a recent `AnswerError` or `ToolError` had this text. A framework passes on only the text
+ * of what it has caught.
+ */
+export function wasMarked(text: string): boolean {
+  return markedTexts.has(text);
+}
+
+export function failureOf(error: unknown, reason = reasonForUser(error)): Failure {
+  return {
+    error: reason?.slice(0, CHARS_MAX) || undefined,
+    cause: causeOf(error).slice(0, CHARS_MAX),
+  };
+}
+
+/** Return what a page may show of an error, if anything. */
+export function reasonForUser(error: any): string | undefined {
+  if (error instanceof Marked) return error.message;
+  if (error?.name === "TimeoutError") return "The answer has taken too long. Try again.";
+  const status = statusOf(error);
+  if (!status) return undefined;
+  return `The model's provider has responded with the status ${status}. Try again.`;
+}
+
+function causeOf(error: unknown): string {
+  if (error === undefined) return "The model has ended without a word.";
+  if (!(error instanceof Error)) return "The model has reported an error.";
+  // A provider's own words come after the colon.
+  if (error instanceof Stalled || error instanceof BrokenStream)
+    return error.message.split(": ")[0]!;
+  if (error instanceof FrameworkError)
+    return "The framework has reported an error. Its text is in the app's log.";
+  if (error instanceof ContextStoreError)
+    return `The store has refused a request with ${error.code || error.status}.`;
+  const status = statusOf(error);
+  // A stack begins with the message, which may quote another stack.
+  const [, caller, line] = FRAME.exec(error.stack?.split(error.message || "\0").pop() ?? "") ?? [];
+  const words = [
+    error.name,
+    status && `with the status ${status}`,
+    error.cause instanceof Error && `from ${error.cause.name}`,
+    line && `in ${caller ? `${caller} (${line})` : line}`,
+  ];
+  return `${words.filter(Boolean).join(" ")}.`;
+}
+
+/** The HTTP status in an error of a model's SDK. After its retries, the AI SDK has `lastError`. */
+function statusOf(error: any): number | undefined {
+  if (error instanceof ContextStoreError) return undefined;
+  const { statusCode, status = statusCode } = error?.lastError ?? error ?? {};
+  return Number.isInteger(status) ? status : undefined;
+}
