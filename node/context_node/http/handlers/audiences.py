@@ -20,6 +20,7 @@ from context_node.state.api.marks import CAUSE, ENDING, OF_TURN, UNFINISHED
 from context_node.state.api.requests import Shown
 from context_node.state.api.views import ContextView, Frame, Page, Role
 from context_node.state.shard.derived import may_be_derived, named_sources
+from context_windows.formats import with_metadata
 from context_windows.formats.senders import SENT_BY, sender_of
 from context_windows.messages.audience import AUDIENCE, audience_of, is_for_page
 from context_windows.messages.parts import MODEL_OUTPUT, encode_json
@@ -120,6 +121,8 @@ def _is_plain(role: Role, json: bytes) -> bool:
 def _shown(role: Role, stored: Json) -> Json | None:
     if not is_for_page(stored) or (role == "visitor" and stored.get("hidden")):
         return None
+    if CAUSE in stored["metadata"]:  # The `source` of a UI message has its metadata too.
+        stored = with_metadata(stored, _metadata(role, stored["metadata"]))
     shown = stored | {"metadata": _metadata(role, stored["metadata"])}
     if role != "owner":
         shown["parts"] = [*map(_part, stored["parts"])]
@@ -150,6 +153,8 @@ def _change(role: Role, change: Json) -> Json | None:
             return {**change, "value": _metadata(role, change["value"])}
         case ["metadata", name, *_]:
             return change if _metadata(role, {name: None}) else None
+        case ["source", *_] if CAUSE.encode() in encode_json(change):
+            return None
         case ["parts", *inner] if role == "member" and may_be_derived(encode_json(change)):
             return _derived_change(change, len(inner))
         case [name, *_] if name in _FIELDS or role != "visitor":
