@@ -16,6 +16,7 @@ from context_node.service.answers import calls, marks, tool_parts
 from context_node.service.answers.messages import has_text, stays_open
 from context_node.service.answers.tool_parts import ToolPart
 from context_node.state.api.answers import Ending
+from context_node.state.api.marks import CAUSE
 from context_windows.messages import parts as kinds
 from context_windows.preparation.new_messages import NewMessage, Part
 
@@ -131,6 +132,9 @@ def judge(
         ending = "failed"
     if word and meaning != "done" and word not in (ending, "error"):
         messages[-1] = marks.with_fields(last, {FINISH_REASON: word})
+    elif word and ending == "failed":  # The word tells a user nothing, but it tells who has failed.
+        cause = f"The model's provider has ended the answer with the finish reason {word}."
+        messages[-1] = marks.with_fields(last, {CAUSE: cause})
     if ending is not None:
         return Verdict(messages, ending, is_rejected=True)
 
