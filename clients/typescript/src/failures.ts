@@ -5,7 +5,8 @@ import { BrokenStream, ContextStoreError } from "./errors.js";
 const CHARS_MAX = 2_000;
 /** How many texts of the newest marked errors are remembered. */
 const MARKED_MAX = 1_000;
-const FRAME = /^ +at (?:(?:async )?([\w.$]+) .*)?[^\n]*?([\w.-]+\.[cm]?[jt]sx?:\d+):\d+\)?$/m;
+/** The function and the line of a stack frame, as V8 writes it. */
+const FRAME = /^ +at (?:async )?(?:([\w.$]+).* \()?(?:.*[/\\])?([\w.-]+:\d+):\d+\)?$/m;
 
 const markedTexts = new Set<string>();
 
@@ -16,6 +17,11 @@ class Marked extends Error {
     markedTexts.delete(message);
     markedTexts.add(message);
     if (markedTexts.size > MARKED_MAX) markedTexts.delete(markedTexts.keys().next().value!);
+  }
+
+  /** The AI SDK takes this for an error's text, which would otherwise begin with its name. */
+  override toString(): string {
+    return this.message;
   }
 }
 

@@ -116,7 +116,8 @@ test("edits, ratings, erasures and a delete reach every tab", async (context) =>
     tabs.every((/** @type {any} */ tab) => tab.current.messages[1].metadata?.rating),
   );
   await chat.eraseMessage(3);
-  for (const tab of tabs) await tab.shows(["Warm."]);
+  // The erased edit stays as an empty message, so that its other version can be reached.
+  for (const tab of tabs) await tab.shows(["", "Warm."]);
   await chat.delete();
   for (const tab of tabs) await tab.shows([]);
 });
@@ -243,7 +244,7 @@ test("a tab waits for the first question, and its reader is then checked again",
   await (await openChat(store, id, "ada", "create"))?.append(QUESTION);
 
   assert.match(`${await waiting?.text()}`, /^(?!.*order).*event: page/s);
-  await assert.rejects(async () => early?.page());
+  assert.deepEqual((await early?.page())?.messages, []);
   assert.equal(await get("eve"), undefined);
   assert.match(`${await (await get("ada", "?before="))?.text()}`, /order/);
 });

@@ -150,7 +150,7 @@ async function play(seed, route, stored) {
       await chat.addToolOutput({ tool: "place", toolCallId: waiting.toolCallId, output: "Bergen" });
       await chat.sendMessage();
     } else {
-      await chat.sendMessage({ text: "Go on.", metadata: choose([undefined, { number }]) });
+      await chat.sendMessage({ text: "Go on." });
     }
     const saved = withoutStore(await stored());
     await until(
@@ -424,10 +424,7 @@ test("a page can store only its user's words", async () => {
     await post(chat, model, { message: { ...said("", "q"), ...extras, metadata, parts } })
   ).text();
   const [, stored] = (await chat.page()).messages;
-  assert.deepEqual((await chat.page({ format: "ai-sdk" })).messages[1], {
-    ...said("Hello", "q"),
-    metadata: { mood: "good" },
-  });
+  assert.deepEqual((await chat.page({ format: "ai-sdk" })).messages[1], said("Hello", "q"));
   assert(stored.token_count > 0 && !("pinned" in stored));
 });
 

@@ -8,7 +8,7 @@ import { test } from "node:test";
 
 import * as ai from "ai";
 import { MockLanguageModelV4 } from "ai/test";
-import { Store } from "contextstore-client";
+import { Store, ToolError } from "contextstore-client";
 import { load, respond, stop } from "contextstore-client/ai-sdk";
 
 import { mockModel } from "./models.mjs";
@@ -107,7 +107,7 @@ for (const isGuarded of [true, false]) {
 
 for (const [outcome, shown] of [
   [() => "Paid 5.", "pay: Paid 5."],
-  [() => Promise.reject(new Error("No money.")), "pay: Error: No money."],
+  [() => Promise.reject(new ToolError("No money.")), "pay: No money."],
 ]) {
   test(`a stop is shown at once, and aborts after an unguarded call: ${shown}`, async () => {
     const { open, opened } = gate();

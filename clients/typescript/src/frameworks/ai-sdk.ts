@@ -241,8 +241,6 @@ async function start<TOOLS extends ToolSet>(
         request: pageRequest(posted, tools, options),
         if_busy: options.ifBusy,
         name: options.name,
-        // A new chat's `user` is a number if this is one.
-        owner: chat.checked?.user === "" ? undefined : chat.checked?.user,
       };
   const first = await turn.begin({ ...named, ...body }, { create: true, ...WINDOW }, WINDOW);
   // After a purge, another user may take the id. The page must not get that user's answer.
