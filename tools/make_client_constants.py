@@ -24,7 +24,7 @@ def generated_files() -> dict[Path, str]:
         TYPESCRIPT / "frameworks/marks.ts": _module(
             of_marks, marks, "MARKS", "UNFINISHED", "ENDING", "OUTCOMES", "STORED"
         ),
-        ROOT / "console/src/marks.ts": _module(of_marks, marks, "MARKS", "ERROR"),
+        ROOT / "console/src/marks.ts": _module(of_marks, marks, "MARKS", "ERROR", "CAUSE"),
     }
 
 

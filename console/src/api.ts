@@ -11,6 +11,8 @@ import type {
   SearchResult,
   WindowResponse,
 } from "../../clients/typescript/src/api.js";
+import { changed } from "../../clients/typescript/src/deltas.js";
+import { Events } from "../../clients/typescript/src/following.js";
 
 export type { ContextResponse, Message, PolicyPreviewResponse, WindowResponse };
 export type { ContextsResponse, SearchResponse, SearchResult };
@@ -46,6 +48,8 @@ type Query = Record<string, string | number | boolean | null | undefined>;
 
 interface Options {
   query?: Query;
+  /** Asks for server-sent events, and ends them. */
+  stream?: AbortSignal;
   body?: object;
 }
 
@@ -56,14 +60,19 @@ export async function call<T>(method: string, path: string, options?: Options): 
 }
 
 /** A successful response, whose body is not read yet. Throws `ApiError`. */
-export async function send(method: string, path: string, { query = {}, body }: Options = {}) {
+export async function send(
+  method: string,
+  path: string,
+  { query = {}, body, stream }: Options = {},
+) {
   const given = Object.entries(query).filter(([, value]) => value != null && value !== "");
   const search = given.length ? `?${new URLSearchParams(given as [string, string][])}` : "";
   const headers: Record<string, string> = {};
   const sent = key.get();
   if (sent) headers.Authorization = `Bearer ${sent}`;
   if (body) headers["Content-Type"] = "application/json";
-  const request = { method, headers, body: body && JSON.stringify(body) };
+  if (stream) headers.Accept = "text/event-stream";
+  const request = { method, headers, body: body && JSON.stringify(body), signal: stream };
   const response = await fetch(`/v1${path}${search}`, request).catch(() => {
     throw new ApiError(0, "The node does not respond.");
   });
@@ -114,7 +123,9 @@ export function parseSearch(search: string) {
     else if (/^attention:(over_budget|failing_summaries|poor_cache)$/.test(word))
       attention = word.split(":")[1];
     else if (
-      /^turn:(,?(waiting|running|paused|completed|length|step_limit|stopped|failed|abandoned))+$/.test(word)
+      /^turn:(,?(waiting|running|paused|completed|length|step_limit|stopped|failed|abandoned))+$/.test(
+        word,
+      )
     )
       turn = word.split(":")[1];
     else words.push(word);
@@ -133,11 +144,13 @@ export async function listContexts(search: string, cursor?: string): Promise<Con
 /** The messages with the words of `search`, in all contexts that it selects. */
 export function searchContexts(search: string) {
   const { words, metadata } = parseSearch(search);
-  return call<SearchResponse>("GET", "/search", { query: { q: words, ...metadata } });
+  return call<SearchResponse>("GET", "/search", {
+    query: { q: words, internal: true, ...metadata },
+  });
 }
 
 export const searchContext = (id: string, q: string) =>
-  call<SearchResponse>("GET", `${pathOf(id)}/search`, { query: { q, limit: 50 } });
+  call<SearchResponse>("GET", `${pathOf(id)}/search`, { query: { q, limit: 50, internal: true } });
 
 export const listForks = (id: string) =>
   call<ContextsResponse>("GET", "/contexts", {
@@ -165,62 +178,60 @@ export function follow(
     lost: (isLost: boolean) => void;
   },
 ): () => void {
-  let source: EventSource | undefined;
+  let connection = new AbortController();
   let timer: ReturnType<typeof setTimeout> | undefined;
-  let attempts = 0;
+  let newest: Message;
   const close = () => {
-    attempts += 1;
     clearTimeout(timer);
-    source?.close();
+    connection.abort();
   };
-  const lose = () => {
-    on.lost(true);
-    timer = setTimeout(open, 2_000);
+  const apply = (event: string, data: any) => {
+    switch (event) {
+      case "message":
+        cursor = Math.max(cursor, data.seq);
+        return on.message((newest = data));
+      case "delta":
+        return on.message((newest = data.changes.reduce(changed, newest)));
+      case "metadata":
+      case "erased":
+        return on.changed(data.seq);
+      case "context":
+      case "compaction":
+        if (event === "context") on.opened();
+        on.hidden(data.hidden ?? []);
+        return on.window();
+      case "tombstoned":
+        return on.window();
+      case "purged":
+      case "gap":
+      case "branch":
+        return on.gap();
+    }
+  };
+  // Not `EventSource`, which needs a ticket: that gets only what the chat's owner may see.
+  const read = async (stream: AbortSignal) => {
+    const { body } = await send("GET", `${pathOf(id)}/stream`, {
+      query: { cursor, media },
+      stream,
+    });
+    on.lost(false);
+    const [reader, events] = [body!.getReader(), new Events()];
+    for (let { value } = await reader.read(); value; { value } = await reader.read()) {
+      for (const [event, data] of events.in(value)) {
+        if (!stream.aborted) apply(event, JSON.parse(data));
+      }
+    }
   };
   const open = async () => {
     close();
     // All tabs together have six connections to a node, and a stream takes one.
     if (document.hidden) return;
-    const attempt = attempts;
-    try {
-      const path = `${pathOf(id)}/stream-ticket`;
-      const { ticket } = await call<{ ticket: string }>("POST", path);
-      if (attempt !== attempts) return;
-      const query = new URLSearchParams({ cursor: `${cursor}`, ticket, media });
-      source = new EventSource(`/v1${pathOf(id)}/stream?${query}`);
-    } catch {
-      if (attempt === attempts) lose();
-      return;
-    }
-    let newest: Message;
-    source.addEventListener("message", (event) => {
-      newest = JSON.parse(event.data);
-      cursor = Math.max(cursor, newest.seq);
-      on.message(newest);
-    });
-    source.addEventListener("delta", (event) => {
-      newest = structuredClone(newest);
-      for (const { path, text, value } of JSON.parse(event.data).changes) {
-        const name = path.pop();
-        const holder = path.reduce((outer: any, step: string) => outer[step], newest);
-        holder[name] = text === undefined ? value : holder[name] + text;
-      }
-      on.message(newest);
-    });
-    for (const name of ["metadata", "erased"]) {
-      source.addEventListener(name, (event) => on.changed(JSON.parse(event.data).seq));
-    }
-    source.addEventListener("context", on.opened);
-    for (const name of ["context", "compaction"]) {
-      source.addEventListener(name, (event) => on.hidden(JSON.parse(event.data).hidden ?? []));
-      source.addEventListener(name, on.window);
-    }
-    source.addEventListener("tombstoned", on.window);
-    source.addEventListener("purged", on.gap);
-    source.addEventListener("gap", on.gap);
-    source.addEventListener("branch", on.gap);
-    source.onopen = () => on.lost(false);
-    source.onerror = () => (source!.readyState === EventSource.CLOSED ? lose() : on.lost(true));
+    const { signal } = (connection = new AbortController());
+    await read(signal).catch(() => {});
+    if (signal.aborted) return;
+    close();
+    on.lost(true);
+    timer = setTimeout(open, 2_000);
   };
   document.addEventListener("visibilitychange", open);
   open();

@@ -94,6 +94,38 @@ test("a conversation shows what it has got from others, and a search finds a tit
   assert.deepEqual(page.problems, []);
 });
 
+test("the staff sees senders, notes and the cause of a failure, also live", async () => {
+  const path = "/contexts/team";
+  const say = (message) => node.call("POST", `${path}/messages`, { message });
+  await node.call("PUT", path, { metadata: { user: "ann" } });
+  await node.call("PUT", `${path}/members`, { add: ["bob"] });
+  await say({ role: "user", name: "Ann", content: "Hello." });
+  const page = await open(browser, `${node.url}/#/team`);
+  const article = (hasText) => page.locator("article", { hasText });
+  await article("Hello.").getByText("Ann").waitFor();
+
+  await say({ role: "system", content: "Offer no discount." });
+  await say({ role: "assistant", content: "A quarrelsome customer.", audience: "none" });
+  const message = { id: "q", role: "user", content: "Any discount?" };
+  const question = { message, name: "<b>Bob</b>" };
+  const { token } = await node.call("POST", `${path}/turns?user=bob`, question);
+  const end = { ending: "failed", cause: "TypeError in ask (route.ts:7)." };
+  await node.call("POST", `${path}/turns/${token}/messages`, end);
+
+  await article("Offer no discount.").waitFor();
+  await article("quarrelsome").getByText("internal note").waitFor();
+  await article("Any discount?").getByText("<b>Bob</b>, member bob").waitFor();
+  await article("failed").getByText(end.cause).waitFor();
+  assert.deepEqual(await barriers(page), []);
+  await page.getByRole("button", { name: "Search" }).click();
+  await page.getByRole("dialog").getByRole("searchbox").fill("quarrelsome");
+  await page.getByRole("dialog").locator("mark", { hasText: "quarrelsome" }).waitFor();
+  await page.goto(`${node.url}/#/`);
+  await page.getByRole("searchbox").fill("quarrelsome");
+  await page.getByRole("region", { name: "Messages" }).locator("mark").waitFor();
+  assert.deepEqual(page.problems, []);
+});
+
 test("a user's profile is edited from one of their conversations", async () => {
   const settings = { policy: { recall: { scope: "user" } }, metadata: { user: "8" } };
   await node.call("PUT", "/contexts/of-eight", settings);

@@ -4,13 +4,13 @@ import { useState } from "preact/hooks";
 
 import { call, type Message, pathOf } from "../api.ts";
 import { DialogButton, useAction } from "../dialog.tsx";
-import { ERROR, MARKS } from "../marks.ts";
+import { CAUSE, ERROR, MARKS } from "../marks.ts";
 import { number } from "../words.ts";
 import { HidingButtons } from "./hiding.tsx";
 import { UsageTable } from "./usage.tsx";
 
-/** Fields that the node and the clients write. Only the reason for a failure is worth showing. */
-const OWN_FIELDS = [...MARKS.filter((name) => name !== ERROR), "incomplete", "model"];
+/** Fields that the node and the clients write. Of a failure's, `Facts` shows the reasons. */
+const OWN_FIELDS = [...MARKS, "audience", "incomplete", "model"];
 const FIELDS_MAX = 4;
 
 interface Props {
@@ -20,9 +20,11 @@ interface Props {
 
 /** One line below a message. */
 export function Facts({ message: { metadata, usage } }: Pick<Props, "message">) {
-  const fields = Object.entries(metadata)
+  const reasons = Object.entries(metadata).filter(([name]) => name === ERROR || name === CAUSE);
+  const others = Object.entries(metadata)
     .filter(([name, value]) => !OWN_FIELDS.includes(name) && typeof value !== "object")
     .slice(0, FIELDS_MAX);
+  const fields = [...reasons, ...others];
   if (!fields.length && !usage) return null;
   return (
     <p class="facts">
@@ -102,7 +104,8 @@ function Erasure({ path, onErased }: { path: string; onErased: () => void }) {
             </button>
             <p>
               Its text, files and metadata leave all windows, summaries and the archive. This cannot
-              be undone. Forks of this conversation keep their copies: erase it there too.
+              be undone. It also leaves the owner's public forks. Other forks keep their copies:
+              erase it there too.
             </p>
           </>
         )}

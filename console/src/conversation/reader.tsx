@@ -345,6 +345,7 @@ function OneMessage({ id, message, onVersion }: MessageProps) {
     <article class={role} data-seq={seq}>
       <header>
         <b>{role}</b>
+        <SenderLabel message={message} />
         <time dateTime={inserted_at} title={time.toLocaleString("en-GB")}>
           {day(time) !== day(new Date()) && `${day(time)} `}
           {time.toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit" })}
@@ -352,6 +353,7 @@ function OneMessage({ id, message, onVersion }: MessageProps) {
         <span>#{number(seq)}</span>
         {pinned && <span class="pinned">pinned</span>}
         <EndingLabel message={message} />
+        <AudienceLabel message={message} />
         <HiddenLabel message={message} />
         <Switcher seq={seq} />
       </header>
@@ -367,6 +369,28 @@ function OneMessage({ id, message, onVersion }: MessageProps) {
       </div>
     </article>
   );
+}
+
+/** The name under which somebody has spoken, and the id of a member. */
+function SenderLabel({ message: { metadata, source } }: { message: Message }) {
+  const { name, user } = (metadata.sent_by ?? {}) as { name?: unknown; user?: unknown };
+  const given = (source?.members as { name?: unknown } | undefined)?.name; // As in OpenAI's format.
+  const words = [name ?? given, user && `member ${user}`].filter(Boolean);
+  return words.length ? <bdi>{words.join(", ")}</bdi> : null;
+}
+
+const AUDIENCES = new Map<unknown, string>([
+  ["both", "for the model and the page"],
+  ["model", "only for the model"],
+  ["page", "only for the page"],
+  ["none", "internal note"],
+]);
+
+/** Says whom a message is for, unless its role says the same. */
+function AudienceLabel({ message: { metadata, role } }: { message: Message }) {
+  const usual = role === "system" || role === "developer" ? "model" : "both";
+  const label = metadata.audience !== usual && AUDIENCES.get(metadata.audience);
+  return label ? <span class="hidden-label">{label}</span> : null;
 }
 
 const CUT_ENDINGS: Record<string, string> = {

@@ -25,6 +25,8 @@ interface Receipt {
   messages: number;
   ids: string[];
   kept_profiles: string[];
+  /** The conversations of others in which the user was a member. */
+  shared?: string[];
   advice?: string;
   next_cursor?: string | null;
 }
@@ -65,7 +67,7 @@ export function PrivacyPage() {
       </form>
       {alert}
       <div role="status">{receipt && <Summary receipt={receipt} />}</div>
-      {receipt?.dry_run && !receipt.next_cursor && receipt.contexts > 0 && (
+      {receipt?.dry_run && !receipt.next_cursor && (receipt.contexts > 0 || receipt.shared) && (
         <footer>
           <button disabled={isBusy} onClick={audited(() => download(receipt.selector))}>
             Export as JSON Lines
@@ -94,8 +96,8 @@ export function PrivacyPage() {
 }
 
 function Summary({ receipt }: { receipt: Receipt }) {
-  const { advice, complete, contexts, dry_run, ids, kept_profiles, messages } = receipt;
-  if (dry_run && complete && !contexts) return <p>No conversation matches.</p>;
+  const { advice, complete, contexts, dry_run, ids, kept_profiles, messages, shared } = receipt;
+  if (dry_run && complete && !contexts && !shared) return <p>No conversation matches.</p>;
   return (
     <>
       <p>
@@ -106,6 +108,12 @@ function Summary({ receipt }: { receipt: Receipt }) {
         </b>{" "}
         {dry_run && "Nothing is erased yet."}
       </p>
+      {shared && (
+        <p>
+          The user's messages {dry_run ? "will also leave" : "have also left"}{" "}
+          {count(shared.length, "shared conversation")}: {shared.slice(0, IDS_SHOWN).join(", ")}
+        </p>
+      )}
       {advice && (
         <p>
           <b>Not complete.</b> {advice} kept_profiles: {kept_profiles.join(", ")}
@@ -135,6 +143,7 @@ async function erase(selector: Selector, dry_run: boolean, onProgress: (sum: Rec
       messages: sum.messages + part.messages,
       ids: [...sum.ids, ...part.ids],
       kept_profiles: [...new Set([...sum.kept_profiles, ...part.kept_profiles])],
+      shared: part.shared,
       advice: part.advice,
       next_cursor: part.next_cursor,
     };
