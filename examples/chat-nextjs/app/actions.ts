@@ -3,7 +3,7 @@
 // What a page may do. Anyone can call these with any arguments: `openChat` and `myChats` keep each
 // of them to the current user's chats.
 
-import { type ContextResponse, InvalidRequest, NotFound } from "contextstore-client";
+import { type ContextResponse, InvalidRequest } from "contextstore-client";
 import { stop } from "contextstore-client/ai-sdk";
 import { cookies } from "next/headers";
 import { myChats, openChat } from "@/lib/store";
@@ -18,31 +18,30 @@ export async function listChats(cursor?: string) {
 export async function searchChats(text: string) {
   const results = await (await myChats()).search(`${text}`);
   const found = results.map(async ({ context_id, snippet, highlights }) => {
-    try {
-      const context = await (await openChat(chatId(context_id))).info();
-      return [{ ...listed(context), snippet: snippet ?? "", highlights }];
-    } catch (error) {
-      if (error instanceof NotFound) return []; // It was deleted since.
-      throw error;
-    }
+    const chat = await openChat(context_id, "write"); // It may have been deleted since.
+    return chat ? [{ ...listed(await chat.info()), snippet: snippet ?? "", highlights }] : [];
   });
   return { chats: (await Promise.all(found)).flat(), isComplete: results.complete };
 }
 
-const chatId = (contextId: string) => contextId.slice(contextId.indexOf(":") + 1);
+async function myChat(id: string) {
+  const chat = await openChat(id, "write");
+  if (!chat) throw new Error("There is no such chat.");
+  return chat;
+}
 
 function listed({ id, metadata, preview }: ContextResponse) {
-  return { id: chatId(id), title: `${metadata.title || preview || "Untitled chat"}` };
+  return { id, title: `${metadata.title || preview || "Untitled chat"}` };
 }
 
 /** Without a title, a chat is named by its first question. */
 export async function renameChat(id: string, title: string) {
-  const chat = await openChat(id);
+  const chat = await myChat(id);
   await chat.update({ metadata: { title: title.trim().slice(0, 200) || null } });
 }
 
 export async function deleteChat(id: string) {
-  await (await openChat(id)).delete({ purge: true });
+  await (await openChat(id, "write"))?.delete({ purge: true });
 }
 
 export async function eraseMyData() {
@@ -57,8 +56,7 @@ export async function setMemory(isOn: boolean) {
 /** What a new chat is told of the user. `chat` is the one in which the model has learned it. */
 export async function listFacts() {
   return (await (await myChats()).profile()).map(({ id, text, inserted_at, sources }) => {
-    const source = sources.at(-1)?.context_id;
-    return { id, text, day: inserted_at.slice(0, 10), chat: source && chatId(source) };
+    return { id, text, day: inserted_at.slice(0, 10), chat: sources.at(-1)?.context_id };
   });
 }
 
@@ -78,41 +76,40 @@ export async function forgetFact(id: number) {
 
 /** Show another version of a message, with what followed it. */
 export async function showVersion(id: string, seq: number) {
-  const chat = await openChat(id);
+  const chat = await myChat(id);
   await stop(chat);
   await chat.switchBranch({ through: Number(seq) });
 }
 
 export async function rateMessage(id: string, seq: number, rating: "up" | "down" | null) {
   if (![null, "up", "down"].includes(rating)) throw new Error("A rating is up, down or null.");
-  return (await openChat(id)).patchMessageMetadata(Number(seq), { rating });
+  return (await myChat(id)).patchMessageMetadata(Number(seq), { rating });
 }
 
-/** Hide a message from the model, or show it again. An answer has a seq for each of its steps. */
-export async function setHidden(id: string, seqs: number[], isHidden: boolean) {
-  const chat = await openChat(id);
-  for (const seq of seqs.map(Number)) await (isHidden ? chat.hide(seq) : chat.unhide(seq));
+/** Hide a message from the model, or show it again. The id of an answer means all its steps. */
+export async function setHidden(id: string, messageId: string, isHidden: boolean) {
+  const chat = await myChat(id);
+  await (isHidden ? chat.hide(`${messageId}`) : chat.unhide(`${messageId}`));
 }
 
 /** The model starts afresh. The user still sees all messages. */
 export async function clearContext(id: string) {
-  const chat = await openChat(id);
+  const chat = await myChat(id);
   await stop(chat);
   await chat.clear();
 }
 
 export async function unclearContext(id: string) {
-  await (await openChat(id)).unclear();
+  await (await myChat(id)).unclear();
 }
 
-export async function eraseMessage(id: string, seqs: number[]) {
-  const chat = await openChat(id);
-  for (const seq of seqs.map(Number)) await chat.eraseMessage(seq);
+export async function eraseMessage(id: string, messageId: string) {
+  await (await myChat(id)).eraseMessage(`${messageId}`);
 }
 
 /** What the model sees now, and the tokens that the chat has used on all branches. */
 export async function inspect(id: string) {
-  const chat = await openChat(id);
+  const chat = await myChat(id);
   const [{ usage }, window] = await Promise.all([
     chat.info(),
     chat.context({ explain: true, media: "reference" }),
@@ -130,6 +127,6 @@ export async function inspect(id: string) {
 
 /** Why the model gets nothing of a file of this message, if that is so. */
 export async function whyUnseen(id: string, seq: number) {
-  const { omitted } = await (await openChat(id)).window("ai-sdk");
+  const { omitted } = await (await myChat(id)).window("ai-sdk");
   return omitted.find((each) => each.seq === seq && each.code.startsWith("media_"))?.why;
 }

@@ -39,7 +39,7 @@ export function MessageView(props: Props) {
   const { chatId, message, before, isLast, isCleared, isSending, send } = props;
   const { role, parts } = message;
   const { stored, unfinished, ending, rating, usage } = message.metadata!;
-  const { seq, seqs = [seq], siblings: versions, hidden } = stored;
+  const { seq, siblings: versions, hidden } = stored;
   const { attempt, refresh } = useShell();
   const [isEditing, setEditing] = useState(false);
   const isWritten = Boolean(unfinished);
@@ -82,11 +82,13 @@ export function MessageView(props: Props) {
   }
 
   const toggleHidden = () =>
-    attempt(`${hidden ? "show" : "hide"} the message`, () => setHidden(chatId, seqs, !hidden));
+    attempt(`${hidden ? "show" : "hide"} the message`, () =>
+      setHidden(chatId, message.id, !hidden),
+    );
 
   const erase = () =>
     attempt("erase the message", async () => {
-      await eraseMessage(chatId, seqs);
+      await eraseMessage(chatId, message.id);
       await refresh(); // It may be the title.
     });
 

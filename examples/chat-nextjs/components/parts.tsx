@@ -44,6 +44,13 @@ export function Parts({ message, onDecide }: Props) {
         </details>
       );
     }
+    if (part.type === "data-erased") {
+      return (
+        <p key={index} className="note">
+          This version was erased.
+        </p>
+      );
+    }
     if (!isToolUIPart(part)) return null;
     return (
       <div key={index} className="tool">

@@ -1,11 +1,9 @@
 /** The only way to the store. `openChat` and `myChats` reach nothing but the current user's chats. */
 
 import "server-only";
-import { createHash } from "node:crypto";
 import { type Context, historyToolSet, Store, type Takeover } from "contextstore-client";
-import { type ChatRequest, respond } from "contextstore-client/ai-sdk";
+import { type ChatRequest, openChat as openChatOf, respond } from "contextstore-client/ai-sdk";
 import { cookies } from "next/headers";
-import { notFound } from "next/navigation";
 import { ask, chooseModel, tools } from "./model";
 import { currentUser } from "./user";
 
@@ -31,24 +29,16 @@ export async function hasMemory() {
   return (await cookies()).get("memory")?.value === "on";
 }
 
-/**
- * A chat of the current user. The id of its context begins with the user, so another user who has
- * the same link gets an empty chat.
- */
-export async function openChat(id: string) {
-  if (typeof id !== "string" || !/^[\w-]{1,64}$/.test(id)) notFound();
-  const user = await currentUser();
-  // A user's id may have characters that the id of a context cannot have.
-  const owner = createHash("sha256").update(user.id).digest("hex").slice(0, 24);
+/** A chat for the current user, or undefined if it is not theirs. The store checks each call. */
+export async function openChat(id: string, access: "follow" | "write" | "create") {
+  if (typeof id !== "string" || !/^[\w-]{1,64}$/.test(id)) return undefined;
   const policy = { strategy: "auto", ...((await hasMemory()) && { recall }) } as const;
   const { settings } = await chooseModel();
-  const contextId = `${owner}:${id}`;
   // With the tools, the window that a page shows is the one that the model gets.
-  return store.context(contextId, {
+  return openChatOf(store, id, (await currentUser()).id, access, {
     ...settings,
-    tools: toolsOf(store.context(contextId), await hasMemory()),
+    tools: toolsOf(store.context(id), await hasMemory()),
     policy,
-    metadata: { user: user.id },
   });
 }
 
@@ -82,9 +72,10 @@ export function answer(
 
 /** All chats of the current user. */
 export async function myChats() {
-  const metadata = { user: (await currentUser()).id };
+  const user = (await currentUser()).id;
+  const metadata = { user };
   return {
-    page: (cursor?: string) => store.listPage({ metadata, newestFirst: true, limit: 30, cursor }),
+    page: (cursor?: string) => store.listPage({ user, newestFirst: true, limit: 30, cursor }),
     search: (text: string) => store.search(text, { metadata, perContext: 1, limit: 20 }),
     profile: () => store.profile(metadata),
     remember: (text: string, replaces: number[]) => store.remember(metadata, text, { replaces }),

@@ -57,12 +57,7 @@ async function newChat(page) {
 }
 
 /** The context of the page's chat, as the store has it. */
-async function stored(page) {
-  const end = `:${page.url().split("/").at(-1)}`;
-  for await (const { id } of servers.store.list()) {
-    if (id.endsWith(end)) return servers.store.context(id);
-  }
-}
+const stored = async (page) => servers.store.context(page.url().split("/").at(-1));
 
 async function edit(page, index, text) {
   await button(page.locator("article.user").nth(index), "Edit").click();
@@ -322,13 +317,13 @@ test("the sidebar has the chats by last message, to rename and delete", async ()
   const chat = await stored(page);
   const { user } = (await chat.info()).metadata;
   await confirm(page, item("Renamed"), "Delete chat");
-  await page.waitForURL((url) => !url.href.endsWith(chat.id.split(":")[1]));
+  await page.waitForURL((url) => !url.href.endsWith(chat.id));
   await eventually(() => titles(page), ["Second"]);
   await assert.rejects(chat.info(), { name: "NotFound" });
 
   const more = Array.from({ length: 35 }, (_, number) => `Chat ${number}`);
   for (const [number, content] of more.entries()) {
-    const id = chat.id.replace(/:.*/, `:more-${100 + number}`);
+    const id = `more-${100 + number}`;
     await servers.store.context(id, { metadata: { user } }).append({ role: "user", content });
   }
   await reload(page);
@@ -370,8 +365,13 @@ test("a user reaches, exports and erases only their own chats", async () => {
   const url = await ada.locator("article .attachment").evaluate((link) => link.href);
   const chat = await stored(ada);
   await bob.goto(ada.url());
-  await ready(bob);
+  await bob.getByRole("heading", { name: "There is no such chat" }).waitFor();
   assert.doesNotMatch(await bob.content(), /Ada/);
+  const route = ada.url().replace("/chat/", "/api/chats/");
+  const message = { id: "intruder", role: "user", parts: [{ type: "text", text: "I am Bob." }] };
+  assert.equal((await bob.request.post(route, { data: { message } })).status(), 404);
+  assert.equal((await bob.request.delete(route)).status(), 404);
+  await newChat(bob);
   assert.match(await (await ask(bob, "I am Bob.")).innerText(), /Questions that I see: 1/);
   assert.equal((await bob.request.get(url)).status(), 404);
   const path = `/v1/contexts/${PREFIX}${chat.id}/files/${url.split("=").at(-1)}`;

@@ -1,11 +1,12 @@
 import { loadPage } from "contextstore-client/ai-sdk";
+import { notFound } from "next/navigation";
 import { Chat } from "@/components/chat";
 import type { Message } from "@/lib/message";
 import { openChat, PAGE } from "@/lib/store";
 
 export default async function Page({ params }: PageProps<"/chat/[id]">) {
   const { id } = await params;
-  const chat = await openChat(id);
+  const chat = (await openChat(id, "follow")) ?? notFound();
   const { CONTEXTSTORE_PUBLIC_URL = "http://127.0.0.1:4000", CONTEXTSTORE_PREFIX = "" } =
     process.env;
   const consoleUrl = `${CONTEXTSTORE_PUBLIC_URL}/#/${CONTEXTSTORE_PREFIX}${chat.id}`;

@@ -5,7 +5,8 @@ import { answer, hasMemory, openChat, PAGE } from "@/lib/store";
 
 /** The messages, their live stream and their files, for `useMessages`. */
 export async function GET(request: Request, { params }: RouteContext<"/api/chats/[id]">) {
-  return follow(await openChat((await params).id), request, PAGE);
+  const chat = await openChat((await params).id, "follow");
+  return chat ? follow(chat, request, PAGE) : noSuchChat();
 }
 
 /** A question, an edit, a request for another answer, or an approval. */
@@ -14,19 +15,22 @@ export async function POST(request: Request, { params }: RouteContext<"/api/chat
   if (request.headers.get("Content-Type") !== "application/json") {
     return new Response("Send JSON.", { status: 415 });
   }
-  const chat = await openChat((await params).id);
   const body: ChatRequest | null = await request.json().catch(() => null);
   if (!body?.message) return new Response("Send a message.", { status: 400 });
   if ([body.message.parts].flat().some(isRemoteFile)) {
     return new Response("Send the file, not its URL.", { status: 400 });
   }
-  return answer(chat, body, { remembers: await hasMemory() }, after);
+  const chat = await openChat((await params).id, "create");
+  return chat ? answer(chat, body, { remembers: await hasMemory() }, after) : noSuchChat();
 }
 
 /** End the answers that are being written. */
 export async function DELETE(_: Request, { params }: RouteContext<"/api/chats/[id]">) {
-  return stop(await openChat((await params).id));
+  const chat = await openChat((await params).id, "write");
+  return chat ? stop(chat) : noSuchChat();
 }
+
+const noSuchChat = () => new Response("There is no such chat.", { status: 404 });
 
 /** The AI SDK would download it, so anyone could make this server call any address. */
 function isRemoteFile(part: UIMessage["parts"][number] | undefined): boolean {
