@@ -61,7 +61,7 @@ async function withTurn(chat, request, headers) {
 async function withRespond(chat, request, headers, takeover) {
   const { message: given, replaces, regenerate, if_busy: ifBusy } = request;
   const parts = [{ type: "text", text: given.content }];
-  const message = { id: replaces ?? given.id, role: "user", parts, metadata: given.metadata };
+  const message = { id: replaces ?? given.id, role: "user", parts };
   let body = { message, messageId: replaces, trigger: regenerate && "regenerate-message" };
   if (request.decision) body = { message: await decided(chat, request.decision) };
   const inputSchema = ai.jsonSchema({ type: "object" });
@@ -81,7 +81,12 @@ async function withRespond(chat, request, headers, takeover) {
     await respond(chat, takeover, ask, { tools, onAnswer });
     return promise.then(({ ending, text }) => ({ ending, answer: text }));
   }
-  const response = await respond(chat, body, ask, { tools, ifBusy, answerMs });
+  const response = await respond(chat, body, ask, {
+    tools,
+    ifBusy,
+    answerMs,
+    metadata: given.metadata,
+  });
   if (!response.ok) return { status: response.status };
 
   const transport = new ai.DefaultChatTransport({ fetch: async () => response });
