@@ -373,11 +373,12 @@ function toChunks(
   const stream = asked && asked.stream;
   if (!stream)
     throw new TypeError("Return the result of streamText or of createUIMessageStream to respond.");
+  // Without the app's `onError`, the masks tell a tool's exception from a refusal of the SDK.
+  const redactToolErrors = Boolean(options.onError) && options.redactToolErrors !== false;
+  const masking = { onError, redactToolErrors }; // The types of the AI SDK 7.0 lack the second.
   return toUIMessageStream({
     ...options,
-    onError,
-    // Without the app's `onError`, the masks tell a tool's exception from a refusal of the SDK.
-    redactToolErrors: Boolean(options.onError) && options.redactToolErrors !== false,
+    ...masking,
     stream: writer.counted(stream),
     originalMessages: [answer],
     generateMessageId: () => answer.id,
