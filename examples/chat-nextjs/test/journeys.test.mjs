@@ -539,12 +539,10 @@ test("with memory a new chat knows the facts that the user sees, edits and forge
   await page.getByText("Noted.").waitFor();
   await newChat(page);
   await ask(page, "Suggest a snack.");
-  const chat = await stored(page);
-  const knows = async () => {
-    // The window with the settings of the app's last call, which are not the chat's own.
-    const window = await chat.window("parts", { atVersion: (await chat.info()).version });
-    return JSON.stringify(window.messages[0]).includes("peanuts");
-  };
+  // The app gives its policy with each call, so it is not the chat's own.
+  const policy = { strategy: "auto", recall: { scope: "user" } };
+  const chat = servers.store.context((await stored(page)).id, { policy });
+  const knows = async () => JSON.stringify((await chat.context()).messages[0]).includes("peanuts");
   assert(await knows());
 
   await memory();
