@@ -122,7 +122,7 @@ def _shown(role: Role, stored: Json) -> Json | None:
     if not is_for_page(stored) or (role == "visitor" and stored.get("hidden")):
         return None
     if CAUSE in stored["metadata"]:  # The `source` of a UI message has its metadata too.
-        stored = with_metadata(stored, _metadata(role, stored["metadata"]))
+        stored = dict(with_metadata(stored, _metadata(role, stored["metadata"])))
     shown = stored | {"metadata": _metadata(role, stored["metadata"])}
     if role != "owner":
         shown["parts"] = [*map(_part, stored["parts"])]
