@@ -150,7 +150,7 @@ def for_react(words: str) -> str:
 
 
 PAYING = """
-TOOLS = [{"name": "pay", "parameters": {"type": "object"}}]
+TOOLS = [{"name": "pay", "parameters": {"type": "object"}, "needs_approval": True}]
 run_tool = lambda call: "Paid."
 """
 
