@@ -1017,8 +1017,6 @@ class AsyncContext:
         # Without `run_tool`, a framework may start each call as soon as the model has made it.
         fields: JsonObject = {**options, "recall": recall, "hold_calls": run_tool is not None}
         fields["name"] = name
-        if calls.checked is not None and calls.checked.user != "":
-            fields["owner"] = calls.checked.user  # A new chat's `user` is a number if this is one.
         if isinstance(safe_tools, str):
             raise TypeError("safe_tools takes a list of tool names.")
         if app := self._store._app:
