@@ -28,6 +28,7 @@ import { type Step as TurnStep, TurnCalls } from "../turn-calls.js";
 import type { Takeover } from "../takeovers.js";
 import { type UserId, userId } from "../users.js";
 import { AnswerStream, type Chunks, openStream, type Writer } from "./answer-stream.js";
+import { AppChanges } from "./app-changes.js";
 import { Approvals, checkSettings, judgedNames } from "./approvals.js";
 import { withoutUsedApprovals, withStepStarts } from "./bridges.js";
 import { withCall } from "./calls.js";
@@ -303,13 +304,15 @@ async function callModel<TOOLS extends ToolSet>(
   const chunks = own.read(approvedIds(answer));
   try {
     approvals.checkWindow((window.request as { tools?: object }).tools, tools);
-    const messages = withoutUsedApprovals(window.messages);
+    const stored = withoutUsedApprovals(window.messages);
+    const messages = await toModelMessages(turn.context, window, tools, stored);
+    const changes = new AppChanges(messages);
     const input: ModelInput<TOOLS> = {
-      messages: await toModelMessages(turn.context, window, tools, messages),
+      messages,
       ...(tools && { tools: runs.guarded(tools, hooks, masksErrors) }),
       allowSystemInMessages: true,
       abortSignal: runs.unguarded.signal,
-      prepareStep: (step) => writer.stepInput(step),
+      prepareStep: (step) => writer.stepInput(step, changes),
     };
     await writer.calls.startApproved();
     // A callback that has merged a stream may go on, for example to wait for a title.

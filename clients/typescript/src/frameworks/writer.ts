@@ -18,6 +18,7 @@ import type { TurnCalls, WindowRead } from "../turn-calls.js";
 import type { Window } from "../window.js";
 import { AnswerReader } from "./answer-reader.js";
 import type { Approvals } from "./approvals.js";
+import type { AppChanges } from "./app-changes.js";
 import { CallStarts } from "./call-starts.js";
 import { withCall } from "./calls.js";
 import { Draft } from "./draft.js";
@@ -375,7 +376,7 @@ export class AnswerWriter {
   }
 
   /** Save the answer so far, and return the window as the input of the next step. */
-  async stepInput(step: Step): Promise<StepInput> {
+  async stepInput(step: Step, changes: AppChanges): Promise<StepInput> {
     const { stepNumber, initialInstructions: instructions, responseMessages } = step;
     this.listed = step.steps;
     const hasNews = stepNumber || instructions || responseMessages.length;
@@ -405,7 +406,7 @@ export class AnswerWriter {
     const earlier = await toModelMessages(chat, window, this.tools, messages);
     return {
       messages: [
-        ...withRealErrors(earlier, responseMessages),
+        ...changes.applied(withRealErrors(earlier, responseMessages), step.initialMessages),
         ...(step.experimental_steeringMessages ?? []),
       ],
       // The window from before a waiting question lacks instructions that the store got later.
