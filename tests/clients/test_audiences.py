@@ -83,6 +83,26 @@ def test_only_marked_words_of_a_framework_reach_a_page(chat: Context, is_marked:
         assert ("Out of stock." in text, "No credit." in text) == (is_marked, is_marked)
 
 
+@pytest.mark.parametrize(
+    "result",
+    [
+        {"type": "tool", "data": {"tool_call_id": "c", "status": "error", "content": SECRET}},
+        {"type": "tool", "tool_call_id": "c", "status": "error", "content": SECRET},
+        {
+            "role": "user",
+            "content": [
+                {"type": "tool_result", "tool_use_id": "c", "is_error": True, "content": SECRET}
+            ],
+        },
+    ],
+)
+def test_a_failed_result_of_a_framework_is_masked(chat: Context, result: Any) -> None:
+    sent = sent_to_page(chat, asked("q"), lambda _: iter([call_of("look"), result, "Sorry."]))
+
+    assert shown(chat)[-1] == ["tool-look output-error", "Sorry."]
+    assert "hunter2" not in str([sent, chat.page().messages])
+
+
 def answer_with_pin(chat: Context) -> str:
     """Returns the id under which a page shows the answer."""
 

@@ -5,7 +5,16 @@ from typing import Any
 
 import pytest
 
-from contextstore import Conflict, Context, Decision, NotFound, Store, history_tools
+from contextstore import (
+    ChatRequest,
+    Conflict,
+    Context,
+    Decision,
+    InvalidRequest,
+    NotFound,
+    Store,
+    history_tools,
+)
 from support.pages.questions import HeldModel, asked, call_of, posted, say, shown
 from support.pages.tabs import Tab, read_page
 
@@ -30,6 +39,8 @@ def test_any_kind_of_id_is_checked(store: Store, chat: Context, users: tuple[Any
         assert shown(store.open_chat(chat.id, spelling)) == [["secret"], ["Fine."]]
         assert chat.id in [each.id for each in store.list(user=spelling)]
     assert chat.id not in [each.id for each in store.list(user=other)]
+    assert [*store.export(metadata={"user": own})]
+    assert chat.id in store.erase(metadata={"user": own}).ids
 
 
 @pytest.mark.parametrize("owner", [True, 4.0, b"ann", ["ann"], object()])
@@ -158,6 +169,8 @@ def test_only_the_owner_manages_a_chat(store: Store, team: tuple[Context, Contex
         lambda: bob.add_member("eve"),
         lambda: bob.update(metadata={"user": "bob"}),
         lambda: bob.erase_message("q"),
+        lambda: bob.switch_branch(before=1),
+        lambda: bob.append(asked("Afresh"), parent=0),
     ):
         with pytest.raises(Conflict):
             refused()
@@ -205,7 +218,115 @@ def test_h8_erasing_a_member_erases_their_exchanges(store: Store, chat: Context)
     ann.add_member(77)
     say(ann, asked("Mine"))
     say(store.open_chat(chat.id, 77), asked("q", "I have asthma."), "Asthma is noted.")
+    store.open_chat(chat.id, 77).append(asked("And?"), {"role": "assistant", "content": "Asthma."})
 
     assert store.erase(metadata={"user": 77}).shared == [chat.id]
     assert "sthma" not in str([*chat.history(branch="all"), chat.window("openai").messages])
     assert shown(ann)[:2] == [["Mine"], ["Fine."]] and "77" not in str(ann.info().metadata)
+    assert ann.info().metadata["memory"] is False
+
+
+def test_h10_a_chat_that_quotes_another_takes_no_member(store: Store) -> None:
+    settings = {"policy": {"recall": {"scope": "user"}}, "tools": history_tools()}
+    own, team = (store.open_chat(id, "joe", "create", **settings) for id in ("j1", "j2"))
+    own.append(asked("q", "My diagnosis is lupus."))
+    team.append(asked("Which?"), call_of("search_history"))
+    found = team.run_history_tool("search_history", {"query": "diagnosis"})
+    team.append({"role": "tool", "tool_call_id": "c", "content": found})
+
+    with pytest.raises(InvalidRequest) as error:
+        team.add_member("bob")
+    team.erase_message(*error.value.details["seqs"])
+    team.add_member("bob")
+    assert "lupus" in found and "lupus" not in str(team.window("openai").messages)
+
+
+def test_h10_no_edit_or_regeneration_drops_another_exchange(team: tuple[Context, Context]) -> None:
+    ann, bob = team
+    say(bob, asked("b1"))
+    say(ann, asked("a1"))
+    for question, options in (asked("e"), {"replaces": "b1"}), ("b1", {"regenerate": "r"}):
+        with pytest.raises(Conflict, match="Somebody else"):
+            say(bob, question, **options)
+
+    say(ann, "a1", regenerate="r")
+    say(ann, asked("a2"), "Edited.", replaces="a1")
+    assert shown(bob) == [["b1"], ["Fine."], ["a2"], ["Edited."]]
+
+
+@pytest.mark.parametrize("is_checked", [True, False])
+def test_h10_an_edit_drops_no_step_of_the_answer_that_it_has_waited_for(
+    chat: Context, team: tuple[Context, Context], is_checked: bool
+) -> None:
+    ann, bob = team if is_checked else (chat, chat)
+    replies = []
+
+    def model(window: Any) -> Any:
+        return iter(["Paid." if window.messages[-1]["role"] == "tool" else call_of("pay")])
+
+    def pay(_: Any) -> None:
+        replies.append(bob.respond(asked("typo"), lambda _: iter(["Fine."]), name="Bob"))
+
+    ann.respond(asked("Pay"), model, run_tool=pay, name="Ann").result()
+    replies[0].result()
+    with pytest.raises(Conflict, match="Somebody else"):
+        say(bob, asked("fixed"), replaces="typo", name="Bob")
+
+
+def test_a_page_with_branches_edits_its_own_question(team: tuple[Context, Context]) -> None:
+    _, bob = team
+    for id in "12":
+        say(bob, ChatRequest(posted(id, id).body, branches=True))
+    assert shown(bob) == [["2"], ["Fine."]]
+
+
+def test_one_person_lifts_no_need_for_another(store: Store, team: tuple[Context, Context]) -> None:
+    ann, _ = team
+    ann.update(needs_approval=["pay"])
+    say(store.open_chat(ann.id, "bob", tools=[{**PAY, "needs_approval": False}]), asked("b"))
+
+    own = store.open_chat(ann.id, "ann", tools=[PAY])
+    own.respond(asked("a"), lambda _: iter([call_of("pay")]), run_tool=pytest.fail).result()
+    assert shown(ann)[-1] == ["tool-pay approval-requested"]
+
+
+@pytest.mark.parametrize(
+    ("stop", "endings"),
+    [
+        (lambda ann, bob: ann.stop(), "completed stopped stopped completed"),
+        (lambda ann, bob: ann.stop("Ann"), "completed stopped completed completed"),
+        (lambda ann, bob: bob.stop(), "stopped completed completed stopped"),
+    ],
+)
+def test_a_stop_ends_only_the_turns_that_it_means(
+    team: tuple[Context, Context], stop: Any, endings: str
+) -> None:
+    """The owner speaks under two names, and Cy asks in vain to stop a member's answer."""
+    (ann, bob), model = team, HeldModel()
+    replies = [bob.respond(asked("b1"), model.of("bob"))]
+    assert model.has_begun.wait(30)
+    replies.append(ann.respond(asked("Ann"), model.of("ann"), name="Ann"))
+    replies.append(ann.respond(asked("Cy"), model.of("cy"), name="Cy", if_busy="stop"))
+    replies.append(bob.respond(asked("b2"), model.of("bob")))
+    stop(ann, bob)
+    model.go_on.set()
+
+    assert [reply.result().ending for reply in replies] == endings.split()
+
+
+def test_a_page_approves_two_calls_at_once(store: Store, chat: Context) -> None:
+    own, paid = store.context(chat.id, tools=[{**PAY, "needs_approval": True}]), list[str]()
+    calls = [*call_of("pay", "a")["tool_calls"], *call_of("pay", "b")["tool_calls"]]
+
+    def model(window: Any) -> Any:
+        is_done = window.messages[-1]["role"] == "tool"
+        return iter(["Paid." if is_done else {"role": "assistant", "tool_calls": calls}])
+
+    own.respond(asked("q"), model, run_tool=pytest.fail).result()
+    messages = read_page(own)["messages"]
+    for part in messages[-1]["parts"][1:]:
+        part |= {"state": "approval-responded", "approval": {**part["approval"], "approved": True}}
+    request = ChatRequest({"messages": messages})
+    own.respond(request, model, run_tool=lambda call: paid.append(call.id)).result()
+
+    assert paid == ["a", "b"]

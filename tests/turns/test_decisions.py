@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from context_node.service.answers.decisions import Standing, decide
 from context_node.service.answers.intents import read_write
 from context_node.service.answers.late_writes import classify
-from context_node.service.answers.orphans import orphan_of, with_needed_callers
+from context_node.service.answers.orphans import orphan_of, with_needed_callers, without_caller
 from context_node.service.answers.responses import FINISH_REASONS, judge
 from context_node.state.api.requests import Append
 from context_node.state.api.turns import Write
@@ -132,3 +132,14 @@ def test_h12_no_worker_is_offered_the_copy_of_a_turn_or_its_waiting_question(sta
     if state not in ("completed", "length", "stopped"):
         assert (copy.is_copy, copy.token, copy.approved) == (True, "", ())
         assert copy.may_have_started("c")
+
+
+def test_each_waiting_sender_keeps_their_offer_when_one_is_declined() -> None:
+    waiting = tuple(Question(seq, f"q{seq}", b"%d" % seq) for seq in (3, 4, 5))
+    callers = [Caller("app", b"{}", seq=each.seq) for each in waiting]
+    turn = Turn(Question(1, "q"), Question(1, "q"), "completed", waiting=waiting)
+    turn = turn.with_callers(callers)
+    orphan = orphan_of(turn, 60)
+
+    assert orphan is not None and orphan.caller == callers[0]
+    assert [*without_caller(turn, orphan).waiting_callers] == callers[1:]

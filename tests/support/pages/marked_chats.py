@@ -154,18 +154,28 @@ class MarkedChat:
             content.append({"type": "image_url", "image_url": {"url": url}})
         self.staff.append({**message, "id": f"s{len(self.kinds)}", "content": content})
 
-    def _shown_question(self) -> tuple[str, str] | None:
-        """Returns its id and its marker."""
+    def _shown_questions(self, is_wanted: Callable[[str], bool]) -> list[tuple[str, str]]:
+        """Return the id and the marker of each whose sender is wanted."""
         markers = MARKER.findall(str(read_page(self.staff)["messages"]))
         found = [(_id_of(each), each) for each in markers if _id_of(each) in self.questions]
+        return [each for each in found if is_wanted(self.questions[each[0]])]
+
+    def _shown_question(self) -> tuple[str, str] | None:
+        found = self._shown_questions(bool)
         return self.random.choice(found) if found else None
 
     def _edit(self) -> None:
         found = self._shown_question()
         if found and ((user := self.questions[found[0]]) == self.owner or self.has_member):
             self.questions[id := _id_of(marker := self._marker("said"))] = user
-            self._respond(user, asked(id, marker), replaces=found[0]).result()
-            self.hidden.add(found[1])
+            others = self._shown_questions(lambda asker: asker != user)
+            try:
+                self._respond(user, asked(id, marker), replaces=found[0]).result()
+                self.hidden.add(found[1])
+            except Conflict:
+                assert others
+                self.kinds[marker] = "erased"  # It was never stored.
+            assert self._shown_questions(lambda asker: asker != user) == others
 
     def _hide(self) -> None:
         if found := self._shown_question():

@@ -2,9 +2,12 @@
 
 import traceback
 from pathlib import PurePath
+from typing import Any
 
 from contextstore.core.chunks import BrokenStream
-from contextstore.core.errors import AnswerError, ContextStoreError, was_marked
+from contextstore.core.errors import TOOL_FAILED, AnswerError, ContextStoreError, was_marked
+from contextstore.core.exchange import logger
+from contextstore.core.messages import JsonObject
 
 CHARS_MAX = 2_000
 
@@ -20,6 +23,26 @@ class FrameworkError(Exception):
 def error_of_chunk(text: str) -> Exception:
     """Frameworks catch any exception, and pass on its text. It may be that of an `AnswerError`."""
     return AnswerError(text) if was_marked(text) else FrameworkError(text)
+
+
+def without_exceptions(message: JsonObject) -> JsonObject:
+    """Mask the failed results in a message of LangChain or Anthropic. Their tool runners put the
+    text of any exception there."""
+    if message.get("type") == "tool" and isinstance(data := message.get("data"), dict):
+        return {**message, "data": _masked(data)}
+    if message.get("role") == "user" and isinstance(blocks := message.get("content"), list):
+        return {**message, "content": [*map(_masked, blocks)]}
+    return dict(_masked(message)) if message.get("type") == "tool" else message
+
+
+def _masked(result: Any) -> Any:
+    fields = result if isinstance(result, dict) else {}
+    if not (fields.get("is_error") or fields.get("status") == "error"):
+        return result
+    if was_marked(text := str(result.get("content"))):
+        return result
+    logger.error("A tool has failed inside a framework: %s", text)
+    return {**result, "content": TOOL_FAILED}
 
 
 def failure_fields(error: object) -> dict[str, str]:

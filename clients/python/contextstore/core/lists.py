@@ -1,6 +1,5 @@
 """Fetches pages of the list of contexts, and parses each context's description."""
 
-import json
 from collections.abc import Mapping, Sequence
 from types import EllipsisType
 from typing import Any
@@ -14,6 +13,7 @@ from contextstore.core.responses import (
     parse_response,
     parse_time,
 )
+from contextstore.core.searches import filters
 from contextstore.core.users import UserId, required_user_id
 
 
@@ -40,8 +40,7 @@ def list_page(
         "limit": limit,
         "cursor": cursor,
     }
-    for name, value in (metadata or {}).items():
-        query[f"metadata.{name}"] = value if isinstance(value, str) else json.dumps(value)
+    query |= filters(metadata or {})
     given = {name: value for name, value in query.items() if value is not None}
     body = (yield from exchange.send(Request("GET", "/v1/contexts?" + urlencode(given)))).json()
     found = [parse_info(each, store_prefix) for each in body["contexts"]]

@@ -11,6 +11,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Literal
+from uuid import UUID
 
 JsonObject = dict[str, Any]
 
@@ -200,6 +201,8 @@ def json_value(value: Any) -> Any:
         return dataclasses.asdict(value)
     if hasattr(value, "isoformat"):
         return value.isoformat()
+    if isinstance(value, UUID):
+        return str(value)
     raise TypeError(f"{type(value).__name__} cannot be stored as JSON.")
 
 

@@ -12,7 +12,7 @@ from contextstore.core.drafts import Draft
 from contextstore.core.endings import Ending, reasons_in
 from contextstore.core.errors import Stopped
 from contextstore.core.exchange import Steps
-from contextstore.core.failures import error_of_chunk
+from contextstore.core.failures import error_of_chunk, without_exceptions
 from contextstore.core.items import (
     Data,
     Reasoning,
@@ -176,7 +176,7 @@ class Output:
 
     def _store(self, whole: Any, has_more: bool) -> Steps[None]:
         """Store whole messages in place of the text that was shown for them."""
-        turn, messages = self._turn, extract_messages([whole])
+        turn, messages = self._turn, [*map(without_exceptions, extract_messages([whole]))]
         self._reasons = reasons_in(whole[-1] if isinstance(whole, list | tuple) else whole)
         self._is_resuming &= not (turn.draft.text or any(map(is_by_model, messages)))
         data = [part for part in turn.draft.parts if "text" not in part]

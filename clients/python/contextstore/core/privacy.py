@@ -5,9 +5,12 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlencode
+from uuid import UUID
 
 from contextstore.core.exchange import Exchange, Lost, Request, Response, RetryBudget, Send, Steps
+from contextstore.core.messages import encode
 from contextstore.core.responses import parse_response
+from contextstore.core.searches import filters
 
 
 @dataclass(frozen=True)
@@ -70,7 +73,7 @@ def check_selector(prefix: str, metadata: Mapping[str, Any] | None) -> None:
     if not prefix and not metadata:
         raise ValueError("Give a prefix or metadata; without either, all contexts would match.")
     for name, value in (metadata or {}).items():
-        if value == "" or not isinstance(value, str | int | float):
+        if value == "" or not isinstance(value, str | int | float | UUID):
             raise ValueError(f"metadata {name!r} needs a text or a number, not {value!r}.")
 
 
@@ -87,7 +90,7 @@ def erasure(
     body = {"prefix": store_prefix + prefix, "metadata": dict(metadata or {}), "dry_run": dry_run}
     parts: list[dict[str, Any]] = []
     while not parts or parts[-1]["next_cursor"]:
-        sent = json.dumps({**body, "cursor": parts[-1]["next_cursor"] if parts else None}).encode()
+        sent = encode({**body, "cursor": parts[-1]["next_cursor"] if parts else None})
         parts.append((yield from exchange.send(Request("POST", "/v1/erasures", sent))).json())
     contexts, messages = (sum(part[name] for part in parts) for name in ("contexts", "messages"))
     ids = sorted(one.removeprefix(store_prefix) for part in parts for one in part["ids"])
@@ -114,8 +117,7 @@ class Export:
         self, exchange: Exchange, prefix: str, metadata: Mapping[str, Any] | None, notes: bool
     ) -> None:
         query = {"prefix": prefix} | ({"notes": "true"} if notes else {})
-        for name, value in (metadata or {}).items():
-            query[f"metadata.{name}"] = value if isinstance(value, str) else json.dumps(value)
+        query |= filters(metadata or {})
         self._exchange = exchange
         self._path = f"/v1/export?{urlencode(query)}"
         self._retries = RetryBudget(exchange.nodes, exchange.retry_s)

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlencode
+from uuid import UUID
 
 from contextstore.core.errors import NotFound
 from contextstore.core.exchange import Exchange, Request, Steps
@@ -82,7 +83,7 @@ def in_contexts(
 
 def filters(metadata: Mapping[str, Any]) -> dict[str, str]:
     return {
-        f"metadata.{name}": value if isinstance(value, str) else json.dumps(value)
+        f"metadata.{name}": str(value) if isinstance(value, str | UUID) else json.dumps(value)
         for name, value in metadata.items()
     }
 

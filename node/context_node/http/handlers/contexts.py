@@ -49,7 +49,13 @@ from context_node.http.schema.responses import ContextsResponse
 from context_node.http.users import User, no_such_chat, require_role
 from context_node.service.contexts.writes import GENERATED_ID_BYTES
 from context_node.service.pages.shown_ids import last_shown
-from context_node.state.api.errors import ContextNotFound, InvalidRequest, TooLarge, Unavailable
+from context_node.state.api.errors import (
+    ContextNotFound,
+    InvalidRequest,
+    TooLarge,
+    Unavailable,
+    Unprocessable,
+)
 from context_node.state.api.requests import (
     FOLLOW_POLICY,
     CallSettings,
@@ -155,6 +161,12 @@ async def change_chat_members(call: Call, context_id: str, body: ChatMembersBody
     patch = {f"{MEMBER}{user}": False for user in body.remove if f"{MEMBER}{user}" in known}
     patch |= {f"{MEMBER}{user}": True for user in body.add if role_of(known, str(user)) != "owner"}
     check_metadata(patch, "add", call.limits.metadata_bytes_max)
+    if body.add and (seqs := await call.service.erasures.quoting_others(context_id)):
+        raise Unprocessable(
+            "A history tool has brought text of the owner's other chats into this one. Erase the"
+            " messages in details.seqs first, or share a new chat.",
+            seqs=seqs,
+        )
     view = await call.service.writes.patch_metadata(context_id, PatchMetadata(patch))
     return shown_context(call, view)
 
@@ -224,7 +236,7 @@ async def fork_context(call: Call, context_id: str, body: ForkBody, key: str | N
     return shown_context(call, view)
 
 
-@routes.add("PUT", CONTEXT + "/branch", WRITE, PATH, role="member")
+@routes.add("PUT", CONTEXT + "/branch", WRITE, PATH)
 async def switch_branch(
     call: Call, context_id: str, body: BranchBody, key: str | None
 ) -> ContextView:

@@ -18,6 +18,8 @@ def sender_id(call: Call) -> str:
 
 async def as_user(call: Call, context_id: str, append: Append) -> Append:
     """Return a checked user's append, which says who has sent it. Raises `NotYours`."""
+    if call.role == "member" and (append.replaces is not None or append.parent is not None):
+        raise NotYours("A member can start a branch only with a turn, as `respond` does.")
     if append.replaces is not None:
         await require_own(call, context_id, append.replaces)
     user = sender_id(call)

@@ -4,6 +4,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+import msgspec
+
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.messages import Stored
 from context_node.service.lookups import require_context
@@ -12,6 +14,7 @@ from context_node.state.api.errors import Stale
 from context_node.state.apply.checks import check_active, check_version, conflict
 from context_node.state.shard.approvals import Approvals
 from context_node.state.shard.context import ACTIVE, Context, ContextMeta
+from context_node.state.shard.members import member_fields
 from context_node.state.shard.turns import Turn
 from context_node.state.window.stored_items import info_decoder
 
@@ -88,6 +91,11 @@ class ContextRef:
 
     def tool_rules(self) -> ToolRules:
         return rules_of(self.context, self.replica.machine.policies) if self.exists else ToolRules()
+
+    @property
+    def has_members(self) -> bool:
+        """Whether it has or has had any."""
+        return self.exists and bool(member_fields(msgspec.json.decode(self.meta.metadata or b"{}")))
 
     def is_run_by(self, token: str) -> bool:
         """Whether a turn is running, and was begun with this token."""

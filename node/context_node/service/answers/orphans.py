@@ -92,7 +92,9 @@ def uncertain_tools(messages: Iterable[Stored], turn: Turn) -> set[str]:
 
 def without_caller(turn: Turn, orphan: Orphan) -> Turn:
     """Return a record whose orphan is left to its user."""
-    return replace(turn, next_caller=None) if orphan.is_waiting else replace(turn, caller=None)
+    if orphan.is_waiting:
+        return turn.with_callers(each for each in turn.waiting_callers if each != orphan.caller)
+    return replace(turn, caller=None)
 
 
 def with_needed_callers(turn: Turn) -> Turn:

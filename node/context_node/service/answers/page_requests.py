@@ -10,7 +10,6 @@ page's user.
 from dataclasses import dataclass
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
 from context_node.cluster.replication.command_needs import id_rows
@@ -31,7 +30,6 @@ from context_node.service.lookups import EDIT, seq_named_by, shown_id
 from context_node.state.api.errors import InvalidRequest, TooLarge
 from context_node.state.apply.checks import check_active, conflict
 from context_node.state.messages.file_references import with_files_from
-from context_node.state.shard.members import member_fields
 from context_windows.messages.file_fields import stub_in
 from context_windows.messages.parts import encode_json
 from context_windows.preparation.new_messages import NewMessage, Part
@@ -139,7 +137,7 @@ class PostedQuestion:
             raise conflict(self.history.ref.context, text)
         # Instructions that the server has added stay.
         replaced = await self.history.first_said_after(after_seq)
-        if replaced and member_fields(msgspec.json.decode(self.history.ref.meta.metadata)):
+        if replaced and self.history.ref.has_members:
             # The page may only lack what others have said meanwhile.
             own, user = await self.history.question(replaced), self.post.ask.writer.user
             replaced = replaced if senders.is_sender(user, own) else None

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from context_node.cluster.replication.command_needs import id_rows
-from context_node.service.answers import calls, marks, orphans, senders, tool_parts
+from context_node.service.answers import calls, marks, orphans, other_people, senders, tool_parts
 from context_node.service.answers.added import Added
 from context_node.service.answers.approvals import Approvals
 from context_node.service.answers.context_ref import ContextRef
@@ -110,6 +110,10 @@ class Questions:
         ref, waiting, append, writer = history.ref, list[Question](), ask.append, ask.writer
         if append.replaces is not None and writer.user is not None:
             senders.require_sender(writer.user, await history.question(append.replaces))
+        if ref.exists and (append.replaces is not None or append.parent is not None):
+            shared_seq = ref.meta.tree.branch(_parent(ref, append)).shared_seq(ref.meta.branch)
+            sender, is_checked = senders.sender_of_new(ask.message), writer.user is not None
+            await other_people.require_none_after(history, shared_seq, sender, is_checked)
         if (turn := ref.newest) is not None:
             check_active(ref.context)
             branch = ref.meta.tree.branch(parent_seq := _parent(ref, append))

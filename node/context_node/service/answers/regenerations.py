@@ -1,5 +1,6 @@
 """Starts another answer to a question, on a new branch."""
 
+from context_node.service.answers import other_people, senders
 from context_node.service.answers.added import Added
 from context_node.service.answers.intents import Writer
 from context_node.service.answers.messages import Stored
@@ -24,6 +25,16 @@ async def regenerate(
             "An earlier answer has gone on behind this question, and would leave the page. Ask"
             " the question again, with a new id.",
         )
+    is_newest = ref.newest is not None and ref.turn.last == answer.last
+    waiting = [each.seq for each in ref.turn.waiting] if is_newest else []
+    shared_seq = ref.meta.tree.branch(answer.start_seq).shared_seq(ref.meta.branch)
+    cut_seq, is_checked = min(shared_seq, answer.start_seq - 1), writer.user is not None
+    await other_people.require_none_after(history, cut_seq, question.sender, is_checked, waiting)
+    if ref.state == "running":
+        with ref.unchanged():
+            running = await history.message(ref.turn.last.seq)
+        if not senders.is_sender(writer.user, running):
+            raise conflict(ref.context, "Somebody else's answer is running. Try again after it.")
     if ref.state in ("running", "paused"):
         await log.interrupt(ref, "stopped")
         raise Stale("The stop may have brought an earlier answer back.")

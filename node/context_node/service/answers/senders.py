@@ -46,8 +46,12 @@ def joining(waiting: Sequence[Question], key: bytes) -> int:
 
 
 def is_foreign(message: Stored, question: Stored) -> bool:
-    """Whether somebody else has sent a message. An app's own additions have no name."""
-    other, own = message.sender, question.sender
+    """Whether somebody else has sent a message."""
+    return are_different(message.sender, question.sender)
+
+
+def are_different(other: Sender, own: Sender) -> bool:
+    """An app's own additions have no name, and count as anybody's."""
     return other.user != own.user or (bool(other.name and own.name) and other.name != own.name)
 
 

@@ -303,6 +303,18 @@ class StoredAnswers:
         before = [each for each in ordered if positions[each.seq] <= question_seq]
         return before, ordered[len(before) :]
 
+    async def askers_after(self, seq: int) -> AsyncGenerator[Stored, None]:
+        """Yield the questions of the active branch that stand, or are answered, after `seq`."""
+        known: set[str | None] = {None}
+        async with aclosing(self._after(self.ref.meta.branch, seq)) as messages:
+            async for message in messages:
+                if message.is_question and is_for_page(message.fields) and not message.is_erased:
+                    known.add(message.id)
+                    yield message
+                elif message.marks.turn not in known:
+                    known.add(message.marks.turn)
+                    yield await self.question(message.seq)
+
     async def is_inside_earlier_answer(self, answer: Answer) -> bool:
         """Whether `answer` only says that its question was stopped while it waited, and the turn
         that it waited for has gone on behind it."""

@@ -41,7 +41,7 @@ from context_node.service.feature_level import FeatureLevel
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_context, find_seq
 from context_node.service.routing import On, Operations, read, write
-from context_node.service.tool_rules import Guard
+from context_node.service.tool_rules import Guard, ToolRules
 from context_node.state.api.answers import Interruption
 from context_node.state.api.errors import (
     ApiError,
@@ -238,9 +238,12 @@ class Turns(Operations):
         judged = request.may_need_approval
         named = () if isinstance(judged, bool) else judged
         rules = ref.tool_rules().adding(request.needs_approval, named)
-        if rules.approvals != (ref.meta.approvals if ref.exists else Approvals()):
+        old, new = ref.meta.approvals if ref.exists else Approvals(), rules.approvals
+        if new != old and ref.has_members:  # One person's definitions lift no need for another.
+            new = ToolRules(new).adding(old.always, old.conditional).approvals
+        if new != old:
             await self.feature_level.require(TOOLS_LEVEL, "Stored approvals")
-            ref.approvals = rules.approvals
+            ref.approvals = new
         return rules.guard(judged)
 
     async def _follow_needs(self, ref: ContextRef, output: Output) -> None:

@@ -15,6 +15,7 @@ from context_node.state.api.marks import Marks
 from context_node.state.api.requests import ListContexts, PatchMetadata
 from context_node.state.shard.audit import Actor
 from context_node.state.shard.members import MEMBER
+from context_node.state.shard.sharing import OPT_OUT_KEY
 from context_windows.formats.senders import sender_of
 
 
@@ -40,27 +41,32 @@ class MemberErasures:
     ) -> None:
         """The member's field leaves last, so that a retry finds the chat by it."""
         with suppress(ContextNotFound):
-            await self._patch(context_id, user, False)
+            # What the others have repeated must not begin to feed their other chats.
+            await self._patch(context_id, {MEMBER + user: False, OPT_OUT_KEY: False})
             # A turn that is running may write another step until its question is erased.
             questions = set[str]()
             while seqs := await self._said_by(context_id, user, questions):
                 for seq in reversed(seqs):
                     await self.erasures.erase_message(context_id, seq, actor)
                     on_progress()
-            await self._patch(context_id, user, None)
+            await self._patch(context_id, {MEMBER + user: None})
 
-    async def _patch(self, context_id: str, user: str, value: bool | None) -> None:
+    async def _patch(self, context_id: str, patch: dict[str, bool | None]) -> None:
         with suppress(ContextTombstoned):  # It takes erasures, but no patches.
-            await self.writes.patch_metadata(context_id, PatchMetadata({MEMBER + user: value}))
+            await self.writes.patch_metadata(context_id, PatchMetadata(patch))
 
     async def _said_by(self, context_id: str, user: str, questions: set[str]) -> list[int]:
-        """Return the user's messages and those of their turns, and add to the ids `questions`."""
-        seqs = []
+        """Return the user's messages and the answers to them, and add to the ids `questions`."""
+        seqs: set[int] = set()
         async for chunk in self.reads.export(context_id):
             for stored in map(msgspec.json.decode, chunk.splitlines()):
+                seq, turn = stored["seq"], Marks.of(stored["metadata"]).turn
+                is_appended_answer = turn is None and stored["role"] in ("assistant", "tool")
                 if sender_of(stored).user == user:
-                    questions.add(stored.get("id") or f"seq-{stored['seq']}")
-                    seqs.append(stored["seq"])
-                elif Marks.of(stored["metadata"]).turn in questions:
-                    seqs.append(stored["seq"])
-        return seqs
+                    questions.add(stored.get("id") or f"seq-{seq}")
+                    seqs.add(seq)
+                elif turn in questions or (
+                    is_appended_answer and stored.get("parent", seq - 1) in seqs
+                ):
+                    seqs.add(seq)
+        return sorted(seqs)

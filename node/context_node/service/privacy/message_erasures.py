@@ -164,6 +164,13 @@ class MessageErasures(Operations):
             return [0]
         return erased_seqs(context.meta.history.erasures)
 
+    @read(On.SHARD_LEADER)
+    async def quoting_others(self, context_id: str) -> list[int]:
+        """Return the seqs of a context's messages that were derived from those of other chats."""
+        await find_context(self.shards, context_id)
+        derived = await self._derived(context_id, 1)
+        return [seq for seq, named in derived if any(at.context_id != context_id for at in named)]
+
     async def _derived(self, context_id: str, first_seq: int) -> list[tuple[int, set[Source]]]:
         """Find the messages that name other messages as their source, such as a search tool's
         result or a remembered fact.
