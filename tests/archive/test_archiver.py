@@ -11,6 +11,7 @@ from context_node.base.backoff import Backoff
 from context_node.base.config.settings import ArchiverOptions
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shard_directory import ShardDirectory
+from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.jobs.archive import archiver as archiving
 from context_node.jobs.archive.archiver import BATCHES_AT_ONCE, Archiver
 from context_node.jobs.archive.batches import Backlog
@@ -44,6 +45,9 @@ class UnreliableArchive:
 
     async def ping(self) -> None:
         pass
+
+    async def check_in(self, *_: object) -> tuple[str, set[int]]:
+        return "server", {*range(1_000), SYSTEM_SHARD}
 
     async def write(
         self,

@@ -15,7 +15,8 @@ import msgspec
 from context_node.jobs.archive.errors import ArchiveError, Fenced, MessagesMissing
 from context_node.jobs.archive.postgres import Postgres
 from context_node.jobs.archive.rows import ArchivedContext, ArchivedMessage, message_data
-from context_node.state.shard.commands import NoteArchived, StoredMessage
+from context_node.state.shard.audit import subject_hash
+from context_node.state.shard.commands import Archived, NoteArchived, StoredMessage
 from context_node.state.shard.shard_state import ShardState
 from context_node.storage.databases.audit import NumberedEvent
 from context_windows.window.extents import held_ranges
@@ -61,6 +62,8 @@ class SimulatedPostgres:
         stay here."""
         self.erased: set[Key] = set()
         self.fences: dict[int, int] = {}
+        self.run = "first"
+        self.compared: dict[int, str] = {}
         self.holders: dict[int, _Transaction] = {}
 
     def heal(self) -> None:
@@ -107,26 +110,27 @@ class SimulatedPostgres:
             self.confirmed[key] = max(self.confirmed.get(key, 0), len(rows))
             if key not in self.contexts or self.contexts[key].revision <= context.revision:
                 self.contexts[key] = msgspec.structs.replace(
-                    context, seq=max(context.seq, self._has(key))
+                    context, seq=max(context.seq, self.has(key))
                 )
         validator.mark("messages were archived", bool(messages))
 
-    def _has(self, key: Key) -> int:
+    def has(self, key: Key) -> int:
         held = self.contexts.get(key)
         return 0 if held is None else held.seq
 
     def less_than(self, contexts: Sequence[ArchivedContext]) -> dict[str, int]:
         """The contexts of which the archive has fewer messages than the node assumes, with the last
         seq that it has."""
-        found = ((one, self._has((one.context_id, one.incarnation))) for one in contexts)
+        found = ((one, self.has((one.context_id, one.incarnation))) for one in contexts)
         return {one.context_id: has for one, has in found if has < one.held}
 
     def go_back(self, names: Sequence[str]) -> None:
         """Restore a backup: some of these contexts lose messages that the archive had confirmed."""
         self.has_gone_back = True
+        self.run += "'"
         for key in sorted(self.messages):
             if key[0] in names and self.random.random() < 0.7:
-                upto = self.random.randint(0, self._has(key))
+                upto = self.random.randint(0, self.has(key))
                 self.messages[key] = {
                     seq: row for seq, row in self.messages[key].items() if seq <= upto
                 }
@@ -185,6 +189,24 @@ class SimulatedArchive(Postgres):
 
     async def ping(self) -> None:
         await self._trip()
+
+    async def check_in(self, *_: object) -> tuple[str, set[int]]:
+        await self._trip()
+        server = self._server
+        return server.run, {shard for shard, run in server.compared.items() if run == server.run}
+
+    async def note_compared(self, shard: int, term: int, server: str) -> None:
+        async with self._fenced_transaction(shard, term):
+            self._server.compared[shard] = server
+
+    async def behind(self, positions: Sequence[Archived]) -> dict[str, int]:
+        await self._trip()
+        found = ((one, self._server.has((one.context_id, one.incarnation))) for one in positions)
+        return {one.context_id: has for one, has in found if has < one.seq}
+
+    async def purged(self, shard: int, purges: Sequence[Key]) -> list[Key]:
+        await self._trip()
+        return [key for key in self._server.contexts if (subject_hash(key[0]), key[1]) in purges]
 
     async def write_ledger(self, *_: object) -> None:
         await self._trip()

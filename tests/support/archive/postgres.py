@@ -121,6 +121,23 @@ class PostgresServer:
         wait_until(self._responds, "Postgres to respond", START_DEADLINE_S, every_s=0.02)
         return self
 
+    def follow(self, primary: "PostgresServer") -> None:
+        """Become a streaming standby of another server, with a copy of its data."""
+        self.stop(signal.SIGQUIT)
+        shutil.rmtree(self.data)
+        words = ["-d", primary.dsn, "-D", str(self.data), "-R", "--no-sync", "-c", "fast"]
+        subprocess.run([self._bin / "pg_basebackup", *words], check=True, **_identity())
+        self.start()
+
+    def take_over(self, primary: "PostgresServer") -> None:
+        """Crash the primary, and promote this stopped standby at its address."""
+        primary.stop(signal.SIGQUIT)
+        self.port = primary.port
+        self.start()
+        subprocess.run(
+            [self._bin / "pg_ctl", "promote", "-D", self.data], check=True, **_identity()
+        )
+
     def _responds(self) -> bool:
         words = [str(self._bin / "pg_isready"), "-h", "127.0.0.1", "-p", str(self.port), "-q"]
         return subprocess.run(words, check=False, capture_output=True).returncode == 0

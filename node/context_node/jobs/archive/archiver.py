@@ -54,8 +54,8 @@ COUNT_EVERY_S = 1.0
 """How often, in seconds, to refresh the count of unarchived messages while Postgres is failing."""
 
 PING_S = 10.0
-"""Seconds between pings to Postgres while there is nothing to write. The pings reveal an outage or
-a changed password early."""
+"""Seconds between a node's check-ins with Postgres, which reveal a failover. While there is nothing
+to write, a ping goes with each, which reveals an outage or a changed password early."""
 
 LATE_ENDS_SHARE = 0.75
 """A node warns when its unarchived messages exceed the setting `lag_warn_bytes`. The warning is
@@ -117,7 +117,7 @@ class Archiver:
         self._logged: set[str] = set()
         """Error texts that were already logged. Each is logged once while its problem lasts."""
         self._failures = 0
-        self._retry_at = self._ping_at = 0.0
+        self._retry_at = self._ping_at = self._check_in_at = 0.0
 
     def note(self, replica: Replica, event: Event) -> None:
         """Record that a context has changed, so that the change is copied to the archive later.
@@ -250,7 +250,9 @@ class Archiver:
             return True
         if not self._is_open:
             self._copier.archive_id = await self._archive.open(self._cluster_id())
-            self._is_open = True
+            self._is_open, self._check_in_at = True, 0.0
+        if self._loop.time() >= self._check_in_at:
+            await self._check_in()
         self._begin_turns(led)
         ended = await self._collect_turns()
         has_written = any(turn.has_written for turn in ended.values())
@@ -271,6 +273,17 @@ class Archiver:
         if not self._retries:
             self._note_success()
         return any(turn.has_more for turn in ended.values())
+
+    async def _check_in(self) -> None:
+        """Learn which of this node's shards must be compared with Postgres."""
+        # A turn may finish its comparison while the response is under way.
+        comparing = {shard: led.uncompared for shard, led in self._led.items()}
+        server, compared = await self._archive.check_in()
+        self._copier.server = server
+        for shard, led in self._led.items():
+            if shard not in compared and comparing.get(shard) != server:
+                led.suspect(server)
+        self._check_in_at = self._loop.time() + PING_S
 
     async def _collect_turns(self) -> dict[int, TurnResult]:
         """Wait up to `flush_s` seconds for the tasks that copy shards to Postgres. Return `{shard:
@@ -368,6 +381,7 @@ class Archiver:
                 former = None if known is None else known.reported_backlog
                 backlog = Backlog(self._now_ms, self._limits.is_behind)
                 known = self._led[replica.shard] = LedShard(term, backlog, former_backlog=former)
+                self._check_in_at = 0.0  # The last leader may have left a comparison unfinished.
             if not known.is_scanned:
                 try:
                     async for stored in replica.scan():

@@ -7,6 +7,7 @@ that Postgres has not lost the earlier ones.
 Attachments are copied before their messages, so that no archived message refers to a missing file.
 """
 
+import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -24,8 +25,9 @@ from context_node.jobs.archive.rows import ArchivedContext
 from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.file_contents import PIECE_BYTES, Span, is_corrupt_file, read_content
 from context_node.state.api.errors import ApiError, Unprocessable, accepted
+from context_node.state.shard.audit import PURGE
 from context_node.state.shard.commands import Archived, NoteArchived, UseArchive
-from context_node.state.shard.context import Context, archived_upto
+from context_node.state.shard.context import Context, archived_upto, read_meta
 from context_node.state.shard.file_state import split_chunks
 from context_node.storage.databases import ledger
 from context_node.storage.databases.audit import NEWEST, oldest_first, read_events
@@ -46,6 +48,9 @@ _encode = msgspec.msgpack.Encoder().encode
 TURN_BYTES = 32 << 20
 """Maximum bytes of attached files that a shard copies to the archive in one step. Messages are
 archived only after all their files, which may take several steps."""
+
+EVENTS_AT_ONCE = 1_000
+"""How many events of the audit trail are read before other tasks may run."""
 
 REMEMBERED_MAX = 10_000
 """The size limit, in contexts per shard, of the cache that says which attachments are already in
@@ -109,6 +114,16 @@ class LedShard:
     """The days for which the shard's daily token usage has yet to be copied to Postgres. It starts
     as None, which means that all days must be copied."""
 
+    uncompared: str = ""
+    """The identity of a Postgres server that may have lost some of the shard's commits, as after a
+    failover. Empty once the shard has been compared with it, and all that was lost is back."""
+    is_compared: bool = False
+    """Whether that comparison has been made, so that `again` and `lost` list what is missing."""
+
+    def suspect(self, server: str) -> None:
+        """Have the shard's next turn compare it with a server."""
+        self.uncompared, self.is_compared = server, False
+
     @property
     def reported_backlog(self) -> Backlog:
         """The contexts that are waiting to be archived, as shown in the metrics. While that list is
@@ -140,7 +155,8 @@ class Copier:
     """Copies a shard's messages and files to the Postgres archive. When users erase data, it
     deletes the archived copy too.
 
-    The caller must connect with `Postgres.open`, and assign the returned id to `archive_id`.
+    The caller must connect with `Postgres.open`, and assign the returned id to `archive_id`, and
+    the server that `Postgres.check_in` names to `server`.
     """
 
     def __init__(
@@ -152,7 +168,7 @@ class Copier:
         now_ms: Callable[[], int],
         bucket: Destination | None = None,
     ) -> None:
-        self.archive_id = ""
+        self.archive_id = self.server = ""
         self.counters = counters
         self._bucket = bucket
         self._health = health
@@ -182,10 +198,17 @@ class Copier:
             # erased data.
             if replica.machine.restore.is_running:
                 return TurnResult()
+            server = led.uncompared
+            if server and not led.is_compared:
+                await self._compare(replica, led)
+                led.is_compared = server == led.uncompared
             recorded = await self._copy_erasures(replica, led)
             copied = await self._copy(replica, led)
             has_erased = await self._erase(replica, led)
             billed = await self._copy_ledger(replica, led)
+            has_more = recorded.has_more or copied.has_more or billed.has_more
+            if not (has_more or led.again or led.lost or replica.machine.erasures):
+                await self._note_complete(replica, led, server)
         except Fenced as error:
             # The new leader copies the shard. If it is this node, its term will soon be newer.
             if self._note_fenced(replica, led) < FENCED_MAX:
@@ -206,8 +229,53 @@ class Copier:
             return TurnResult()
         return TurnResult(
             recorded.has_written or copied.has_written or billed.has_written or has_erased,
-            recorded.has_more or copied.has_more or billed.has_more,
+            has_more,
         )
+
+    async def _compare(self, replica: Replica, led: LedShard) -> None:
+        """Repeat the purges that Postgres has lost, and queue the contexts of which it has less
+        than it has confirmed. Copying those again also repeats the erasures of their messages."""
+        led.last_erasure = led.ledger_days = None
+        led.files.clear()
+        await replica.flusher.stored()  # Only the database has the audit trail.
+        if purges := await _purges(replica):
+            returned = await self._archive.purged(replica.shard, purges)
+            for at in range(0, len(returned), self._limits.messages):
+                some = returned[at : at + self._limits.messages]
+                await self._archive.erase(replica.shard, led.term, some)
+        positions: list[Archived] = []
+        async for stored in replica.scan():
+            meta = stored.meta if isinstance(stored, Context) else read_meta(stored.record)
+            if meta.archive.epoch != replica.machine.archive_epoch:
+                continue
+            reached = meta.archive
+            positions.append(Archived(stored.id, meta.incarnation, reached.seq, reached.revision))
+            if len(positions) >= self._limits.messages:
+                await self._find_missing(replica, led, positions)
+                positions = []
+            # The files of an erased message are deleted in a transaction of their own.
+            may_have_erased_files = meta.history.erasures and meta.rows.file_changes
+            if may_have_erased_files and (context := replica.context(stored.id)) is not None:
+                key = context.id, context.meta.incarnation
+                await self._archive.keep_files(replica.shard, led.term, key, [*context.files])
+        if positions:
+            await self._find_missing(replica, led, positions)
+
+    async def _find_missing(
+        self, replica: Replica, led: LedShard, positions: list[Archived]
+    ) -> None:
+        if held := await self._archive.behind(positions):
+            for context_id in held:
+                led.backlog.add(context_id, ())
+            self._note_missing(replica, led, MessagesMissing(held), positions)
+
+    async def _note_complete(self, replica: Replica, led: LedShard, server: str) -> None:
+        """Record that Postgres has all that the shard had when its turn began. `server` is the one
+        that was not compared then, if any."""
+        if server and server == led.uncompared:
+            await self._archive.note_compared(replica.shard, led.term, server)
+        if server == led.uncompared:  # Otherwise the server has changed again.
+            led.uncompared = ""
 
     def _note_fenced(self, replica: Replica, led: LedShard) -> int:
         """Count a write that Postgres rejected as coming from an outdated leader. Returns the count
@@ -247,6 +315,8 @@ class Copier:
         try:
             await self._archive.write(replica.shard, led.term, batch.messages, batch.contexts)
         except MessagesMissing as error:
+            if not error.held.keys() <= led.lost.keys():
+                led.suspect(self.server)  # Quiet contexts may have lost rows too.
             self._note_missing(replica, led, error, batch.contexts)
             return TurnResult(has_written=True, has_more=True)
         await self._keep_files(replica, led, files)
@@ -282,7 +352,7 @@ class Copier:
         replica: Replica,
         led: LedShard,
         error: MessagesMissing,
-        contexts: list[ArchivedContext],
+        contexts: Sequence[ArchivedContext | Archived],
     ) -> None:
         """Handle messages that the archive has lost. If the nodes still have them, they are copied
         again. Otherwise archiving stops for that context until an administrator restores its rows
@@ -374,10 +444,12 @@ class Copier:
             for name, one in sorted(system.machine.policies.items())
         ]
         current = (led.term, self.archive_id, rows)
-        if self._policies == current:
+        server = led.uncompared
+        if self._policies == current and not server:
             return TurnResult()
         await self._archive.write_policies(SYSTEM_SHARD, led.term, rows)
         self._policies = current
+        await self._note_complete(system, led, server)
         return TurnResult(has_written=True)
 
     async def _add_files(self, replica: Replica, led: LedShard, files: list[ContextFiles]) -> bool:
@@ -431,3 +503,14 @@ class Copier:
             chunks = split_chunks(digest, start, data)
             await self._archive.put_chunks(replica.shard, led.term, chunks)
         return True
+
+
+async def _purges(replica: Replica) -> list[tuple[str, int]]:
+    """Return the purges that a shard's audit trail still has, as (hash of the id, incarnation)."""
+    purges: list[tuple[str, int]] = []
+    first = 1
+    while events := read_events(replica.store.query(*oldest_first(first, EVENTS_AT_ONCE))):
+        purges += [(one.subject, one.incarnation) for _, one in events if one.action == PURGE]
+        first = events[-1].number + 1
+        await asyncio.sleep(0)
+    return purges

@@ -43,7 +43,7 @@ from context_node.jobs.archive.rows import (
     read_messages,
     with_digest,
 )
-from context_node.state.shard.commands import StoredMessage
+from context_node.state.shard.commands import Archived, StoredMessage
 from context_node.storage.databases.audit import NumberedEvent
 
 CLOSE_S = 2.0
@@ -58,6 +58,9 @@ asyncio tasks can run in between."""
 
 ADVISORY_LOCK = 0x636F6E74
 """The key of the advisory lock that lets only one node at a time migrate the schema."""
+
+COMPARED = "compared:"
+"""Followed by a shard, the key in `meta` of the server with which that shard was last compared."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -149,6 +152,38 @@ class Postgres:
                 await self._pool.expire_connections()
             async with self._connection() as connection:
                 await connection.execute("SELECT 1")
+
+    async def check_in(self) -> tuple[str, set[int]]:
+        """Return the identity of the server, and the shards that were compared with it. The others
+        may have lost commits. Raises `ArchiveError`."""
+        async with self._statement() as connection:
+            server = await connection.fetchval(self._sql(sql.SERVER))
+            held = dict(await connection.fetch(self._sql(sql.META)))
+        return server, {
+            int(key.removeprefix(COMPARED))
+            for key, value in held.items()
+            if key.startswith(COMPARED) and value == server
+        }
+
+    async def note_compared(self, shard: int, term: int, server: str) -> None:
+        """Record that the server that `check_in` has named has all that a shard has confirmed."""
+        async with self._fenced(shard, term) as (connection, _):
+            await connection.execute(self._sql(sql.PUT_META), f"{COMPARED}{shard}", server)
+
+    async def behind(self, positions: Sequence[Archived]) -> dict[str, int]:
+        """Return the contexts of which Postgres has less than these confirmed positions, each with
+        the last seq that it has."""
+        rows = [(one.context_id, one.incarnation, one.seq, one.revision) for one in positions]
+        async with self._statement() as connection:
+            return dict(await connection.fetch(self._sql(sql.BEHIND), *zip(*rows, strict=True)))
+
+    async def purged(self, shard: int, purges: Sequence[tuple[str, int]]) -> list[tuple[str, int]]:
+        """Return the contexts that Postgres has in spite of these purges, as (id, incarnation). A
+        purge is (hash of the id, incarnation)."""
+        columns = zip(*purges, strict=True)
+        async with self._statement() as connection:
+            rows = await connection.fetch(self._sql(sql.PURGED), shard, *columns)
+        return [(context_id, incarnation) for context_id, incarnation in rows]
 
     async def _migrate(self, connection: Any, schema: str, cluster_id: str) -> str:
         """Create or migrate the tables. Returns the archive's id."""

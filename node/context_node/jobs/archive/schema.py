@@ -144,6 +144,13 @@ PUT_META: Final = """
     ON CONFLICT (key) DO UPDATE SET value = excluded.value
 """
 
+SERVER: Final = """
+    SELECT extract(epoch FROM pg_postmaster_start_time()) || '/' || tableoid
+    FROM {schema}.meta LIMIT 1
+"""
+"""SQL that identifies the run of Postgres and its tables. The result changes with each event that
+can undo a commit: a failover, the restore of a backup, and that of a dump."""
+
 # With synchronous_commit off, a crash of Postgres could undo confirmed rows.
 _COMMIT_SYNCHRONOUSLY: Final = """set_config(
     'synchronous_commit', coalesce(nullif(current_setting('synchronous_commit'), 'off'), 'on'), true
@@ -339,6 +346,17 @@ ERASE_CONTEXTS: Final = """
     DELETE FROM {schema}.contexts
     WHERE (context_id, incarnation) IN (SELECT * FROM unnest($1::text[], $2::bigint[]))
 """
+
+PURGED: Final = """
+    SELECT context_id, incarnation
+    FROM (
+        SELECT context_id, incarnation FROM {schema}.contexts WHERE shard = $1
+        UNION SELECT context_id, incarnation FROM {schema}.files WHERE shard = $1
+    ) AS held
+    WHERE (left(encode(sha256(convert_to(context_id, 'UTF8')), 'hex'), 32), incarnation)
+        IN (SELECT * FROM unnest($2::text[], $3::bigint[]))
+"""
+"""SQL that finds a shard's contexts by the hashes of their ids, as the audit trail names them."""
 
 ADD_FILES: Final = """
     WITH given AS (
