@@ -22,7 +22,12 @@ from context_node.state.shard.shard_state import Event
 from context_node.storage.databases.audit import NumberedEvent
 from support.machine.waiting import until
 
-FIXED: dict[str, Any] = {"cluster_id": lambda: "c" * 32, "now_ms": lambda: 0, "jitter": lambda: 0.0}
+FIXED: dict[str, Any] = {
+    "cluster_id": lambda: "c" * 32,
+    "origin": lambda: asyncio.sleep(0),
+    "now_ms": lambda: 0,
+    "jitter": lambda: 0.0,
+}
 """The arguments of an `Archiver` that no test varies."""
 
 
@@ -34,7 +39,7 @@ class UnreliableArchive:
         self.opened = 0
         self.is_closed = False
 
-    async def open(self, _cluster_id: str) -> str:
+    async def open(self, _cluster_id: str, **_: object) -> str:
         self.opened += 1
         if self.opened <= self.failures:
             raise ZeroDivisionError("secret contents")

@@ -180,7 +180,7 @@ class SimulatedArchive(Postgres):
         self._server = server
         self._process = process
 
-    async def open(self, _cluster_id: str, *, only_reads: bool = False) -> str:
+    async def open(self, *_: object, **_options: object) -> str:
         await self._trip()
         return "simulated"
 

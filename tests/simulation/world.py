@@ -261,6 +261,7 @@ class Life:
             SimulatedArchive(archive, process),
             self.world.archiving,
             cluster_id=cluster_id,
+            origin=lambda: asyncio.sleep(0),
             now_ms=node.clock.now_ms,
             jitter=seeded.random,
         )

@@ -40,6 +40,7 @@ def connect_archive(node: Node, registry: CollectorRegistry) -> Archiver:
         Postgres(postgres),
         node.options.archive,
         cluster_id=lambda: node.store.cluster_id,
+        origin=lambda: node.service.backups.shard_origin(0),
         now_ms=node.clock.now_ms,
         jitter=random.random,
         bucket=node.options.bucket,

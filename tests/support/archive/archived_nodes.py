@@ -102,6 +102,7 @@ async def archiving(
         connection(),
         ArchiverOptions(flush_s=0.01, tail_keep=tail_keep),
         cluster_id=cluster_id,
+        origin=lambda: node.service.backups.shard_origin(0),
         now_ms=made.clock,
         jitter=lambda: 0.0,
     )

@@ -34,12 +34,13 @@ URI = "CONTEXTSTORE_ARCHIVE_POSTGRES"
 
 @asynccontextmanager
 async def open_archive(
-    file: Path | None, schema: str, connections: int
+    file: Path | None, schema: str, connections: int, advice: str = ""
 ) -> AsyncIterator[ArchiveReader]:
     """Connect to the Postgres archive for the duration of the block. The connection URI is read
     from `file`, or from the environment if `file` is None.
 
-    Raises `CannotStart` if connecting fails, and `WorkFailed` if a later read fails.
+    Raises `CannotStart` if connecting fails, and `WorkFailed` if a later read fails. `advice` ends
+    their messages.
     """
     try:
         uri = os.environ.get(URI, "").strip() if file is None else read_file(file)
@@ -54,10 +55,10 @@ async def open_archive(
         try:
             await archive.open()
         except ArchiveError as error:
-            raise CannotStart(f"The archive cannot be read: {error}.") from error
+            raise CannotStart(f"The archive cannot be read: {error}.{advice}") from error
         yield archive
     except ArchiveError as error:
-        raise WorkFailed(f"Reading the archive failed: {error}.") from error
+        raise WorkFailed(f"Reading the archive failed: {error}.{advice}") from error
     finally:
         await archive.close()
 
@@ -278,7 +279,7 @@ async def verify_command(
         open_archive(archive_postgres_file, archive_schema, concurrency + 1) as archive,
         connected(url, key) as client,
     ):
-        totals = await archive.totals(prefix)
+        totals = await archive.totals(prefix, first_shard=archive.first_shard)
         with ProgressBar("verify", totals.contexts, unit=" contexts", quiet=quiet) as progress:
             verifier = Verifier(client, archive, progress, concurrency=concurrency)
             try:

@@ -107,7 +107,7 @@ class Verifier:
         """Compare the cluster with its Postgres archive, for all contexts whose id starts with
         `prefix`. Raises `ContextStoreError` or `ArchiveError`."""
         async with (
-            aclosing(self._archive.contexts(prefix)) as rows,
+            aclosing(self._archive.contexts(prefix, first_shard=self._archive.first_shard)) as rows,
             aclosing(list_contexts(self._client, prefix, status="any")) as views,
         ):
             pairs = _merged_by_id(views, rows)

@@ -4,6 +4,7 @@ import atexit
 import os
 import re
 import time
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -12,14 +13,15 @@ import click
 import msgspec
 
 from context_node.base.durations import AGE_UNIT, AGE_UNITS, parse_duration_s
-from context_node.cli.archive.commands import archive_options, no_erasures_option
+from context_node.cli.archive.commands import URI, archive_options, no_erasures_option, open_archive
 from context_node.cli.backup.creation import (
     BackupRequest,
     NodeSource,
     node_errors,
     save_erasures_of_directories,
 )
-from context_node.cli.backup.restorer import cancel_restore, has_backup, restore_backup
+from context_node.cli.backup.extension import CONTEXTS_AT_ONCE
+from context_node.cli.backup.restorer import Restore, cancel_restore, has_backup, restore_backup
 from context_node.cli.cluster.text import table
 from context_node.cli.remote.client import open_client
 from context_node.cli.remote.options import (
@@ -48,9 +50,11 @@ from context_node.jobs.backup.pruning import Retention, prune
 from context_node.server.exits import CannotStart, WorkFailed
 from context_windows.window.items import timestamp
 
-LACKS_FILES = 3
-"""The exit code for a backup that can be restored, but had to leave out attached files because they
-were corrupt in the cluster."""
+PARTIAL = 3
+"""The exit code for a backup that had to leave out corrupt files, and for a restore that could not
+take some contexts from the archive."""
+
+WITHOUT_ARCHIVE = " To restore only the backup, add --without-archive."
 
 OTHERS_NAMED_MAX = 5
 
@@ -164,6 +168,12 @@ async def create_command(
 @destination_argument
 @click.option("--name", metavar="NAME", help="Name of the backup. Default: the newest.")
 @click.option("--optional", is_flag=True, help="Succeed if the destination has no backup yet.")
+@click.option(
+    "--with-archive/--without-archive",
+    "uses_archive",
+    default=None,
+    help="Add the archive's newer writes even to a named backup, or do not read the archive.",
+)
 @no_erasures_option
 @archive_options
 @node_options
@@ -174,6 +184,7 @@ async def restore_command(
     destination_url: str,
     name: str | None,
     optional: bool,
+    uses_archive: bool | None,
     no_erasures: bool,
     archive_postgres_file: Path | None,
     archive_schema: str,
@@ -190,9 +201,11 @@ async def restore_command(
     If DESTINATION holds backups of several unrelated clusters, choose a backup with --name. A
     restored cluster counts as a continuation of its original.
 
+    With --archive-postgres-file, the restore of the newest backup goes on with the newer writes in
+    the old cluster's archive. Exit code 3 means that some contexts could not be taken from there.
+
     Data that was erased after the backup was made is erased again before any client can read it.
-    The log of those erasures is read from DESTINATION, and from the old cluster's archive if you
-    give --archive-postgres-file.
+    The log of those erasures is read from DESTINATION and from the archive.
 
     After a failure, run the command again to resume. Running it again after a success changes
     nothing.
@@ -205,22 +218,57 @@ async def restore_command(
     """
     if optional and name is not None:
         raise click.UsageError("Give either --name or --optional.")
+    has_archive = archive_postgres_file is not None or bool(os.environ.get(URI))
+    if uses_archive and no_erasures:
+        raise click.UsageError("Give either --with-archive or --no-erasures.")
+    if uses_archive and not has_archive:
+        raise click.UsageError(f"--with-archive needs --archive-postgres-file or {URI}.")
+    reads_archive = has_archive and uses_archive is not False and not no_erasures
     with node_errors():
-        async with open_client(url, key) as client:
+        async with open_client(url, key) as client, AsyncExitStack() as stack:
             if optional and not await has_backup(destination_url, client):
                 sentence = f"{destination_url} has no backup; nothing was restored."
                 return _print_result({"has_backup": False}, sentence, as_json=as_json)
-            manifest, was_restored = await restore_backup(
+            archive = None
+            if reads_archive:
+                opening = open_archive(
+                    archive_postgres_file, archive_schema, CONTEXTS_AT_ONCE, WITHOUT_ARCHIVE
+                )
+                archive = await stack.enter_async_context(opening)
+            restore = await restore_backup(
                 client,
                 open_destination(destination_url, os.environ),
                 name,
-                archive=(archive_postgres_file, archive_schema),
+                archive=archive,
+                # A backup is named to get away from what came after it.
+                extends=bool(uses_archive) or name is None,
                 repeats_erasures=not no_erasures,
                 quiet=quiet,
             )
-    state = "was restored before; nothing was changed" if was_restored else "is restored"
-    sentence = f"Backup {manifest.name} {state}: {_contents(manifest)}."
-    _print_result(_summary(manifest), sentence, as_json=as_json)
+    _print_restore(restore, as_json=as_json)
+
+
+def _print_restore(restore: Restore, *, as_json: bool) -> None:
+    manifest, more = restore.manifest, restore.extended
+    state = "was restored before; nothing was changed" if restore.was_complete else "is restored"
+    result, sentence = _summary(manifest), f"Backup {manifest.name} {state}: {_contents(manifest)}."
+    if more is not None:
+        result |= {
+            "added_contexts": more.added,
+            "extended_contexts": more.extended,
+            "failed_contexts": more.failed,
+        }
+        sentence += (
+            f" The archive added {more.added:,} contexts and extended {more.extended:,};"
+            f" {more.failed:,} failed."
+        )
+    if not restore.was_complete and not manifest.warnings:
+        until = timestamp(more.until_ms if more and not more.failed else manifest.started_at_ms)
+        result["recovered_until"] = until
+        sentence += f" Every write up to {until} is recovered."
+    _print_result(result, sentence, as_json=as_json)
+    if more is not None and more.failed:
+        raise click.exceptions.Exit(PARTIAL)
 
 
 @backup.command("cancel-restore")
@@ -429,7 +477,7 @@ def _exit_if_files_lack(manifest: Manifest) -> None:
             " /runbook#a-file-is-corrupt on any node.",
             err=True,
         )
-        raise click.exceptions.Exit(LACKS_FILES)
+        raise click.exceptions.Exit(PARTIAL)
 
 
 def _state(entry: Entry) -> str:

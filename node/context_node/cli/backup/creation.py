@@ -153,7 +153,7 @@ class BackupRequest:
                 if archive_file is not None or os.environ.get(URI):
                     opening = open_archive(archive_file, archive_schema, 1)
                     archive = await stack.enter_async_context(opening)
-                    if survivors.cluster_id and archive.cluster_id != survivors.cluster_id:
+                    if survivors.cluster_id and survivors.cluster_id not in archive.cluster_ids:
                         raise BackupRefused(
                             "The archive belongs to another cluster; check --archive-schema."
                         )

@@ -8,14 +8,15 @@ each shard has received. After an interruption, running the command again resume
 import asyncio
 import os
 from contextlib import aclosing, suppress
-from pathlib import Path
+from dataclasses import dataclass
 
 import click
 import msgspec
 
-from context_node.cli.archive.commands import URI, open_archive
 from context_node.cli.backup.creation import MSGPACK, NodeSource
+from context_node.cli.backup.extension import Extended, Extension
 from context_node.cli.remote.progress import ProgressBar
+from context_node.jobs.archive.reader import ArchiveReader
 from context_node.jobs.backup.catalog import (
     check_backup,
     checked_entries,
@@ -35,7 +36,7 @@ from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.resharding import RestorePlan, backup_id_in, plan_restore, restore_id
 from context_node.state.api.errors import Unprocessable
 from context_node.state.apply.loads import check_can_restore
-from context_node.state.shard.loads import ClusterRestore
+from context_node.state.shard.loads import RECOVERY_LEVEL, ClusterRestore, LoadPart
 from contextstore import AsyncStore
 
 PARTS_AT_ONCE = 8
@@ -46,26 +47,35 @@ ERASURES_AT_ONCE = 100
 _PATH = "/v1/cluster/restore"
 
 
+@dataclass(frozen=True, slots=True)
+class Restore:
+    """The result of a restore."""
+
+    manifest: Manifest
+    extended: Extended | None = None
+    was_complete: bool = False
+    """Whether an earlier run had completed it."""
+
+
 async def restore_backup(
     client: AsyncStore,
     destination: Destination,
     name: str | None,
     *,
-    archive: tuple[Path | None, str],
+    archive: ArchiveReader | None,
+    extends: bool,
     repeats_erasures: bool,
     quiet: bool,
-) -> tuple[Manifest, bool]:
-    """Restore a backup into a cluster. Returns the backup's manifest, and whether an earlier run
-    had already completed the restore.
-
-    Raises `BackupError`, `ContextStoreError`, and the errors of `open_archive`.
+) -> Restore:
+    """Restore a backup into a cluster. Raises `BackupError`, `ContextStoreError` or `ArchiveError`.
 
     Args:
         client: A client of the cluster to restore into.
         destination: The folder or bucket with the backups.
         name: The backup to restore. None resumes an unfinished restore, or else picks the newest
             backup, provided that all backups are from one cluster.
-        archive: A Postgres archive in which to look up erasures, as `(file with its URI, schema)`.
+        archive: A Postgres archive in which to look up erasures.
+        extends: Whether to go on with the newer writes in `archive`.
         repeats_erasures: Whether to erase again any data that was erased after the backup.
         quiet: Whether to hide the progress bars.
     """
@@ -73,14 +83,15 @@ async def restore_backup(
     manifest = await _choose(destination, name, found)
     backup = restore_id(manifest)
     if all(one.backup == backup and not one.is_running for one in found.shards):
-        return manifest, True
+        return Restore(manifest, was_complete=True)
     level = (await NodeSource(client).origin()).versions.feature_level
     if manifest.versions.feature_level > level:
         raise BackupRefused(
             f"The backup has feature level {manifest.versions.feature_level}, and the cluster only"
             f" {level}. Upgrade all its nodes, and run `contextstore cluster finalize` first."
         )
-    known = await _erasures(client, destination, *archive) if repeats_erasures else KnownErasures()
+    known = await _erasures(client, destination, archive) if repeats_erasures else KnownErasures()
+    extension = _extension(archive, manifest, known, level) if archive and extends else None
     try:
         check_can_restore(found, backup)
     except Unprocessable as error:
@@ -88,25 +99,34 @@ async def restore_backup(
     for warning in manifest.omissions:
         _say(f"Warning: {warning}")
     # The whole backup is verified first, so that a damaged one leaves the cluster untouched.
-    plan = await _checked(destination, manifest, len(found.shards), known, quiet)
-    found = await _call(client, "PUT", (backup, plan.policies, True))
+    plan = await _checked(destination, manifest, len(found.shards), known, extension, quiet)
+    policies = await extension.policies(plan.policies) if extension else plan.policies
+    found = await _call(client, "PUT", (backup, policies, True))
     for policy in found.kept_policies:
         _say(f"The cluster's policy {policy} differs from that of the backup, and stays.")
     # Restore the audit trail first. If a shard already serves clients, an earlier run has done so.
-    if all(one.is_running for one in found.shards):  # No shard opens before the trail is complete.
+    is_closed = all(one.is_running for one in found.shards)
+    if is_closed:  # No shard opens before the trail is complete.
         # Another cluster may have been restored from this backup and erased data, without ever
         # making a backup of its own. Include its audit events too.
         clusters = {manifest.cluster_id, *known.used_clusters}
         await _send_trail(client, destination, manifest, clusters, len(found.shards))
     with ProgressBar("restore", manifest.messages, unit=" messages", quiet=quiet) as progress:
-        await _send_parts(client, plan, found, progress)
+        last_parts = await _send_rows(client, plan, found, progress)
+    # Before the archive's contexts, of which one may have the id of a purged one.
+    await _repeat_erasures(client, plan)
+    if extension is not None and is_closed:
+        await extension.run(client, quiet=quiet)
+    for shard, part in last_parts:
+        await _request(client, "POST", (shard, part))
     # Seq 0 stands for a whole context.
     if seqs := [seq for some in plan.erasures.values() for _, seq in some]:
         _say(
             f"Erased {seqs.count(0):,} contexts and {len(seqs) - seqs.count(0):,} messages again,"
             " which were erased after the backup."
         )
-    return manifest, False
+    # The run that has opened a shard may have gone without the archive.
+    return Restore(manifest, extension.result if extension and is_closed else None)
 
 
 async def cancel_restore(client: AsyncStore, *, quiet: bool) -> bool:
@@ -149,8 +169,22 @@ async def _choose(destination: Destination, name: str | None, found: ClusterRest
     return await find_backup(destination, name)
 
 
+def _extension(
+    archive: ArchiveReader, manifest: Manifest, known: KnownErasures, level: int
+) -> Extension | None:
+    if manifest.cluster_id not in archive.cluster_ids:
+        _say("Warning: the archive is not that of the backup's cluster, so it adds nothing.")
+        return None
+    if level < RECOVERY_LEVEL:
+        raise BackupRefused(
+            "To go on with the archive, upgrade all nodes and run `contextstore cluster finalize`"
+            " first. Or add --without-archive."
+        )
+    return Extension(archive, manifest, known)
+
+
 async def _erasures(
-    client: AsyncStore, destination: Destination, archive_file: Path | None, archive_schema: str
+    client: AsyncStore, destination: Destination, archive: ArchiveReader | None
 ) -> KnownErasures:
     """Find out which contexts and messages were ever erased, so that a restore does not bring them
     back. Asks the backup storage, the cluster being restored into, and the Postgres archive if one
@@ -162,19 +196,28 @@ async def _erasures(
     origin = await source.origin()
     for shard in range(origin.shards):
         known.add(origin.cluster_id, [one.event async for one in group_events(source, shard)])
-    if archive_file is not None or os.environ.get(URI):
-        async with open_archive(archive_file, archive_schema, 1) as archive:
-            known.add(archive.cluster_id, await archive.erasures())
+    if archive is not None:
+        known.add(archive.cluster_id, await archive.erasures())
     return known
 
 
 async def _checked(
-    destination: Destination, manifest: Manifest, shards: int, known: KnownErasures, quiet: bool
+    destination: Destination,
+    manifest: Manifest,
+    shards: int,
+    known: KnownErasures,
+    extension: Extension | None,
+    quiet: bool,
 ) -> RestorePlan:
     with ProgressBar("verify", manifest.messages, unit=" messages", quiet=quiet) as progress:
         try:
             return await plan_restore(
-                destination, manifest, shards, lambda done: _show(progress, done), known
+                destination,
+                manifest,
+                shards,
+                lambda done: _show(progress, done),
+                known,
+                extension.note if extension else lambda *_: None,
             )
         except BackupDamaged:
             await check_backup(destination, manifest)  # names all damaged objects, and notes them
@@ -195,9 +238,10 @@ async def _send_trail(
             await client.request("POST", f"{_PATH}/audit", body, content_type=MSGPACK)
 
 
-async def _send_parts(
+async def _send_rows(
     client: AsyncStore, plan: RestorePlan, found: ClusterRestore, progress: ProgressBar
-) -> None:
+) -> list[tuple[int, LoadPart]]:
+    """Send the backup's rows. Returns the empty parts that open the shards to clients, unsent."""
     sending: dict[int, asyncio.Task[object]] = {}
 
     async def wait_for_one() -> None:
@@ -205,17 +249,13 @@ async def _send_parts(
         for shard in [shard for shard, task in sending.items() if task.done()]:
             sending.pop(shard).result()
 
-    has_rows = True
+    last_parts = []
     try:
         async with aclosing(plan.parts()) as parts:
             async for shard, part in parts:
-                # Parts without rows come last and open their shards to clients, so erasures must be
-                # repeated before the first of them.
-                if has_rows and not part.batches:
-                    has_rows = False
-                    while sending:  # No shard serves before all have their rows.
-                        await wait_for_one()
-                    await _repeat_erasures(client, plan)
+                if not part.batches:
+                    last_parts.append((shard, part))
+                    continue
                 while shard in sending or len(sending) >= PARTS_AT_ONCE:
                     await wait_for_one()
                 # An interrupted run may have delivered this part already.
@@ -229,6 +269,7 @@ async def _send_parts(
         for task in sending.values():
             task.cancel()
         await asyncio.gather(*sending.values(), return_exceptions=True)
+    return last_parts
 
 
 async def _repeat_erasures(client: AsyncStore, plan: RestorePlan) -> None:

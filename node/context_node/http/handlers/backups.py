@@ -18,7 +18,13 @@ from context_node.state.api.errors import InvalidRequest
 from context_node.state.shard.audit import EVENTS_MAX, AuditEvent
 from context_node.state.shard.cluster_state import BackupRecord
 from context_node.state.shard.commands import PolicyRecord
-from context_node.state.shard.loads import CANCELLED, ClusterRestore, Completion, LoadPart
+from context_node.state.shard.loads import (
+    CANCELLED,
+    ClusterRestore,
+    Completion,
+    LoadPart,
+    restore_of,
+)
 
 BACKUP = "/v1/cluster/backup"
 BODY_BYTES_MAX = 64 * 1024
@@ -156,13 +162,17 @@ async def restore_audit(call: Call, body: tuple[int, str, int, int, Events]) -> 
 async def restore_context(
     call: Call, context_id: str, body: tuple[LoadPart, Completion | None]
 ) -> None:
-    """Restore part of an archived context (only for `contextstore archive restore`).
+    """Restore part of an archived context (only for the commands that restore).
 
     A context from the Postgres archive is uploaded in one or more requests, and becomes visible
     after the last one. The body has an internal binary format, which may change between releases. A
     retry is safe.
     """
-    await call.service.loads.restore_context(context_id, *body, call.actor("restore"))
+    service = call.service
+    if restore_of(body[0].name):
+        await service.backups.recover_context(context_id, *body, call.actor("restore"))
+    else:
+        await service.loads.restore_context(context_id, *body, call.actor("restore"))
 
 
 def _check_shard(call: Call, shard: int) -> None:

@@ -11,7 +11,8 @@ only that shard.
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 
 from context_node.base.backoff import Backoff
@@ -27,6 +28,8 @@ from context_node.jobs.archive.copier import ArchiveCounters, Copier, LedShard, 
 from context_node.jobs.archive.errors import ArchiveError
 from context_node.jobs.archive.postgres import Postgres
 from context_node.jobs.backup.destination import Destination
+from context_node.jobs.backup.format import Restored
+from context_node.state.api.errors import ApiError
 from context_node.state.shard.shard_state import Event
 from context_node.storage.errors import StorageError
 
@@ -83,6 +86,7 @@ class Archiver:
     Args:
         archive: The Postgres client, which the archiver opens and closes itself.
         cluster_id: Returns this cluster's id. It is called on every connect.
+        origin: Returns where this cluster's backup came from, if it has restored one.
         now_ms: Returns the current time in Unix milliseconds.
         jitter: Returns a random number in [0, 1), to vary the retry delays.
     """
@@ -94,6 +98,7 @@ class Archiver:
         options: ArchiverOptions,
         *,
         cluster_id: Callable[[], str],
+        origin: Callable[[], Awaitable[Restored | None]],
         now_ms: Callable[[], int],
         jitter: Callable[[], float],
         bucket: Destination | None = None,
@@ -103,6 +108,7 @@ class Archiver:
         self._secret = WatchedSecret(options.postgres_file)
         self._shards, self._archive, self._options = shards, archive, options
         self._cluster_id, self._now_ms, self._jitter = cluster_id, now_ms, jitter
+        self._origin = origin
         self._led: dict[int, LedShard] = {}
         self._turns: dict[int, asyncio.Task[TurnResult]] = {}
         """The task that is currently copying each shard to Postgres, by shard number. Each shard
@@ -129,6 +135,7 @@ class Archiver:
             led.forget(event.context_id)
         elif event.kind == "restored":
             led.is_outdated = True
+            self._retry_at, self._failures = 0.0, 0  # It may take over an archive now.
         elif event.context_id:
             led.add(event.context_id, event.bodies, event.grown)
 
@@ -196,6 +203,7 @@ class Archiver:
             if await self._has_new_uri():
                 return
             await self._archive.ping()
+            await self._check_in()
         await asyncio.sleep(max(0.0, until - self._loop.time()))
 
     async def _has_new_uri(self) -> bool:
@@ -249,8 +257,7 @@ class Archiver:
             await asyncio.sleep(min(left_s, COUNT_EVERY_S))
             return True
         if not self._is_open:
-            self._copier.archive_id = await self._archive.open(self._cluster_id())
-            self._is_open, self._check_in_at = True, 0.0
+            await self._open()
         if self._loop.time() >= self._check_in_at:
             await self._check_in()
         self._begin_turns(led)
@@ -274,11 +281,26 @@ class Archiver:
             self._note_success()
         return any(turn.has_more for turn in ended.values())
 
+    async def _open(self) -> None:
+        origin = None
+        with suppress(ApiError):  # Only a takeover needs it, and that is tried again.
+            origin = await self._origin()
+        self._copier.archive_id = await self._archive.open(
+            self._cluster_id(), origin=origin, now_ms=self._now_ms()
+        )
+        self._is_open, self._check_in_at = True, 0.0
+
     async def _check_in(self) -> None:
-        """Learn which of this node's shards must be compared with Postgres."""
+        """Tell Postgres that the cluster runs and how far it is archived, and learn which of this
+        node's shards must be compared with it."""
+        complete_ms = {
+            shard: led.complete_ms for shard, led in self._led.items() if led.complete_ms
+        }
         # A turn may finish its comparison while the response is under way.
         comparing = {shard: led.uncompared for shard, led in self._led.items()}
-        server, compared = await self._archive.check_in()
+        server, compared = await self._archive.check_in(
+            self._now_ms(), self._shards.count, complete_ms
+        )
         self._copier.server = server
         for shard, led in self._led.items():
             if shard not in compared and comparing.get(shard) != server:

@@ -119,10 +119,12 @@ class LedShard:
     failover. Empty once the shard has been compared with it, and all that was lost is back."""
     is_compared: bool = False
     """Whether that comparison has been made, so that `again` and `lost` list what is missing."""
+    complete_ms: int = 0
+    """Every write of the shard before this time is archived. 0 if that is unknown."""
 
     def suspect(self, server: str) -> None:
         """Have the shard's next turn compare it with a server."""
-        self.uncompared, self.is_compared = server, False
+        self.uncompared, self.is_compared, self.complete_ms = server, False, 0
 
     @property
     def reported_backlog(self) -> Backlog:
@@ -198,7 +200,7 @@ class Copier:
             # erased data.
             if replica.machine.restore.is_running:
                 return TurnResult()
-            server = led.uncompared
+            began_ms, server = self._now_ms(), led.uncompared
             if server and not led.is_compared:
                 await self._compare(replica, led)
                 led.is_compared = server == led.uncompared
@@ -208,7 +210,7 @@ class Copier:
             billed = await self._copy_ledger(replica, led)
             has_more = recorded.has_more or copied.has_more or billed.has_more
             if not (has_more or led.again or led.lost or replica.machine.erasures):
-                await self._note_complete(replica, led, server)
+                await self._note_complete(replica, led, server, began_ms)
         except Fenced as error:
             # The new leader copies the shard. If it is this node, its term will soon be newer.
             if self._note_fenced(replica, led) < FENCED_MAX:
@@ -269,13 +271,15 @@ class Copier:
                 led.backlog.add(context_id, ())
             self._note_missing(replica, led, MessagesMissing(held), positions)
 
-    async def _note_complete(self, replica: Replica, led: LedShard, server: str) -> None:
+    async def _note_complete(
+        self, replica: Replica, led: LedShard, server: str, began_ms: int
+    ) -> None:
         """Record that Postgres has all that the shard had when its turn began. `server` is the one
         that was not compared then, if any."""
         if server and server == led.uncompared:
             await self._archive.note_compared(replica.shard, led.term, server)
         if server == led.uncompared:  # Otherwise the server has changed again.
-            led.uncompared = ""
+            led.uncompared, led.complete_ms = "", began_ms
 
     def _note_fenced(self, replica: Replica, led: LedShard) -> int:
         """Count a write that Postgres rejected as coming from an outdated leader. Returns the count
@@ -449,7 +453,7 @@ class Copier:
             return TurnResult()
         await self._archive.write_policies(SYSTEM_SHARD, led.term, rows)
         self._policies = current
-        await self._note_complete(system, led, server)
+        await self._note_complete(system, led, server, 0)
         return TurnResult(has_written=True)
 
     async def _add_files(self, replica: Replica, led: LedShard, files: list[ContextFiles]) -> bool:

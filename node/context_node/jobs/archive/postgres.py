@@ -5,11 +5,13 @@ Invariants:
 - A former Raft leader cannot write after its successor has. Each write records
   its Raft term in the table `fences` ("raises the fence"), and fails if a newer
   term is already there.
+- Methods take a shard's own number. In Postgres it counts from the owner's first shard.
 - An archived message changes only when a user erases it.
 - A schema created by a newer release is never modified.
 """
 
 import asyncio
+import logging
 import uuid
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -20,8 +22,8 @@ import asyncpg  # type: ignore[import-untyped]
 import msgspec
 
 from context_node import __version__
+from context_node.jobs.archive import owners, views
 from context_node.jobs.archive import schema as sql
-from context_node.jobs.archive import views
 from context_node.jobs.archive.connections import Connector, open_pool, uri_errors
 from context_node.jobs.archive.errors import (
     ArchiveError,
@@ -43,8 +45,12 @@ from context_node.jobs.archive.rows import (
     read_messages,
     with_digest,
 )
+from context_node.jobs.backup.format import Restored
 from context_node.state.shard.commands import Archived, StoredMessage
+from context_node.state.shard.erasures import erased_seqs
 from context_node.storage.databases.audit import NumberedEvent
+
+logger = logging.getLogger("contextstore.archive")
 
 CLOSE_S = 2.0
 
@@ -58,9 +64,6 @@ asyncio tasks can run in between."""
 
 ADVISORY_LOCK = 0x636F6E74
 """The key of the advisory lock that lets only one node at a time migrate the schema."""
-
-COMPARED = "compared:"
-"""Followed by a shard, the key in `meta` of the server with which that shard was last compared."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -87,7 +90,8 @@ class Postgres:
         settings on every `open`, so a new password needs no restart. The callback may raise
         `ArchiveError`."""
         self._options = options
-        self._schema = ""
+        self._schema = self._cluster_id = ""
+        self._first_shard = 0
         self._timeout_s = 0.0
         self._connector = Connector()
         self._pool: asyncpg.Pool[Any] | None = None
@@ -99,9 +103,17 @@ class Postgres:
         other node has written since.
         """
 
-    async def open(self, cluster_id: str, *, only_reads: bool = False) -> str:
+    async def open(
+        self,
+        cluster_id: str,
+        *,
+        only_reads: bool = False,
+        origin: Restored | None = None,
+        now_ms: int = 0,
+    ) -> str:
         """Connect to Postgres, check that the archive belongs to this cluster, and create or
-        migrate its tables unless `only_reads` is set.
+        migrate its tables unless `only_reads` is set. A cluster that was restored from a backup
+        passes its `origin` and the time, and takes over the archive of its lost predecessor.
 
         Returns the archive's unique id. Raises `ArchiveError`, after which `open` may be called
         again.
@@ -109,6 +121,7 @@ class Postgres:
         await self.close()
         options = self._options()
         self._likely_new.clear()
+        self._cluster_id = cluster_id
         self._schema = '"' + options.schema.replace('"', '""') + '"'
         self._timeout_s = options.command_timeout_s
         self._connector = Connector()
@@ -124,9 +137,10 @@ class Postgres:
                 async with self._transaction() as connection:
                     if only_reads:
                         held = dict(await connection.fetch(self._sql(sql.META)))
-                        self._check_owner(held.get("cluster_id"), options.schema, cluster_id)
+                        if cluster_id not in owners.cluster_ids(held):
+                            owners.check_takeover(held, options.schema, None, 0, 0)
                         return str(held["archive_id"])
-                    return await self._migrate(connection, options.schema, cluster_id)
+                    return await self._migrate(connection, options.schema, origin, now_ms)
             except BaseException:
                 await self.close()
                 raise
@@ -153,22 +167,37 @@ class Postgres:
             async with self._connection() as connection:
                 await connection.execute("SELECT 1")
 
-    async def check_in(self) -> tuple[str, set[int]]:
-        """Return the identity of the server, and the shards that were compared with it. The others
-        may have lost commits. Raises `ArchiveError`."""
+    async def check_in(
+        self, now_ms: int, shards: int, complete_ms: Mapping[int, int]
+    ) -> tuple[str, set[int]]:
+        """Record that this cluster of `shards` shards runs, and up to which time some of them are
+        archived.
+
+        Returns the identity of the server, and the shards that were compared with it. The others
+        may have lost commits. Raises `ArchiveError`.
+        """
         async with self._statement() as connection:
             server = await connection.fetchval(self._sql(sql.SERVER))
             held = dict(await connection.fetch(self._sql(sql.META)))
-        return server, {
-            int(key.removeprefix(COMPARED))
-            for key, value in held.items()
-            if key.startswith(COMPARED) and value == server
-        }
+            if held.get("cluster_id") != self._cluster_id:
+                raise ArchiveError("foreign", "the schema is no longer this cluster's archive")
+            compared = {
+                int(key.removeprefix(owners.COMPARED))
+                for key, value in held.items()
+                if key.startswith(owners.COMPARED) and value == server
+            }
+            # Every node locks the same row first, so that two cannot deadlock.
+            rows = {owners.SEEN: now_ms, owners.SHARDS: shards}
+            for shard in compared & complete_ms.keys():
+                rows[f"{owners.COMPLETE}{shard}"] = complete_ms[shard]
+            values = [str(value) for value in rows.values()]
+            await connection.execute(self._sql(sql.CHECK_IN), self._cluster_id, [*rows], values)
+        return server, compared
 
     async def note_compared(self, shard: int, term: int, server: str) -> None:
         """Record that the server that `check_in` has named has all that a shard has confirmed."""
         async with self._fenced(shard, term) as (connection, _):
-            await connection.execute(self._sql(sql.PUT_META), f"{COMPARED}{shard}", server)
+            await connection.execute(self._sql(sql.PUT_META), f"{owners.COMPARED}{shard}", server)
 
     async def behind(self, positions: Sequence[Archived]) -> dict[str, int]:
         """Return the contexts of which Postgres has less than these confirmed positions, each with
@@ -182,11 +211,14 @@ class Postgres:
         purge is (hash of the id, incarnation)."""
         columns = zip(*purges, strict=True)
         async with self._statement() as connection:
-            rows = await connection.fetch(self._sql(sql.PURGED), shard, *columns)
+            rows = await connection.fetch(self._sql(sql.PURGED), self._number(shard), *columns)
         return [(context_id, incarnation) for context_id, incarnation in rows]
 
-    async def _migrate(self, connection: Any, schema: str, cluster_id: str) -> str:
-        """Create or migrate the tables. Returns the archive's id."""
+    async def _migrate(
+        self, connection: Any, schema: str, origin: Restored | None, now_ms: int
+    ) -> str:
+        """Create, migrate or take over the tables. Returns the archive's id."""
+        cluster_id = self._cluster_id
         if (encoding := await connection.fetchval("SHOW server_encoding")) != "UTF8":
             raise ArchiveError(
                 "encoding",
@@ -201,8 +233,10 @@ class Postgres:
         if not await connection.fetchval(sql.HAS_META, schema):
             await connection.execute(self._sql(sql.MAKE_META))
         held = dict(await connection.fetch(self._sql(sql.META)))
-        self._check_owner(held.get("cluster_id", cluster_id), schema, cluster_id)
         version = check_version(held, schema)
+        if held.get("cluster_id", cluster_id) != cluster_id:
+            held |= await self._take_over(connection, held, schema, origin, now_ms)
+        self._first_shard = owners.first_shard(held)
         for migration in sql.MIGRATIONS[version:]:
             await connection.execute(self._sql(migration))
         archive_id: str = held.get("archive_id") or uuid.uuid4().hex
@@ -219,15 +253,31 @@ class Postgres:
             await connection.execute(self._sql(sql.PUT_META), "view_steps", str(len(views.STEPS)))
         return archive_id
 
-    @staticmethod
-    def _check_owner(owner: str | None, schema: str, cluster_id: str) -> None:
-        if owner != cluster_id:
-            raise ArchiveError(
-                "foreign",
-                f"schema {schema} holds the archive of cluster {owner}, not of {cluster_id}; set"
-                " another archive_schema. To get that cluster's chats, then run"
-                " `contextstore archive restore` (docs/operating/archive.md#restore)",
-            )
+    async def _take_over(
+        self,
+        connection: Any,
+        held: Mapping[str, str],
+        schema: str,
+        origin: Restored | None,
+        now_ms: int,
+    ) -> dict[str, str]:
+        """Make this cluster the archive's owner, and return the changed rows of `meta`. Raises
+        `ArchiveError` if it may not be."""
+        written_ms = await connection.fetchval(self._sql(sql.NEWEST_WRITE_MS)) if origin else 0
+        owners.check_takeover(held, schema, origin, written_ms, now_ms)
+        meta = {
+            "cluster_id": self._cluster_id,
+            "predecessors": " ".join(owners.cluster_ids(held)),
+            owners.SEEN: str(now_ms),
+        }
+        await connection.execute(self._sql(sql.RETIRE_OWNER))
+        await connection.executemany(self._sql(sql.PUT_META), meta.items())
+        logger.info(
+            "this cluster goes on with the archive of the lost cluster %s",
+            held["cluster_id"],
+            extra={"event": "archive_taken_over"},
+        )
+        return meta
 
     async def write(
         self,
@@ -269,7 +319,8 @@ class Postgres:
         if joined is None or any(one.patched or one.erasures for one in contexts):
             return False
         _, _, held, revisions = held_columns(contexts)
-        columns = (*context_columns(contexts, shard), term, raised_by, held, *joined, revisions)
+        own = context_columns(contexts, self._number(shard))
+        columns = (*own, term, raised_by, held, *joined, revisions)
         async with self._statement() as connection:
             try:
                 row = await connection.fetchrow(
@@ -308,7 +359,7 @@ class Postgres:
                 await connection.execute(self._sql(sql.PUT_PATCHED), *patched)
             await connection.execute(
                 self._sql(sql.PUT_CONTEXTS),
-                *context_columns(contexts, shard),
+                *context_columns(contexts, self._number(shard)),
                 listed_column(contexts),
             )
         if not found_existing:
@@ -317,6 +368,8 @@ class Postgres:
     async def _erase_messages(self, connection: Any, context: ArchivedContext) -> None:
         """Remove the content that users have erased from a context's messages in Postgres."""
         seqs = sorted({each.seq for each in context.erasures})
+        if whole := erased_seqs(context.erasures):
+            await self._erase_inherited(connection, [context.context_id], whole)
         for at in range(0, len(seqs), ROWS_AT_ONCE):
             # The messages are read back from Postgres, because the nodes may no longer store them.
             rows = await connection.fetch(
@@ -368,7 +421,7 @@ class Postgres:
         """
         # Clients name the model, and Postgres cannot store U+0000.
         storable = [
-            (shard, day, tenant, key_id, model.replace("\0", "\ufffd"), *rest)
+            (self._number(shard), day, tenant, key_id, model.replace("\0", "\ufffd"), *rest)
             for day, tenant, key_id, model, *rest in rows
         ]
         async with self._fenced(shard, term) as (connection, _):
@@ -378,7 +431,7 @@ class Postgres:
         """Return how far a shard's audit log of erasures has been copied to Postgres: the number of
         the last copied entry, or 0. Raises `ArchiveError`."""
         async with self._statement() as connection:
-            return int(await connection.fetchval(self._sql(sql.LAST_ERASURE), shard))
+            return int(await connection.fetchval(self._sql(sql.LAST_ERASURE), self._number(shard)))
 
     async def write_erasures(self, shard: int, term: int, events: Sequence[NumberedEvent]) -> None:
         """Record in the archive which contexts and messages were erased, so that a restore does not
@@ -392,7 +445,9 @@ class Postgres:
             for number, one in events
         ]
         async with self._fenced(shard, term) as (connection, _):
-            await connection.execute(self._sql(sql.PUT_ERASURES), shard, *zip(*rows, strict=True))
+            await connection.execute(
+                self._sql(sql.PUT_ERASURES), self._number(shard), *zip(*rows, strict=True)
+            )
 
     async def erase(self, shard: int, term: int, contexts: Sequence[tuple[str, int]]) -> None:
         """Delete contexts from the archive, with their messages and files.
@@ -401,11 +456,33 @@ class Postgres:
         have reused an id. Raises `Fenced` if a leader with a later Raft `term` has taken over, and
         `ArchiveError` on other failures.
         """
-        names, incarnations = [one[0] for one in contexts], [one[1] for one in contexts]
         async with self._fenced(shard, term) as (connection, _):
-            for statement in (sql.ERASE_MESSAGES, sql.ERASE_PATCHED, sql.ERASE_CONTEXTS):
-                await connection.execute(self._sql(statement), names, incarnations)
-            await self._drop_files(connection, shard, contexts, [])
+            await self._delete(connection, self._number(shard), contexts)
+            await self._erase_inherited(connection, [one[0] for one in contexts], None)
+
+    async def _erase_inherited(
+        self, connection: Any, context_ids: list[str], seqs: list[int] | None
+    ) -> None:
+        """Delete the predecessors' rows of purged contexts, or of one whose messages `seqs` were
+        erased. Those rows go as a whole, because their windows may quote the messages."""
+        if not self._first_shard:
+            return
+        rows = await connection.fetch(
+            self._sql(sql.INHERITED), context_ids, self._first_shard, seqs
+        )
+        if rows:
+            # Two shards could otherwise each leave a shared file for the other's context.
+            await connection.execute(self._sql(sql.LOCK_INHERITED))
+        for number in {number for number, _, _ in rows}:
+            await self._delete(connection, number, [row[1:] for row in rows if row[0] == number])
+
+    async def _delete(
+        self, connection: Any, number: int, contexts: Sequence[tuple[str, int]]
+    ) -> None:
+        names, incarnations = [one[0] for one in contexts], [one[1] for one in contexts]
+        for statement in (sql.ERASE_MESSAGES, sql.ERASE_PATCHED, sql.ERASE_CONTEXTS):
+            await connection.execute(self._sql(statement), names, incarnations)
+        await self._drop_files(connection, number, contexts, [])
 
     async def add_files(
         self, shard: int, term: int, context: tuple[str, int], sizes: Mapping[bytes, int]
@@ -419,7 +496,9 @@ class Postgres:
         """
         async with self._fenced(shard, term) as (connection, _):
             statement = self._sql(sql.ADD_FILES)
-            rows = await connection.fetch(statement, *context, [*sizes], [*sizes.values()], shard)
+            rows = await connection.fetch(
+                statement, *context, [*sizes], [*sizes.values()], self._number(shard)
+            )
         return [digest for (digest,) in rows]
 
     async def put_chunks(
@@ -431,7 +510,7 @@ class Postgres:
         other failures.
         """
         async with self._fenced(shard, term) as (connection, _):
-            rows = [(shard, *chunk) for chunk in chunks]
+            rows = [(self._number(shard), *chunk) for chunk in chunks]
             await connection.executemany(self._sql(sql.PUT_CHUNK), rows)
 
     async def keep_files(
@@ -443,19 +522,19 @@ class Postgres:
         other failures.
         """
         async with self._fenced(shard, term) as (connection, _):
-            await self._drop_files(connection, shard, [context], digests)
+            await self._drop_files(connection, self._number(shard), [context], digests)
 
     async def _drop_files(
         self,
         connection: Any,
-        shard: int,
+        number: int,
         contexts: Sequence[tuple[str, int]],
         kept: Sequence[bytes],
     ) -> None:
         names, incarnations = [one[0] for one in contexts], [one[1] for one in contexts]
         if rows := await connection.fetch(self._sql(sql.DROP_FILES), names, incarnations, kept):
             digests = [digest for (digest,) in rows]
-            await connection.execute(self._sql(sql.DROP_CHUNKS), shard, digests)
+            await connection.execute(self._sql(sql.DROP_CHUNKS), number, digests)
 
     async def read(
         self,
@@ -477,6 +556,10 @@ class Postgres:
         found = read_messages(context_id, incarnation, rows)
         return [StoredMessage(seq, one.body, one.info) for seq, one in found.items()]
 
+    def _number(self, shard: int) -> int:
+        """Return a shard's number in Postgres."""
+        return self._first_shard + shard
+
     def _sql(self, statement: str) -> str:
         """Insert the archive's schema name into an SQL statement."""
         return statement.format(schema=self._schema)
@@ -491,7 +574,9 @@ class Postgres:
         """
         with archive_errors():
             async with self._transaction() as connection:
-                raised_by = await connection.fetchval(self._sql(sql.RAISE_FENCE), shard, term)
+                raised_by = await connection.fetchval(
+                    self._sql(sql.RAISE_FENCE), self._number(shard), term
+                )
                 if raised_by is None:
                     raise Fenced(shard)
                 yield connection, raised_by

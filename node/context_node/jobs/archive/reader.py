@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 import asyncpg  # type: ignore[import-untyped]
 import msgspec
 
+from context_node.jobs.archive import owners
 from context_node.jobs.archive import schema as sql
 from context_node.jobs.archive.connections import Connector, open_pool, uri_errors
 from context_node.jobs.archive.errors import ArchiveError, archive_errors, check_version
@@ -76,6 +77,12 @@ class ArchiveReader:
         """Set up a reader with up to `connections` Postgres connections for reading messages, plus
         one for listing contexts."""
         self.cluster_id = ""
+        self.cluster_ids: list[str] = []
+        """The cluster that owns the archive, and its predecessors."""
+        self.first_shard = 0
+        """The rows of lower shards are those of the predecessors."""
+        self.complete_ms = 0
+        """The archive has every write before this time. 0 if that is unknown."""
         self._options = options
         self._connections = connections
         self._schema = '"' + options.schema.replace('"', '""') + '"'
@@ -96,6 +103,8 @@ class ArchiveReader:
             )
         meta = dict(await self._rows(sql.META))
         self.cluster_id = meta.get("cluster_id", "")
+        self.cluster_ids, self.first_shard = owners.cluster_ids(meta), owners.first_shard(meta)
+        self.complete_ms = owners.complete_ms(meta)
         check_version(meta, options.schema)
 
     async def close(self) -> None:
@@ -104,17 +113,18 @@ class ArchiveReader:
         if pool is not None:
             pool.terminate()
 
-    async def totals(self, prefix: str = "") -> Totals:
-        """Count the archived contexts whose id starts with `prefix`, and their messages."""
-        ((contexts, messages),) = await self._rows(sql.TOTALS, prefix)
+    async def totals(self, prefix: str = "", *, first_shard: int = 0) -> Totals:
+        """Count the contexts that `contexts` yields, and their messages."""
+        ((contexts, messages),) = await self._rows(sql.TOTALS, prefix, first_shard)
         return Totals(contexts, messages)
 
-    async def policies(self) -> list[PolicyRecord]:
-        """All named policies, including deleted ones."""
+    async def policies(self, *, has_inherited: bool = True) -> list[PolicyRecord]:
+        """All named policies, including deleted ones. `has_inherited` includes those that only a
+        predecessor of the archive's owner had."""
         try:
             return [
                 _policy(verified(data, name) or b"")
-                for name, data in await self._rows(sql.POLICIES)
+                for name, data in await self._rows(sql.POLICIES, has_inherited)
             ]
         except msgspec.MsgspecError as error:
             raise ArchiveError("damaged", f"a named policy cannot be read: {error}") from error
@@ -129,13 +139,16 @@ class ArchiveReader:
         except msgspec.MsgspecError as error:
             raise ArchiveError("damaged", "a row of the table erasures is damaged") from error
 
-    async def contexts(self, prefix: str = "") -> AsyncGenerator[ArchivedContextRow, None]:
+    async def contexts(
+        self, prefix: str = "", *, first_shard: int = 0
+    ) -> AsyncGenerator[ArchivedContextRow, None]:
         """Yield the archived contexts whose id starts with `prefix`, sorted by id. If an id was
-        reused, its newest context comes first.
+        reused, its newest context comes first. A predecessor's row counts only from `first_shard`
+        on, and only if no later cluster has archived that id.
 
         Wrap the generator in `contextlib.aclosing` if you might not exhaust it.
         """
-        async with self._listed(sql.CONTEXTS, prefix) as rows:
+        async with self._listed(sql.CONTEXTS, prefix, first_shard) as rows:
             async for row in rows:
                 yield ArchivedContextRow(*row)
 
@@ -249,10 +262,9 @@ class ArchiveReader:
             first = end
 
     @asynccontextmanager
-    async def _listed(self, statement: str, prefix: str) -> AsyncIterator[Any]:
-        """Run the SQL `statement` for the context ids that begin with `prefix`, and yield a cursor
-        over its rows. The rows come from one consistent snapshot, and may be read slowly without a
-        timeout."""
+    async def _listed(self, statement: str, *values: Any) -> AsyncIterator[Any]:
+        """Run the SQL `statement`, and yield a cursor over its rows. The rows come from one
+        consistent snapshot, and may be read slowly without a timeout."""
         moment = {"isolation": "repeatable_read", "readonly": True}
         with archive_errors():
             async with self._held().acquire() as connection, connection.transaction(**moment):
@@ -260,7 +272,7 @@ class ArchiveReader:
                 # `connection.cursor` would prepare a named statement and leave it in a pooler's
                 # session.
                 asked = await connection.prepare(statement.format(schema=self._schema))
-                yield asked.cursor(prefix, prefetch=CONTEXTS_AT_ONCE)
+                yield asked.cursor(*values, prefetch=CONTEXTS_AT_ONCE)
 
     async def _rows(self, statement: str, *values: Any) -> list[Any]:
         with archive_errors():

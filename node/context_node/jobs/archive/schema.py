@@ -144,12 +144,30 @@ PUT_META: Final = """
     ON CONFLICT (key) DO UPDATE SET value = excluded.value
 """
 
+NEWEST_WRITE_MS: Final = """
+    SELECT coalesce(extract(epoch FROM max(updated_at)) * 1000, 0)::bigint FROM {schema}.contexts
+"""
+RETIRE_OWNER: Final = """
+    UPDATE {schema}.fences SET term = 9223372036854775807;
+    UPDATE {schema}.policies SET generation = 0;
+    DELETE FROM {schema}.meta WHERE key ~ '^(compared|complete_ms):'
+"""
+"""SQL that fences off every leader of the archive's owner, and lets any version of a policy
+replace the owner's."""
+
 SERVER: Final = """
     SELECT extract(epoch FROM pg_postmaster_start_time()) || '/' || tableoid
     FROM {schema}.meta LIMIT 1
 """
 """SQL that identifies the run of Postgres and its tables. The result changes with each event that
 can undo a commit: a failover, the restore of a backup, and that of a dump."""
+
+CHECK_IN: Final = """
+    INSERT INTO {schema}.meta
+    SELECT * FROM unnest($2::text[], $3::text[])
+    WHERE EXISTS (SELECT FROM {schema}.meta WHERE key = 'cluster_id' AND value = $1)
+    ON CONFLICT (key) DO UPDATE SET value = excluded.value
+"""
 
 # With synchronous_commit off, a crash of Postgres could undo confirmed rows.
 _COMMIT_SYNCHRONOUSLY: Final = """set_config(
@@ -358,6 +376,19 @@ PURGED: Final = """
 """
 """SQL that finds a shard's contexts by the hashes of their ids, as the audit trail names them."""
 
+INHERITED: Final = """
+    SELECT shard, context_id, incarnation FROM {schema}.contexts AS chat
+    WHERE context_id = ANY($1::text[]) AND shard < $2 AND NOT coalesce($3::bigint[] <@ ARRAY(
+        SELECT seq FROM {schema}.messages
+        WHERE (context_id, incarnation) = (chat.context_id, chat.incarnation)
+            AND seq = ANY($3::bigint[]) AND body ? 'erased'
+    ), false)
+"""
+"""SQL that finds the predecessors' rows of contexts. With seqs as $3, it leaves out those in which
+all these messages are erased."""
+
+LOCK_INHERITED: Final = "SELECT FROM {schema}.meta WHERE key = 'predecessors' FOR UPDATE"
+
 ADD_FILES: Final = """
     WITH given AS (
         SELECT * FROM unnest($3::bytea[], $4::bigint[]) AS given(sha256, size_bytes)
@@ -445,18 +476,25 @@ READ_DESCENDING: Final = READ.replace("ASC", "DESC")
 # Queries of `contextstore archive restore` and `archive verify`. Ids are ordered by their bytes, as
 # in the nodes, whatever the collation of the database. Large records are read one by one.
 HELD: Final = "SELECT to_regclass($1) IS NOT NULL"
-TOTALS: Final = """
-    SELECT count(*), coalesce(sum(archived_seq), 0)::bigint FROM {schema}.contexts
-    WHERE starts_with(context_id, $1)
+IS_CURRENT: Final = """NOT EXISTS (
+    SELECT FROM {schema}.contexts AS later
+    WHERE later.context_id = chat.context_id AND later.shard > chat.shard
+)"""
+"""A condition for the row `chat`: no later owner of the archive has archived its id."""
+TOTALS: Final = f"""
+    SELECT count(*), coalesce(sum(archived_seq), 0)::bigint FROM {{schema}}.contexts AS chat
+    WHERE starts_with(context_id, $1) AND shard >= $2 AND {IS_CURRENT}
 """
 ERASURES: Final = "SELECT subject, node_data FROM {schema}.erasures"
-POLICIES: Final = "SELECT name, node_data FROM {schema}.policies ORDER BY name"
-CONTEXTS: Final = """
+POLICIES: Final = """
+    SELECT name, node_data FROM {schema}.policies WHERE generation > 0 OR $1 ORDER BY name
+"""
+CONTEXTS: Final = f"""
     SELECT
         context_id, incarnation, archived_seq,
         CASE WHEN octet_length(node_data) <= 65536 THEN node_data END
-    FROM {schema}.contexts
-    WHERE starts_with(context_id, $1)
+    FROM {{schema}}.contexts AS chat
+    WHERE starts_with(context_id, $1) AND shard >= $2 AND {IS_CURRENT}
     ORDER BY context_id COLLATE "C", incarnation DESC
 """
 RECORD: Final = "SELECT node_data FROM {schema}.contexts WHERE context_id = $1 AND incarnation = $2"

@@ -10,6 +10,8 @@ can therefore keep archiving during an upgrade or after a rollback.
 
 from typing import Final
 
+from context_node.jobs.archive.schema import IS_CURRENT
+
 _TABLES: Final = """
     ALTER TABLE {schema}.contexts
         ADD active_bounds bigint[], ADD copied_seq bigint, ADD lineage_revision bigint;
@@ -231,6 +233,24 @@ _USAGE: Final = """
     FROM {schema}._message_bodies WHERE body ? 'usage' AND NOT is_copy;
 """
 
-STEPS: Final = (_TABLES, _MESSAGE_BODIES, _CHATS, _CHAT_MESSAGES, _TOOL_PARTS, _TOOL_CALLS, _USAGE)
+# After a recovery, the tables have a chat once for each cluster.
+_ONLY_CURRENT: Final = "".join(
+    view.replace("CREATE", "CREATE OR REPLACE").rstrip().removesuffix(";") + rest
+    for view, rest in (
+        (_MESSAGE_BODIES, f" WHERE {IS_CURRENT};"),
+        (_CHATS, f" AS chat WHERE {IS_CURRENT};"),
+    )
+)
+
+STEPS: Final = (
+    _TABLES,
+    _MESSAGE_BODIES,
+    _CHATS,
+    _CHAT_MESSAGES,
+    _TOOL_PARTS,
+    _TOOL_CALLS,
+    _USAGE,
+    _ONLY_CURRENT,
+)
 """The SQL migrations that create the archive's Postgres views. Each runs once, in this order. The
 number already run is stored as `view_steps` in the `meta` table."""

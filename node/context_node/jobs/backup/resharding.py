@@ -23,7 +23,7 @@ from context_node.jobs.backup.errors import BackupRefused
 from context_node.jobs.backup.format import BackupBatch, Manifest
 from context_node.jobs.backup.layers import read_batches, read_policies
 from context_node.state.shard.commands import PolicyRecord
-from context_node.state.shard.context import read_meta
+from context_node.state.shard.context import ContextMeta, read_meta
 from context_node.state.shard.loads import (
     PART_MESSAGES_BYTES_MAX,
     ContextEnd,
@@ -128,11 +128,13 @@ async def plan_restore(
     shards: int,
     on_progress: Callable[[int], None] = lambda _messages: None,
     known: KnownErasures | None = None,
+    on_context: Callable[[str, ContextMeta], None] = lambda _id, _meta: None,
 ) -> RestorePlan:
     """Read and verify a whole backup, and plan its restore into a cluster with `shards` shards.
 
     `known` lists erased contexts and messages, which the restore must not bring back. `on_progress`
-    receives the number of messages read so far. Raises `BackupError`.
+    receives the number of messages read so far, and `on_context` each context. Raises
+    `BackupError`.
     """
     plan = RestorePlan(destination, manifest, shards, await _newest_policies(destination, manifest))
     messages = 0
@@ -144,6 +146,7 @@ async def plan_restore(
                 continue
             row = rows.header.context
             meta = read_meta(row.record)
+            on_context(row.id, meta)
             if known is not None:
                 for seq in known.of(row.id, meta, manifest.cluster_id, manifest.started_at_ms):
                     plan.erasures.setdefault(shard_for(row.id, shards), []).append((row.id, seq))

@@ -14,9 +14,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from context_node.admission.scheduler import gather_all, take_turn
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shards import SYSTEM_SHARD
+from context_node.control.placement.shard_ids import shard_for
 from context_node.jobs.backup import catalog, pages
 from context_node.jobs.backup.errors import BackupRefused
 from context_node.jobs.backup.file_contents import is_corrupt_file
@@ -48,13 +51,17 @@ from context_node.state.shard.audit import Actor, AuditEvent, RestoreEvents
 from context_node.state.shard.clock_resets import SKEW_MS
 from context_node.state.shard.cluster_state import BackupRecord, NoteBackup
 from context_node.state.shard.commands import PolicyRecord, RestorePolicies
+from context_node.state.shard.context import read_meta
 from context_node.state.shard.loads import (
     CANCELLED,
+    RECOVERY_LEVEL,
     BeginRestore,
     ClusterRestore,
+    Completion,
     EndRestore,
     LoadPart,
     ShardRestore,
+    restore_of,
 )
 from context_node.storage.databases.packing import pack
 from context_node.storage.disk import Worker
@@ -268,8 +275,16 @@ class Backups(Operations):
         while progress.backup == CANCELLED and (
             rows := replica.store.list_contexts(after=after, limit=REMOVED_AT_ONCE)
         ):
-            base, after = progress.incarnation_base, rows[-1].id
-            purges = [self.writes.purge_command(replica, row.id, actor, base) for row in rows]
+            after, metas = rows[-1].id, {row.id: read_meta(row.record) for row in rows}
+            # This is no erasure, so it must not reach the rows that the lost cluster has archived.
+            purges = [
+                replace(
+                    self.writes.purge_command(replica, context_id, actor, meta.incarnation),
+                    is_archived=meta.archive.revision > 0,
+                )
+                for context_id, meta in metas.items()
+                if meta.incarnation in (progress.incarnation_base, progress.archived_incarnation)
+            ]
             if await purge_all(replica, purges):
                 return True
         return False
@@ -301,6 +316,30 @@ class Backups(Operations):
                 await self.loads.load_rows(shard, part, None)
         else:
             accepted(await replica.propose(EndRestore(self.now_ms(), part.name, part.number - 1)))
+
+    @write(On.SHARD_LEADER)
+    async def recover_context(
+        self, context_id: str, part: LoadPart, completion: Completion | None, actor: Actor
+    ) -> None:
+        """Store one piece of an archived context during the restore of a backup. With `completion`
+        the context is created, or replaces the backup's older state of it. Safe to repeat.
+
+        Raises `Unprocessable` if the data is invalid, the restore has not begun, or the history
+        does not go on from that of the backup.
+        """
+        await self.feature_level.require(RECOVERY_LEVEL, "Restores from a backup and the archive")
+        replica = await stored_replica(self.shards, shard_for(context_id, self.shards.count))
+        if not is_restoring(replica.machine.restore, restore_of(part.name)):
+            return
+        incarnation = replica.machine.restore.archived_incarnation
+        present = replica.context(context_id)
+        is_purged = completion is not None and 0 in completion.erasures
+        if present is None or not (is_purged or present.meta.incarnation == incarnation):
+            await self.loads.load_archived(replica, context_id, part, completion, actor)
+        # Only the purge of a context deletes its rows in the archive.
+        if is_purged:
+            purge = self.writes.purge_command(replica, context_id, actor, incarnation)
+            await purge_all(replica, [purge])
 
     @write(On.SHARD_LEADER)
     async def repeat_erasures(

@@ -40,8 +40,16 @@ from context_node.state.api.views import ContextView
 from context_node.state.apply.loads import INTERRUPTED, exists, waiting_load
 from context_node.state.shard.approvals import TOOLS_LEVEL
 from context_node.state.shard.audit import NO_ACTOR, Actor
-from context_node.state.shard.commands import FinishLoad, KeyUse
-from context_node.state.shard.context import SEQ_MASK, Config, ContextMeta, WindowRecord
+from context_node.state.shard.commands import FinishLoad, KeyUse, StoredMessage
+from context_node.state.shard.context import (
+    SEQ_MASK,
+    Config,
+    Context,
+    ContextMeta,
+    WindowRecord,
+    read_meta,
+)
+from context_node.state.shard.erasures import redacted
 from context_node.state.shard.file_state import CHUNK_BYTES, Upload, chunk_count
 from context_node.state.shard.loads import (
     PART_MESSAGES_BYTES_MAX,
@@ -50,6 +58,7 @@ from context_node.state.shard.loads import (
     LoadPart,
     LoadRows,
     RowBatch,
+    restore_of,
 )
 from context_node.state.shard.message_ids import is_id_digest
 from context_node.state.window.stored_items import info_decoder
@@ -68,6 +77,9 @@ rejected as damaged."""
 STEP_MESSAGES = 100
 """How many restored or copied messages are validated at a time, before yielding to other
 requests."""
+
+COMPARED_MESSAGES = 16
+"""How many messages of two histories are in memory at a time, while they are compared."""
 
 
 class _LoadChecker:
@@ -259,6 +271,18 @@ class Loads(Operations):
             if present.meta.created_at_ms == parse_record(completion.end.record).meta.created_at_ms:
                 return
             raise exists(context_id)
+        await self.load_archived(replica, context_id, part, completion, actor)
+
+    async def load_archived(
+        self,
+        replica: Replica,
+        context_id: str,
+        part: LoadPart,
+        completion: Completion | None,
+        actor: Actor,
+    ) -> None:
+        """Store one piece of an archived context in the shard that this node leads, and with
+        `completion` create the context."""
         try:
             await self.load_rows(replica.shard, part, Upload(context_id))
             if completion is not None:
@@ -326,6 +350,8 @@ class Loads(Operations):
             if name.encode() in replica.machine.uploads:
                 raise
             raise Stale(INTERRUPTED, retry_after_s=1) from None  # its rows went during the check
+        if restore_of(name) and (present := replica.context(context_id)) is not None:
+            await _check_prefix(replica, present, load.ordinal, read_meta(completion.end.record))
         await self._count(replica, checker, is_fork=base_version is not None)
         command = FinishLoad(
             context_id=context_id,
@@ -373,6 +399,24 @@ async def check_countable(preamble: Preamble, tokenizer: str) -> None:
         await count_preamble(preamble, tokenizer)
     except MALFORMED as error:
         raise Unprocessable("The restored instructions or tools cannot be read.") from error
+
+
+async def _check_prefix(replica: Replica, old: Context, ordinal: int, meta: ContextMeta) -> None:
+    """Raise `Unprocessable` unless the history that was loaded under `ordinal`, and whose record is
+    `meta`, begins with that of `old`. Erased text and open messages may differ."""
+    error = Unprocessable("Its history in the archive does not go on from that of the backup.")
+    if meta.created_at_ms != old.meta.created_at_ms or meta.last_seq < old.meta.last_seq:
+        raise error
+    erasures, sealed_seq = (*old.meta.history.erasures, *meta.history.erasures), old.meta.sealed_seq
+    for first in range(1, sealed_seq + 1, COMPARED_MESSAGES):
+        seqs = [(first, min(sealed_seq, first + COMPARED_MESSAGES - 1))]
+        before, after = (
+            [redacted(StoredMessage(*row), erasures).body for row in rows]
+            for rows in (replica.store.messages(each, seqs) for each in (old.ordinal, ordinal))
+        )
+        if before != after:
+            raise error
+        await next_slice()
 
 
 def _unpacked_size(part: LoadPart) -> int:

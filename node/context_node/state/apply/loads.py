@@ -42,6 +42,7 @@ from context_node.state.shard.loads import (
     LoadPart,
     LoadRows,
     RestoreProgress,
+    restore_of,
 )
 from context_node.state.shard.past_windows import restored_record, rewrite_record
 from context_node.state.shard.policies import parse_policy
@@ -72,7 +73,7 @@ def load_rows(state: ShardState, command: LoadRows) -> None:
     part = command.part
     if (load := waiting_load(state, part, command.start)) is None:
         return
-    if load.context_id in state.contexts:
+    if load.context_id in state.contexts and not _replaces(state, load.context_id, part.name):
         raise exists(load.context_id)
     metas = [read_meta(batch.end.record) if batch.end else None for batch in part.batches]
     for config in {meta.config for meta in metas if meta is not None}:
@@ -117,10 +118,14 @@ def finish_load(state: ShardState, index: int, command: FinishLoad, found: Found
         Stale: The copy was interrupted.
         Unavailable: The context's policy has not reached this shard yet.
     """
-    if (present := state.contexts.get(command.context_id)) is not None:
+    present = state.contexts.get(command.context_id)
+    if present is not None and not _replaces(state, present.id, command.name):
         if (known := state.known_key(present, command.key, command.rules, found)) is None:
             raise exists(present.id)
         return known, None
+    backup = restore_of(command.name)
+    if backup and not is_restoring(state.restore, backup):
+        raise Stale(INTERRUPTED, retry_after_s=1)  # A client may have purged it since.
     load, end, rows = state.uploads.get(command.name.encode()), command.completion.end, found.rows
     if load is None or (load.context_id, load.parts) != (command.context_id, command.parts):
         raise Stale(INTERRUPTED, retry_after_s=1)
@@ -128,7 +133,15 @@ def finish_load(state: ShardState, index: int, command: FinishLoad, found: Found
     context = read_context(end.id, load.ordinal, end.record, partial(rows.messages, load.ordinal))
     meta = context.meta
     _check_policy(state, meta.config)
-    meta.incarnation = state.restore.incarnation_base + index
+    progress = state.restore
+    meta.incarnation = (
+        progress.archived_incarnation if backup else progress.incarnation_base + index
+    )
+    if present is not None:
+        # The restore may have withheld messages, for an erasure that the archive has missed.
+        withheld_seq = max(meta.sharing.withheld_seq, present.meta.sharing.withheld_seq)
+        meta.sharing = replace(meta.sharing, withheld_seq=withheld_seq)
+        state.remove(present)
     if meta.rows.preamble_revision and end.preamble:
         context.preamble = decode_preamble(end.preamble)
         state.changes.preambles.add(context.ordinal)
@@ -149,6 +162,14 @@ def finish_load(state: ShardState, index: int, command: FinishLoad, found: Found
     result = Put(True, meta.version, meta.revision)
     state.remember(context, command.key, command.rules, result)
     return result, event
+
+
+def _replaces(state: ShardState, context_id: str, name: str) -> bool:
+    """Return whether the load `name` may replace a context: one from a backup gives way to its
+    newer state from the archive, as long as no client has seen it."""
+    progress = state.restore
+    is_from_backup = state.contexts[context_id].meta.incarnation == progress.incarnation_base
+    return progress.is_running and restore_of(name) == progress.backup and is_from_backup
 
 
 def exists(context_id: str) -> ContextExists:

@@ -108,7 +108,7 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.file_state import EndUpload, MoveFile, StoreChunk
 from context_node.state.shard.ledger import NoteUsage, with_report
-from context_node.state.shard.loads import CANCELLED, BeginRestore, EndRestore, LoadRows
+from context_node.state.shard.loads import CANCELLED, BeginRestore, EndRestore, LoadRows, restore_of
 from context_node.state.shard.policies import (
     changed_configs,
     changed_metadata,
@@ -431,9 +431,7 @@ class Machine(ShardState):
             self.record_erasure(context, command.actor)
         if command.is_archived:
             self.erasures[context.id, context.meta.incarnation] = None
-        self.follow(context.meta.config.tokenizer, context.meta.config.policy.ref, None)
-        del self.contexts[context.id]
-        self.changes.purge(context)
+        self.remove(context)
         return Done(), Event("purged", context.id)
 
     # --- policies -----------------------------------------------------------------------------
@@ -463,7 +461,9 @@ def _needs_open_shard(command: Command) -> bool:
     if isinstance(command, WithholdMessages):
         return False
     if isinstance(command, LoadRows):
-        return command.start is not None
+        return command.start is not None and not restore_of(command.part.name)
+    if isinstance(command, FinishLoad):
+        return not restore_of(command.name)
     return isinstance(command, ContextCommand | NoteArchived)
 
 

@@ -5,6 +5,8 @@ The data goes through the Raft log in numbered parts, each applied once. Clients
 context until all of it has arrived. If the copy is abandoned, its data is deleted later.
 """
 
+from typing import Final
+
 import msgspec
 
 from context_node.state.api.patched_metadata import PatchedRow, row_bytes
@@ -165,6 +167,26 @@ class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
     A restore sets the offset from the clock. Restored contexts get the offset itself as their
     number.
     """
+
+    @property
+    def archived_incarnation(self) -> int:
+        """The incarnation of the contexts that the restore has taken from the archive. No other
+        context has it, because the entry with the index 1 creates none."""
+        return self.incarnation_base + 1
+
+
+RECOVERY_LEVEL: Final = 6
+"""The feature level from which the restore of a backup can go on with contexts from the archive."""
+
+
+def name_within(backup: str, name: str) -> str:
+    """Return the name for a load from the archive that is part of the restore of `backup`."""
+    return f"{backup}+{name}"
+
+
+def restore_of(name: str) -> str:
+    """Return the restore of a backup that a load from the archive is part of, or "" for none."""
+    return name.rpartition("+")[0]
 
 
 class BeginRestore(msgspec.Struct, frozen=True, array_like=True, tag="backup-begin/1"):

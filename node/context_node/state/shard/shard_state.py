@@ -404,6 +404,12 @@ class ShardState:
             raise not_found(command.context_id)
         return context
 
+    def remove(self, context: Context) -> None:
+        """Delete a context from the shard, with all its rows."""
+        self.follow(context.meta.config.tokenizer, context.meta.config.policy.ref, None)
+        del self.contexts[context.id]
+        self.changes.purge(context)
+
     def settle(
         self, context: Context, rules: Rules, *, is_changed: bool, must_compact: bool
     ) -> Event | None:

@@ -1,0 +1,257 @@
+"""One recovery from a backup and the archive, after which the cluster goes on in the old schema."""
+
+import asyncio
+import json
+import re
+import time
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import asyncpg
+import pytest
+
+from context_node.jobs.archive import archiver, owners
+from context_node.jobs.archive.errors import ArchiveError
+from context_node.jobs.backup.format import Restored
+from context_node.service.answers import drafts
+from support.api.service_calls import append, history, list_ids
+from support.archive import archive_rows
+from support.archive.archive_calls import query, rows_with
+from support.archive.archived_nodes import ArchivedNode, archived_node
+from support.backups.backed_up_nodes import back_up
+from support.backups.restored_nodes import folder, random_step, visible
+from support.files.stored_files import attach, content, readable
+from support.machine.ports import free_port
+from support.machine.waiting import until, wait_until
+from support.nodes.in_process import http_api, running
+from support.nodes.processes import run_command
+
+MANUAL = Path(__file__).resolve().parents[2] / "docs/operating/archive.md"
+COMPLETE = "SELECT min(value::bigint) FROM contextstore.meta WHERE key LIKE 'complete_ms:%'"
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+wait = partial(asyncio.to_thread, wait_until)
+archived = partial(archived_node, tail_keep=None, clock=now_ms)
+
+
+@pytest.fixture(autouse=True)
+def quick_check_ins(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(archiver, "PING_S", 0.05)
+    monkeypatch.setattr(owners, "SILENT_MS", 0)
+
+
+async def command(service: Any, dsn: str, *words: str) -> tuple[int, str, str]:
+    async with http_api(service) as api:
+        words += "--url", api.server.url, "--quiet"
+        done = await asyncio.to_thread(run_command, *words, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn)
+    return done.returncode, done.stdout.decode(), done.stderr.decode()
+
+
+async def recover(service: Any, dsn: str, tmp_path: Path, *more: str, code: int = 0) -> Any:
+    words = "backup", "restore", str(tmp_path / "backups"), "--json", *more
+    ended, printed, said = await command(service, dsn, *words)
+    assert ended == code, said
+    return json.loads(printed) if printed else said
+
+
+async def all_archived(node: ArchivedNode, dsn: str) -> int:
+    """Wait until the archive says that it has every write until now, and return that time."""
+    began_ms = now_ms()
+    await node.archived()
+    await wait(lambda: (query(dsn, COMPLETE)[0][0] or 0) > began_ms, "the archive to be complete")
+    return began_ms
+
+
+async def lose_cluster(tmp_path: Path, dsn: str) -> str:
+    """Leave a backup, whose name is returned, and an archive that is newer."""
+    async with archived(tmp_path / "old", dsn) as old:
+        for name in "grown", "purged", "edited":
+            await append(old.service, name, f"{name} before")
+        backup = await back_up(old.service, folder(tmp_path / "backups"))
+        for name in "grown", "new":
+            await append(old.service, name, f"{name} after")
+        await old.service.writes.purge_context("purged")
+        await all_archived(old, dsn)
+    return backup.name
+
+
+async def texts(service: Any) -> dict[str, list[str]]:
+    return {
+        name: [part["text"] for one in await history(service, name) for part in one["parts"]]
+        for name in await list_ids(service)
+    }
+
+
+BACKED_UP = {"grown": ["grown before"], "edited": ["edited before"]}
+ARCHIVED = {**BACKED_UP, "grown": ["grown before", "grown after"], "new": ["new after"]}
+
+
+async def present(service: Any) -> dict[str, Any]:
+    """All that clients can read but past windows, which the archive lacks."""
+    seen = await visible(service)
+    return {name: value for name, value in seen.items() if not re.search(r", \d+$", name)}
+
+
+@pytest.mark.slow
+async def test_b4_a_recovery_has_every_archived_write_and_no_erased_text(
+    tmp_path: Path, dsn: str
+) -> None:
+    kept, erased, added = files = content(), content(), content()
+    async with archived(tmp_path / "old", dsn, tail_keep=2) as old:
+        for step in range(30):
+            await random_step(old.service, step)
+        for name in "purged", "reused", "edited":
+            await append(old.service, name, "a secret", "Hello")
+        for one in kept, erased:
+            await attach(old.life, "photos", one)
+        await back_up(old.service, folder(tmp_path / "backups"))
+        await attach(old.life, "photos", added)
+        await old.service.erasures.erase_message("photos", 2)
+        await old.service.erasures.erase_message("edited", 1)
+        for name in "purged", "reused":
+            await old.service.writes.purge_context(name)
+        await append(old.service, "reused", "Another chat")
+        for step in range(30, 60):
+            await random_step(old.service, step)
+        written_ms = await all_archived(old, dsn)
+        expected = await present(old.service)
+
+    async with running(tmp_path / "new", now_ms, shards=3) as new:
+        result = await recover(new.service, dsn, tmp_path)
+        assert await present(new.service) == expected
+        assert await readable(new.service, "photos", *files) == [kept, added]
+    assert result["added_contexts"] and result["extended_contexts"]
+    written_at = datetime.fromtimestamp(written_ms / 1000, UTC)
+    assert datetime.fromisoformat(result["recovered_until"]) >= written_at
+
+
+@pytest.mark.slow
+@pytest.mark.full
+async def test_b1_a_named_backup_is_not_extended_and_a_restore_can_go_without_the_archive(
+    tmp_path: Path, dsn: str
+) -> None:
+    name = await lose_cluster(tmp_path, dsn)
+    async with running(tmp_path / "named", now_ms) as new:
+        await recover(new.service, dsn, tmp_path, "--name", name)
+        assert await texts(new.service) == BACKED_UP
+    async with running(tmp_path / "asked", now_ms) as new:
+        await recover(new.service, dsn, tmp_path, "--name", name, "--with-archive")
+        assert await texts(new.service) == ARCHIVED
+    async with running(tmp_path / "alone", now_ms) as new:
+        down = f"postgresql://nobody@127.0.0.1:{free_port()}/none"
+        assert "--without-archive" in await recover(new.service, down, tmp_path, code=1)
+        await recover(new.service, down, tmp_path, "--without-archive")
+        assert await texts(new.service) == {**BACKED_UP, "purged": ["purged before"]}
+
+
+@pytest.mark.slow
+async def test_a_chat_that_is_damaged_in_the_archive_stays_as_the_backup_has_it(
+    tmp_path: Path, dsn: str
+) -> None:
+    await lose_cluster(tmp_path, dsn)
+    await archive_rows.query(dsn, "DELETE FROM contextstore.messages WHERE seq = 2")
+    async with running(tmp_path / "new", now_ms) as new:
+        result = await recover(new.service, dsn, tmp_path, code=3)
+        assert await texts(new.service) == {**BACKED_UP, "new": ["new after"]}
+    assert (result["failed_contexts"], result["recovered_until"]) == (1, result["started_at"])
+
+
+@pytest.mark.slow
+async def test_the_new_cluster_goes_on_in_the_schema_and_its_erasures_reach_the_old_rows(
+    tmp_path: Path, dsn: str
+) -> None:
+    await lose_cluster(tmp_path, dsn)
+    async with archived(tmp_path / "new", dsn, shards=2) as new:
+        await until(lambda: new.archiver.health.view.cause == "foreign", "the schema to be refused")
+        await recover(new.service, dsn, tmp_path)
+        await append(new.service, "grown", "grown later")
+        await all_archived(new, dsn)
+        shown = (
+            "SELECT text FROM contextstore.chat_messages WHERE context_id = 'grown' ORDER BY seq"
+        )
+        expected = ["grown before", "grown after", "grown later"]
+        assert [text for (text,) in await archive_rows.query(dsn, shown)] == expected
+
+        await new.service.writes.purge_context("new")
+        await new.service.erasures.erase_message("edited", 1)
+        await all_archived(new, dsn)
+        assert await rows_with(dsn, "new after") == await rows_with(dsn, "edited before") == []
+        assert (await command(new.service, dsn, "archive", "verify", "--strict"))[0] == 0
+        before = await texts(new.service)
+
+    # It is lost too, before its first backup.
+    async with archived(tmp_path / "third", dsn) as third:
+        await recover(third.service, dsn, tmp_path)
+        assert await texts(third.service) == before
+        await all_archived(third, dsn)
+        cleanup = MANUAL.read_text().partition("```sql\n")[2].partition("```")[0]
+        connection = await asyncpg.connect(dsn)
+        await connection.execute(cleanup)
+        assert await connection.fetchval("SELECT count(*) FROM contextstore.messages") == 4
+        await connection.close()
+        assert (await command(third.service, dsn, "archive", "verify", "--strict"))[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("origin", "at_ms", "why"),
+    [
+        (None, 99_000, "restore its backup"),
+        (Restored("other", 2_000), 99_000, "restore its backup"),
+        (Restored("old", 500), 99_000, "has run since"),
+        (Restored("old", 2_000), 3_000, "silent"),
+    ],
+)
+def test_h6_only_the_successor_of_a_silent_cluster_takes_its_archive(
+    origin: Restored | None, at_ms: int, why: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.undo()
+    meta = {"cluster_id": "old", owners.SEEN: "1000"}
+    owners.check_takeover(meta, "schema", Restored("old", 2_000), 0, 99_000)
+    with pytest.raises(ArchiveError, match=why):
+        owners.check_takeover(meta, "schema", origin, 0, at_ms)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_backup", [True, False])
+async def test_an_answer_that_was_running_ends_and_no_tool_runs_again(
+    tmp_path: Path, dsn: str, monkeypatch: pytest.MonkeyPatch, has_backup: bool
+) -> None:
+    turns = "/v1/contexts/chat/turns"
+    question = {"message": {"id": "q", "role": "user", "content": "Pay"}, "token": "t"}
+    question["recovery"] = {"app": "shop"}
+    call = {"id": "c", "type": "function", "function": {"name": "pay", "arguments": "{}"}}
+    async with (
+        archived(tmp_path / "old", dsn) as old,
+        http_api(old.service) as api,
+    ):
+        await append(old.service, "chat", "Hello")
+        await back_up(old.service, folder(tmp_path / "backups"))
+        for name in "chat", "streamed":
+            begun = await api.call("POST", f"/v1/contexts/{name}/turns?create=true", question)
+            assert begun.status < 300, begun.json
+        step = {"messages": [{"role": "assistant", "content": None, "tool_calls": [call]}]}
+        assert (await api.call("POST", f"{turns}/t/messages", step)).status < 300
+        await all_archived(old, dsn)
+
+    monkeypatch.setattr(drafts, "TICK_S", 0.02)
+    async with running(tmp_path / "new", now_ms) as new, http_api(new.service) as api:
+        if has_backup:
+            await recover(new.service, dsn, tmp_path)
+        else:
+            assert (await command(new.service, dsn, "archive", "restore"))[0] == 0
+
+        def turn(name: str) -> Any:
+            return new.node.shards.replica_for(name).context(name).meta.turn
+
+        assert turn("chat").is_copy and turn("chat").caller is None  # No worker can claim it.
+        await until(lambda: turn("chat").state == turn("streamed").state == "abandoned", "the ends")
+        assert "unknown" in (await api.get("/v1/contexts/chat/context")).body.decode()
+        if not has_backup:
+            code, _, said = await command(new.service, dsn, "archive", "restore", "--resume")
+            assert code == 0, said
