@@ -393,6 +393,7 @@ spec:
                         destination: *destination
                         name: {type: string, maxLength: 256, pattern: '^[A-Za-z0-9][A-Za-z0-9._-]*$', description: "Name of a backup; by default the newest. It is required if several clusters back up to the destination."}
                         optional: {type: boolean, default: false, description: "If true, the cluster starts empty if the destination has no backup. So one manifest serves the first day and a recovery."}
+                        withArchive: {type: boolean, description: "Whether to add the newer writes in `archive`. By default only the newest backup gets them, and a named one only the erasures. With false, the archive is not read."}
                         resources: *job_resources
                 files:
                   description: Where the files of messages are; by default on the nodes' volumes. A change restarts the nodes one by one; a changed Secret with credentials does not.
@@ -925,6 +926,9 @@ spec:
                     backupName: {type: string, description: Name of the restored backup.}
                     contexts: {type: integer, format: int64, description: Number of restored contexts.}
                     messages: {type: integer, format: int64, description: Number of restored messages.}
+                    archivedContexts: {type: integer, format: int64, description: Number of contexts that the archive has added or extended.}
+                    failedContexts: {type: integer, format: int64, description: Number of contexts that could not be taken from the archive.}
+                    recoveredUntil: {type: string, format: date-time, description: Every write up to this time is recovered.}
                     finishedAt: {type: string, format: date-time, description: End time.}
                 rebalance:
                   description: Moves of replicas.

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from context_node.cli.backup.commands import WITHOUT_ARCHIVE
 from context_operator.resources import identity, monitors
 from context_operator.resources.spec import parse_cluster
 from support.kubernetes.emulated_jobs import (
@@ -267,5 +268,44 @@ def test_a_restored_cluster_says_that_its_manifest_would_restore_old_data(
         operator.wish(bootstrap={"fromBackup": {**dict.fromkeys(source), "optional": True}})
         await operator.reconcile_for(20)
         assert operator.condition("BackupHealthy")["reason"] == "NoBackupYet"
+
+    run(check)
+
+
+@pytest.mark.slow
+def test_b1_a_restore_reads_the_archive_and_names_the_way_to_go_on_without_it(run: Run) -> None:
+    def arguments(job: dict[str, Any]) -> list[str]:
+        (container,) = job["spec"]["template"]["spec"]["containers"]
+        return container["command"][4:]
+
+    async def check(operator: Operator) -> None:
+        archive = {"postgres": {"secretRef": {"name": "db"}, "schema": "chats"}}
+        operator.give_secret("db", "uri")
+        operator.wish(replicas=1, bootstrap=SOURCE, archive=archive)
+        job = await until_job(operator)
+        of_archive = [
+            "--archive-postgres-file=/etc/contextstore/archive/uri",
+            "--archive-schema=chats",
+        ]
+        assert arguments(job) == of_archive
+        volumes = {one["name"]: one for one in job["spec"]["template"]["spec"]["volumes"]}
+        assert volumes["archive"]["secret"]["secretName"] == "db"
+
+        fail(operator, 1, f"Error: The archive cannot be read: no connection.{WITHOUT_ARCHIVE}")
+        await operator.reconcile()
+        assert operator.stall().endswith("set bootstrap.fromBackup.withArchive to false.")
+        assert active_jobs(operator), "it goes on by itself when Postgres is back"
+
+        for wish, expected in (False, []), (True, [*of_archive, "--with-archive"]):
+            fail(operator, 1, "Error: It has failed.")
+            operator.wish(bootstrap={"fromBackup": {"withArchive": wish}})
+            await operator.reconcile()
+            assert arguments(await until_job(operator)) == expected and not operator.stall()
+
+        counts = {"added_contexts": 3, "extended_contexts": 4, "failed_contexts": 0}
+        succeed_with(operator, {**counts, "recovered_until": "2029-12-31T23:59:50.700Z"})
+        await operator.rest(1)
+        assert operator.status["restore"]["recoveredUntil"] == "2029-12-31T23:59:50Z"
+        assert "added or extended 7 contexts" in operator.status["restore"]["message"]
 
     run(check)

@@ -32,6 +32,7 @@ AGAIN = (
     "The restore starts again when you change bootstrap.fromBackup or its Secrets, or run: kubectl"
     " delete job {}. To cancel it and start empty, remove bootstrap."
 )
+WITHOUT_ARCHIVE = "set bootstrap.fromBackup.withArchive to false"
 
 
 class NoSource(Exception):
@@ -104,7 +105,7 @@ class Restorer:
         match state:
             case job_state.Succeeded(result):
                 is_empty = result.get("has_backup") is False
-                fields = {"phase": SKIPPED} if is_empty else backup_status.result_fields(result)
+                fields = {"phase": SKIPPED} if is_empty else backup_status.restored_fields(result)
                 await self._finish(cluster, fields)
                 body = {"spec": {"ttlSecondsAfterFinished": backup_jobs.KEPT_S}}
                 await self._kube.patch("Job", meta.namespace, name, body)
@@ -248,12 +249,12 @@ class Restorer:
         if recorded := identity_map["data"].get(names.RESTORE):
             fields = {"phase": COMPLETED, **json.loads(recorded)}
             message = {
-                COMPLETED: f"Restored {backup_status.contents(fields)} from"
-                f" {fields.get('backupName', 'the backup')}.",
+                COMPLETED: backup_status.restored_message(fields),
                 SKIPPED: "The destination had no backup, so the cluster has started empty.",
                 CANCELLED: "The restore was cancelled, so the cluster has started empty.",
             }[fields["phase"]]
-            kind = "Warning" if fields["phase"] == CANCELLED else "Normal"
+            has_loss = fields["phase"] == CANCELLED or fields.get("failedContexts")
+            kind = "Warning" if has_loss else "Normal"
             status = {**fields, "message": message}
         elif desired is not None and desired.optional:
             message = "The volumes hold a cluster, so nothing is restored."
@@ -294,13 +295,16 @@ def _with_job_problem(
 ) -> ReconcileOutcome:
     """Return a copy of `outcome` that tells the user why the Job restoring a backup is retrying,
     cannot start, or has failed. `name` is the Job's name."""
+    cause = state.cause.replace("add --without-archive", WITHOUT_ARCHIVE)
     if isinstance(state, job_state.Active):
+        if cause != state.cause:  # Only the user can decide to give up the archive's writes.
+            return _with_phase(outcome, FAILED, f"The restore waits: {cause}", "RestoreBlocked")
         return _with_phase(outcome, RUNNING, f"Restoring again after: {state.cause}")
     if isinstance(state, job_state.Blocked):
         message = f"The restore cannot start: {state.cause}"
         is_lasting = state.waited_s >= STALL_S
         return _with_phase(outcome, PENDING, message, "RestoreBlocked" if is_lasting else "")
-    message = f"The restore failed: {state.cause} {AGAIN.format(name)}"
+    message = f"The restore failed: {cause} {AGAIN.format(name)}"
     return _with_phase(outcome, FAILED, message, "RestoreFailed")
 
 

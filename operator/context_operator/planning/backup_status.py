@@ -70,6 +70,32 @@ def result_fields(result: Object) -> Object:
     return {name: value for name, value in fields.items() if value is not None}
 
 
+def restored_fields(result: Object) -> Object:
+    """Convert the JSON output of `contextstore backup restore` to fields of `status.restore`."""
+    fields = result_fields(result)
+    if "added_contexts" in result:
+        fields["archivedContexts"] = result["added_contexts"] + result["extended_contexts"]
+        fields["failedContexts"] = result["failed_contexts"]
+    if "recovered_until" in result:
+        fields["recoveredUntil"] = to_seconds(result["recovered_until"])
+    return fields
+
+
+def restored_message(fields: Object) -> str:
+    """Describe a completed restore, given the fields of `status.restore`."""
+    message = f"Restored {contents(fields)} from {fields.get('backupName', 'the backup')}."
+    if count := fields.get("archivedContexts"):
+        message += f" The archive added or extended {wording.count(count, 'context')}."
+    if count := fields.get("failedContexts"):
+        message += (
+            f" {wording.count(count, 'context')} could not be taken from the archive: see the log"
+            " of the restore's Job."
+        )
+    if until := fields.get("recoveredUntil"):
+        message += f" Every write up to {until} is recovered."
+    return message
+
+
 def stored_fields(result: Object) -> Object:
     """Convert the JSON output of `contextstore backup create` to fields for a ContextBackup's
     status, such as its times and size."""

@@ -13,6 +13,7 @@ from context_operator.resources.spec import (
     Cluster,
     Destination,
     Object,
+    PostgresSpec,
     Retention,
 )
 
@@ -39,9 +40,10 @@ contextstore backup create "$DESTINATION" --name "$NAME" --exists-ok --json \\
 contextstore backup prune "$DESTINATION" "$@" --json 2>&1 | tee /tmp/pruned
 tail -n 1 /tmp/pruned | tail -c 3000 >> /dev/termination-log
 """
+# Here, 3 means that the cluster serves, without the archive's state of some contexts.
 RESTORE = """\
-exec contextstore backup restore "$DESTINATION" ${NAME:+--name "$NAME"} "$@" --json \\
-  > /dev/termination-log
+contextstore backup restore "$DESTINATION" ${NAME:+--name "$NAME"} "$@" --json \\
+  > /dev/termination-log || { code=$?; [ $code = 3 ] || exit $code; }
 """
 ERASURES = 'exec contextstore backup erasures "$DESTINATION" "$@" --json > /dev/termination-log'
 LIST = 'exec contextstore backup list "$DESTINATION"'
@@ -232,10 +234,16 @@ def restore(
     # certificate does not cover the headless Service's name.
     host = names.host(meta.name, meta.namespace, 0)
     words = [RESTORE, "--optional"] if desired is not None and desired.optional else [RESTORE]
+    with_archive = None if desired is None else desired.with_archive
+    postgres = None if with_archive is False else cluster.spec.archive.postgres
+    if postgres is not None:
+        words += [f"--archive-postgres-file={names.ARCHIVE_DIR}/{names.ARCHIVE_FILE}"]
+        words += [f"--archive-schema={postgres.schema}"] if postgres.schema else []
+        words += ["--with-archive"] if with_archive else []
     container = _container(cluster, source, host, name, words, is_tls=cluster.spec.is_tls)
     resources = None if desired is None else desired.resources
     container.update(image=image, **({"resources": resources} if resources else {}))
-    return _job_spec(cluster, source, container, assigns_user, is_read_only=True)
+    return _job_spec(cluster, source, container, assigns_user, is_read_only=True, postgres=postgres)
 
 
 def job(cluster: Cluster, name: str, spec: Object, owner: Object) -> Object:
@@ -309,6 +317,7 @@ def _job_spec(
     assigns_user: bool,
     *,
     is_read_only: bool,
+    postgres: PostgresSpec | None = None,
 ) -> Object:
     volumes: list[Object] = [{"name": "tmp", "emptyDir": {}}]
     mounts: list[Object] = [{"name": "tmp", "mountPath": "/tmp"}]
@@ -318,6 +327,9 @@ def _job_spec(
         source = {"claimName": claim.claim_name}
         volumes.append({"name": "backups", "persistentVolumeClaim": source})
         mounts.append({"name": "backups", "mountPath": FOLDER, "readOnly": is_read_only})
+    if postgres is not None:
+        volumes.append(pods.archive_volume(postgres))
+        mounts.append(pods.ARCHIVE_MOUNT)
     account = destination.service_account_name
     template = _template(
         cluster,

@@ -3,10 +3,12 @@
 from collections.abc import Mapping
 
 from context_operator.resources import names
-from context_operator.resources.spec import Cluster, Object
+from context_operator.resources.spec import Cluster, Object, PostgresSpec
 
 GROUP_ID = 10001
 """The group id of the image's user. Pods need it as their `fsGroup` to write to their volumes."""
+
+ARCHIVE_MOUNT: Object = {"name": "archive", "mountPath": names.ARCHIVE_DIR, "readOnly": True}
 
 
 def template(
@@ -79,6 +81,12 @@ def secret_volume(name: str, secret: str, **more: object) -> Object:
     """Build a volume for a Secret. Unlike environment variables, its files are updated in running
     pods."""
     return {"name": name, "secret": {"secretName": secret, **more, "defaultMode": 0o440}}
+
+
+def archive_volume(postgres: PostgresSpec) -> Object:
+    """Build the volume with the archive's URI. A pod also starts without its Secret."""
+    items = [{"key": postgres.secret_ref.key, "path": names.ARCHIVE_FILE}]
+    return secret_volume("archive", postgres.secret_ref.name, items=items, optional=True)
 
 
 def spread(selector: Object) -> list[Object]:

@@ -107,6 +107,7 @@ class FromBackup(_SpecPart, frozen=True, rename="camel", kw_only=True):
     destination: Destination | None = None
     name: str | None = None
     optional: bool = False
+    with_archive: bool | None = None
     resources: Object | None = None
 
 

@@ -207,8 +207,7 @@ def _volumes(cluster: Cluster) -> list[Object]:
     if spec.is_tls:
         found.append(secret_volume("tls", names.tls(name)))
     if (postgres := spec.archive.postgres) is not None:
-        items = [{"key": postgres.secret_ref.key, "path": names.ARCHIVE_FILE}]
-        found.append(secret_volume("archive", postgres.secret_ref.name, items=items, optional=True))
+        found.append(pods.archive_volume(postgres))
     return [*found, *embeddings.volumes(cluster), *buckets.node_volumes(spec.files.object_storage)]
 
 
@@ -287,11 +286,7 @@ def container(cluster: Cluster, image: str) -> Object:
                 if spec.is_tls
                 else []
             ),
-            *(
-                [{"name": "archive", "mountPath": names.ARCHIVE_DIR, "readOnly": True}]
-                if spec.archive.postgres is not None
-                else []
-            ),
+            *([pods.ARCHIVE_MOUNT] if spec.archive.postgres is not None else []),
             *embeddings.mounts(cluster),
             *buckets.node_mounts(bucket),
         ],

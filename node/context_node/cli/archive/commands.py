@@ -45,7 +45,7 @@ async def open_archive(
     try:
         uri = os.environ.get(URI, "").strip() if file is None else read_file(file)
     except ArchiveError as error:
-        raise CannotStart(f"{error}.") from error
+        raise CannotStart(f"{error}.{advice}") from error
     if file is None and not uri:
         raise CannotStart(
             f"The URI of the archive is missing. Set --archive-postgres-file FILE or {URI}."
