@@ -5,6 +5,8 @@ from typing import Any
 
 import pytest
 
+from context_node.service import policies
+from context_node.state.shard.commands import NEWEST
 from support.nodes.in_process import Served, served
 
 TEXTS = [f"Message {number}: " + "word " * 500 for number in range(40)]
@@ -79,3 +81,28 @@ async def test_older_chats_follow_a_new_default_policy(tmp_path: Path) -> None:
         message = {"message": {"role": "user", "content": "Hello"}}
         refused = await one.api.call("POST", "/v1/contexts/small/messages", message)
         assert "new default policy 'support'" in refused.json["message"]
+
+
+@pytest.mark.parametrize("is_finalized", [True, False])
+async def test_a_deleted_default_leaves_the_chats_that_did_not_name_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_finalized: bool
+) -> None:
+    if not is_finalized:
+        monkeypatch.setattr(policies, "WITHDRAWAL_LEVEL", NEWEST + 1)
+    async with served(tmp_path, shards=1, retention="1d") as one:
+        await one.chat("older", "Hello")
+        await set_policy(one, token_budget=900, instructions="Wrong.", retention="9d", default=True)
+        await window(one, "older", asks=True)
+        await one.chat("newer", "Hello")
+        await one.chat("named", "Hello", policy=NAMED)
+        expires_at = (await one.ask("GET", "/contexts/newer"))["expires_at"]
+        one.clock.now_ms += 1
+        await one.ask("DELETE", "/policies/support")
+
+        expected = (None, 8_192) if is_finalized else ("Wrong.", 900)
+        for asks in False, True:
+            for chat in "older", "newer":
+                got = await window(one, chat, asks=asks)
+                assert (got.get("instructions"), got["token_budget"]) == expected
+            assert (await window(one, "named", asks=asks))["instructions"] == "Wrong."
+            assert (await one.ask("GET", "/contexts/newer"))["expires_at"] >= expires_at

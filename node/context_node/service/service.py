@@ -157,7 +157,10 @@ class Service:
             **common, writes=self.writes, loader=loader, preparer=preparer
         )
         self.policies = NamedPolicies(
-            **common, defaults=defaults, compactor_keys_dir=compactor_keys_dir
+            **common,
+            defaults=defaults,
+            compactor_keys_dir=compactor_keys_dir,
+            feature_level=feature_level,
         )
         self.windows = WindowReads(
             **common,

@@ -80,7 +80,7 @@ async def get_policy(call: Call, name: str) -> NamedPolicyView:
 async def delete_policy(call: Call, name: str) -> None:
     """Delete a policy.
 
-    Contexts that already use the policy continue with their own copy of it. Other contexts can no
+    Contexts that have named the policy continue with their own copy of it. Other contexts can no
     longer select it.
     """
     await call.service.policies.delete_policy(name)

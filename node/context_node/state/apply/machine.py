@@ -447,9 +447,8 @@ class Machine(ShardState):
         return Put(present is None or present.record.deleted, generation, generation)
 
     def _delete_policy(self, command: DeletePolicyCommand) -> None:
-        self.policies[command.name] = deleted_policy(
-            self.policies.get(command.name), command.name, self.clock_ms
-        )
+        present = self.policies.get(command.name)
+        self.policies[command.name] = deleted_policy(present, command, self.clock_ms)
         self.changes.touch_policy(self.policies[command.name].record)
 
 

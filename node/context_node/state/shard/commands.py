@@ -573,6 +573,9 @@ class FinishLoad(ContextWrite, frozen=True, tag="load-end/1"):
     window. Used only to report what was left out."""
 
 
+WITHDRAWAL_LEVEL: Final = 6
+
+
 class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
     """A named policy, in the form that is stored and sent through the Raft log. `config` holds its
     strategy's options as JSON."""
@@ -601,6 +604,9 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
     default_until_ms: int = 0
     """When this policy last stopped being the default policy, in Unix milliseconds, or 0 if that
     never happened."""
+    is_withdrawn: bool = False
+    """Whether this deleted policy has left the contexts that followed it as the default. They keep
+    one that was deleted below feature level `WITHDRAWAL_LEVEL`."""
 
     @property
     def size_bytes(self) -> int:
@@ -621,6 +627,7 @@ class DeletePolicyCommand(msgspec.Struct, frozen=True, array_like=True, tag="pol
 
     at_ms: int
     name: str
+    withdraws: bool = False
 
 
 class CopyPolicy(msgspec.Struct, frozen=True, array_like=True, tag="policy-copy/1"):

@@ -29,7 +29,13 @@ from context_node.state.api.patched_metadata import merged
 from context_node.state.api.requests import FOLLOW_POLICY, FORKED_AT_SEQ, FORKED_FROM
 from context_node.state.api.searches import Recall
 from context_node.state.records import record_encoder
-from context_node.state.shard.commands import PolicyRecord, PolicySpec, PutConfig, Rules
+from context_node.state.shard.commands import (
+    DeletePolicyCommand,
+    PolicyRecord,
+    PolicySpec,
+    PutConfig,
+    Rules,
+)
 from context_node.state.shard.context import Config, ContextMeta, Sources
 from context_node.state.shard.members import MEMBER
 from context_node.state.shard.preamble_changes import not_counted
@@ -185,15 +191,13 @@ def numbered_policy(present: Policy | None, record: PolicyRecord, clock_ms: int)
     return parse_policy(replace(new, generation=generation + 1, updated_at_ms=clock_ms))
 
 
-def deleted_policy(present: Policy | None, name: str, clock_ms: int) -> Policy:
+def deleted_policy(present: Policy | None, command: DeletePolicyCommand, clock_ms: int) -> Policy:
     """Return a copy of the policy `present` that is marked as deleted, so that no more contexts can
     start using it. Raises `PolicyNotFound` if it is None or already deleted."""
     if present is None or present.record.deleted:
-        raise PolicyNotFound(f"There is no policy {name!r}.", name=name)
-    old = present.record
-    return parse_policy(
-        replace(old, deleted=True, generation=old.generation + 1, updated_at_ms=clock_ms)
-    )
+        raise PolicyNotFound(f"There is no policy {command.name!r}.", name=command.name)
+    old = replace(present.record, deleted=True, is_withdrawn=command.withdraws)
+    return parse_policy(replace(old, generation=old.generation + 1, updated_at_ms=clock_ms))
 
 
 def first_config(command: PutConfig, policies: dict[str, Policy]) -> Config:
@@ -272,8 +276,8 @@ def followed_spec(config: Config, policies: dict[str, Policy]) -> PolicySpec:
     if not config.follows_default:
         return config.policy
     default, old = _default_spec(None, policies), policies.get(config.policy.ref or "")
-    # Deleting a policy must not change the windows of live chats, so they keep following it.
-    return config.policy if default.ref is None and old and old.record.deleted else default
+    is_kept = old is not None and old.record.deleted and not old.record.is_withdrawn
+    return config.policy if default.ref is None and is_kept else default
 
 
 def followed_config(config: Config, policies: dict[str, Policy]) -> Config:
@@ -292,7 +296,7 @@ def retaining_policy(
     """
     if policy := policies.get(followed_spec(config, policies).ref or ""):
         return policy.record
-    # A chat that was idle for the whole life of a default policy has never stored its name.
+    # A chat does not have the name of a default policy that was deleted.
     records = [each.record for each in policies.values()] if config.follows_default else []
     deleted = [each for each in records if each.default and each.updated_at_ms > created_at_ms]
     return max(deleted, key=lambda each: (each.updated_at_ms, each.name), default=None)
