@@ -107,6 +107,7 @@ def test_argo_cd_prunes_no_object_without_an_owner_even_an_older_one(run: Run) -
                 "PersistentVolumeClaim data-demo-0",
                 "Secret demo-api-key",
                 "Secret demo-cluster",
+                "Secret demo-peer-authority",
             }
 
     run(check)

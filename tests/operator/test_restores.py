@@ -188,6 +188,10 @@ def test_an_optional_restore_starts_empty_and_restores_an_identity_without_its_v
         assert operator.status["restore"]["phase"] == "Skipped" and is_served(operator)
         assert operator.events("Warning") == []
 
+        await create_again(operator, **OPTIONAL)
+        said = [message for reason, message in operator.events() if reason == "RestoreSkipped"]
+        assert ["started empty" in message for message in said] == [True, False]
+
         world = operator.cluster.world
         world.stores, world.shards, world.numbers = {}, {}, {}
         await operator.reconcile_for(20)

@@ -34,6 +34,9 @@ spec:
             by `envFrom`. Deleting the resource revokes the key.
           type: object
           required: [spec]
+          x-kubernetes-validations:
+            - rule: self.spec.clusterRef == oldSelf.spec.clusterRef || !has(oldSelf.status.keyId) || oldSelf.status.keyId == ''
+              message: clusterRef cannot be changed, because that cluster has issued the key; create another key instead
           properties:
             apiVersion: {type: string}
             kind: {type: string}
@@ -47,12 +50,9 @@ spec:
                   message: a key with a prefix cannot have the scope admin, which reaches all contexts
               properties:
                 clusterRef:
-                  description: Cluster in the same namespace. Cannot be changed; create another key instead.
+                  description: Cluster in the same namespace. Cannot be changed once that cluster has issued the key.
                   type: object
                   required: [name]
-                  x-kubernetes-validations:
-                    - rule: self == oldSelf
-                      message: clusterRef cannot be changed; create another key instead
                   properties:
                     name: {type: string, minLength: 1, maxLength: 63, description: Name of the ContextCluster.}
                 scopes:

@@ -35,6 +35,9 @@ spec:
             resource's name. Changes need no restart of the nodes.
           type: object
           required: [spec]
+          x-kubernetes-validations:
+            - rule: self.spec.clusterRef == oldSelf.spec.clusterRef || !has(oldSelf.status.acceptedGeneration) || oldSelf.status.acceptedGeneration == 0
+              message: clusterRef cannot be changed, because that cluster has the policy; create another policy for the other cluster
           properties:
             apiVersion: {type: string}
             kind: {type: string}
@@ -50,7 +53,7 @@ spec:
                   message: the strategies summarize and webhook need the field of that name, and the others must not have it
               properties:
                 clusterRef:
-                  description: Cluster in the same namespace. Cannot be changed; create another policy instead.
+                  description: Cluster in the same namespace. Cannot be changed once that cluster has accepted the policy.
                   type: object
                   required: [name]
                   properties:
@@ -59,9 +62,6 @@ spec:
                       type: string
                       minLength: 1
                       maxLength: 43
-                  x-kubernetes-validations:
-                    - rule: self == oldSelf
-                      message: clusterRef cannot be changed; create another policy for the other cluster
                 strategy:
                   description: Strategy that compacts a window, described in docs/using/policies.md.
                   type: string

@@ -42,11 +42,10 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 - apiGroups: [batch]
   resources: [jobs, cronjobs]
   verbs: [get, list, create, patch, delete]
+# It deletes no Secret, ServiceAccount or Certificate. But OpenShift demands `delete` to change an
+# object's owners, and elsewhere `patch` already allows that change, and so the deletion.
 - apiGroups: [""]
-  resources: [secrets, services, serviceaccounts]
-  verbs: [get, create, patch]
-- apiGroups: [""]
-  resources: [configmaps]
+  resources: [configmaps, secrets, services, serviceaccounts]
   verbs: [get, create, patch, delete]
 # It creates a pod that looks for a free machine, and dry runs that show why Kubernetes refuses one.
 - apiGroups: [""]
@@ -76,7 +75,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
   verbs: [get, create, patch, delete]
 - apiGroups: [cert-manager.io]
   resources: [certificates]
-  verbs: [get, create, patch]
+  verbs: [get, create, patch, delete]
 {{- end }}
 
 {{/* Who owns an existing CRD, if not this release. Helm refuses to change objects of others. */}}

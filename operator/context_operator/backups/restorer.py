@@ -246,8 +246,13 @@ class Restorer:
         `identity_map` is the ConfigMap in which the operator records a restore's result.
         """
         meta, desired = cluster.metadata, cluster.spec.bootstrap.from_backup
-        if recorded := identity_map["data"].get(names.RESTORE):
-            fields = {"phase": COMPLETED, **json.loads(recorded)}
+        recorded = identity_map["data"].get(names.RESTORE)
+        fields = {"phase": COMPLETED, **json.loads(recorded)} if recorded else {}
+        # With kept volumes, the record is that of an earlier resource of this name.
+        is_earlier = bool(fields) and fields["finishedAt"] < meta.creation_timestamp
+        if is_earlier and fields["phase"] == COMPLETED:
+            return {**fields, "message": backup_status.restored_message(fields)}
+        if fields and not is_earlier:
             message = {
                 COMPLETED: backup_status.restored_message(fields),
                 SKIPPED: "The destination had no backup, so the cluster has started empty.",

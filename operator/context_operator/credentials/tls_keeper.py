@@ -14,7 +14,7 @@ from context_operator.clients.kube_client import KubeClient, KubeError
 from context_operator.credentials import certificates
 from context_operator.credentials.certificates import BadCertificate
 from context_operator.credentials.entries import Unusable, entries
-from context_operator.resources import names, tls
+from context_operator.resources import identity, names, tls
 from context_operator.resources.spec import Cluster, Object
 from context_operator.resources.tls import Pair
 
@@ -167,7 +167,7 @@ class TlsKeeper:
             await self._crash("authority")
             found = await self._get("Secret", cluster, name)
         elif names.is_ours(found, cluster.metadata.name):
-            await reconcile_owner(self._kube, cluster, found, is_owned=True)
+            await reconcile_owner(self._kube, cluster, found, is_owned=identity.is_owned(cluster))
         held = entries(found)
         stored = Pair(held.get("ca.crt", ""), held.get("ca.key", ""))
         try:

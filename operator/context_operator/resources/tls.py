@@ -3,7 +3,7 @@ that the certificates must cover."""
 
 from dataclasses import dataclass
 
-from context_operator.resources import names
+from context_operator.resources import identity, names
 from context_operator.resources.spec import Cluster, Object
 
 
@@ -74,12 +74,13 @@ def authority(cluster: Cluster, trust: str) -> Object:
 def authority_key(cluster: Cluster, name: str, pair: Pair) -> Object:
     """Build the Secret in which the operator keeps the certificate and private key of its own CA.
 
-    No pod mounts this Secret. Once it exists, its key must never be replaced.
+    No pod mounts this Secret. Once it exists, its key must never be replaced. Apps trust it, so it
+    lives as long as the cluster's volumes.
     """
     return {
         "apiVersion": "v1",
         "kind": "Secret",
-        "metadata": names.metadata(cluster, name),
+        "metadata": names.metadata(cluster, name, is_owned=identity.is_owned(cluster)),
         "stringData": {"ca.crt": pair.certificate, "ca.key": pair.key},
     }
 
