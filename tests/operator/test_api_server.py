@@ -181,3 +181,15 @@ def test_a_typo_in_cluster_ref_can_be_corrected_until_a_cluster_is_reached(
             await refer(admin, "other")
 
     asyncio.run(check(server.client()))
+
+
+def test_any_text_reaches_an_annotation(server: ApiServer) -> None:
+    text = "Zoë's team 🚀 \\ud83d \x7f\x85\u2028  \ufffe"
+
+    async def check() -> None:
+        cluster = Operated(server, "emoji")
+        await cluster.wish({"service": {"annotations": {"team": text}}})
+        service = await cluster.admin.get("Service", "default", "emoji")
+        assert service is not None and service["metadata"]["annotations"]["team"] == text
+
+    asyncio.run(check())

@@ -8,6 +8,7 @@ import asyncio
 import builtins
 import json
 import logging
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -237,8 +238,8 @@ class KubeClient:
         content_type: str,
     ) -> Any:
         headers = {"Accept": "application/json", "Content-Type": content_type}
-        # The client encodes JSON, but not YAML. JSON is valid YAML.
-        content = body if body is None or content_type.endswith("json") else json.dumps(body)
+        # The client encodes JSON, but not YAML.
+        content = body if body is None or content_type.endswith("json") else _as_yaml(body)
         try:
             request = self._api.param_serialize(
                 method,
@@ -257,6 +258,14 @@ class KubeClient:
         if response.status >= 400:
             raise KubeError(response.status, _status_message(data) or f"HTTP {response.status}")
         return json.loads(data)
+
+
+def _as_yaml(body: Object) -> bytes:
+    """Encode an object as JSON that is also YAML. That refuses escaped surrogate pairs, and a few
+    characters unless they are escaped."""
+    text = json.dumps(body, ensure_ascii=False)
+    escaped = re.sub(r"[\x7f-\x9f\u2028\u2029\ufffe\uffff]", lambda c: rf"\u{ord(c[0]):04x}", text)
+    return escaped.encode()
 
 
 def _event_order(event: Object) -> tuple[str, str]:
