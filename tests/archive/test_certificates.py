@@ -38,14 +38,23 @@ def encrypted() -> Iterator[PostgresServer]:
             yield server
 
 
+@pytest.mark.parametrize(
+    ("query", "variable"),
+    [("", "PGSSLROOTCERT"), ("?sslrootcert=system", "SSL_CERT_FILE")],
+)
 def test_the_environment_completes_a_uri_without_an_authority(
-    encrypted: PostgresServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    encrypted: PostgresServer,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    query: str,
+    variable: str,
 ) -> None:
     """As `docs/operating/archive.md` shows it for Kubernetes."""
-    uri = encrypted.dsn.partition("?")[0]
+    uri = encrypted.dsn.partition("?")[0] + query
     trusted = tmp_path / "ca.crt"
-    monkeypatch.setenv("PGSSLMODE", "verify-full")
-    monkeypatch.setenv("PGSSLROOTCERT", str(trusted))
+    if not query:
+        monkeypatch.setenv("PGSSLMODE", "verify-full")
+    monkeypatch.setenv(variable, str(trusted))
 
     async def connect() -> None:
         postgres = archive(uri)

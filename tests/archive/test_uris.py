@@ -39,22 +39,30 @@ def test_a_string_that_is_no_uri_is_refused_with_an_example(given: str) -> None:
 
 def test_only_parameters_for_libpq_itself_are_removed() -> None:
     assert (
-        usable(
-            "postgres://u:p@host/db?channel_binding=require&sslmode=require&connect_timeout=10\n"
-        )
+        usable("postgres://u:p@host/db?channel_binding=prefer&sslmode=require&connect_timeout=10\n")
         == "postgres://u:p@host/db?sslmode=require"
     )
     assert usable("postgresql://u:p@a:1,b:2/db") == "postgresql://u:p@a:1,b:2/db"
-    assert (
-        usable(
-            f"postgresql://h/db?{'&'.join(f'{name}=1' for name in sorted(LIBPQ_ONLY_PARAMETERS))}"
-        )
-        == "postgresql://h/db"
-    )
+    query = "&".join(f"{name}=disable" for name in sorted(LIBPQ_ONLY_PARAMETERS))
+    assert usable(f"postgresql://h/db?{query}") == "postgresql://h/db"
     assert (
         usable("postgresql:///db?host=%2Ftmp&options=-c%20geqo%3Doff")
         == "postgresql:///db?host=%2Ftmp&options=-c+geqo%3Doff"
     )
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "channel_binding=require&sslmode=require",
+        "gssencmode=require",
+        "require_auth=scram-sha-256",
+        "sslrootcert=system&sslmode=require",
+    ],
+)
+def test_a_demand_for_security_is_never_dropped(query: str) -> None:
+    with pytest.raises(ArchiveError, match=query.partition("=")[0]):
+        usable(f"postgresql://u:p@host/db?{query}")
 
 
 @pytest.mark.parametrize("password", ["pass#secret", "pass/secret", "pass?secret", "pa:ss@sec/ret"])

@@ -10,8 +10,9 @@ that could leak the password.
 import ipaddress
 import logging
 import os
+import re
 import ssl
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -33,6 +34,12 @@ LIBPQ_ONLY_PARAMETERS = frozenset(
 )  # fmt: skip
 """URI parameters to remove, because only libpq knows them. asyncpg would send them as server
 settings, which Postgres rejects."""
+
+UNSUPPORTED_DEMANDS = re.compile(
+    "(channel_binding|gssencmode)=(?!disable$|prefer$)|sslsni=0"
+    "|(require_auth|requirepeer|requiressl|sslcertmode|sslcrldir)="
+)
+"""Matches the parameters that ask for a protection which asyncpg lacks."""
 
 HOW = (
     "write postgresql://user:password@host:5432/database?sslmode=verify-full&sslrootcert=FILE, with"
@@ -92,7 +99,7 @@ async def open_pool(
 
 def usable(given: str) -> str:
     """Return a Postgres URI without the libpq parameters that asyncpg does not support. Raises
-    `ArchiveError` if `given` is not a Postgres URI."""
+    `ArchiveError` if `given` is not a Postgres URI, or asks for security that it would not get."""
     uri = given.strip()
     if not uri:
         raise ArchiveError("login", f"the URI of the archive is empty; {HOW}")
@@ -100,13 +107,22 @@ def usable(given: str) -> str:
         raise ArchiveError(
             "login", f"the URI of the archive does not begin with postgresql://; {HOW}"
         )
-    before, separator, query = uri.partition("?")
-    kept = [
-        (name, value)
-        for name, value in parse_qsl(query, keep_blank_values=True)
-        if name not in LIBPQ_ONLY_PARAMETERS
-    ]
-    return before + (separator + urlencode(kept) if kept else "")
+    before, _, query = uri.partition("?")
+    parameters = dict(parse_qsl(query, keep_blank_values=True))
+    for name, value in parameters.items():
+        if UNSUPPORTED_DEMANDS.match(f"{name}={value}"):
+            raise ArchiveError(
+                "login",
+                f"the URI of the archive has {name}, which is not supported; remove it, and let"
+                " sslmode=verify-full with sslrootcert=system or a file verify the server",
+            )
+    kept = {name: value for name, value in parameters.items() if name not in LIBPQ_ONLY_PARAMETERS}
+    if _trusts_system(kept):
+        if kept.setdefault("sslmode", os.environ.get("PGSSLMODE", "verify-full")) != "verify-full":
+            raise ArchiveError("login", "sslrootcert=system needs sslmode=verify-full")
+        paths = ssl.get_default_verify_paths()
+        kept["sslrootcert"] = paths.cafile or paths.openssl_cafile
+    return f"{before}?{urlencode(kept)}" if kept else before
 
 
 @contextmanager
@@ -135,6 +151,8 @@ def unchecked_hosts(given: str) -> list[str]:
     mode = (query.get("sslmode") or os.environ.get("PGSSLMODE", "")).replace("_", "-")
     if mode in ("verify-ca", "verify-full") or (mode == "require" and "sslrootcert" in query):
         return []
+    if _trusts_system(query):
+        return []
     named = unquote(uri.netloc.rpartition("@")[2]) or query.get("host")
     hosts = [_without_port(one) for one in (named or os.environ.get("PGHOST", "")).split(",")]
     return [host for host in hosts if not _is_local(host)]
@@ -149,6 +167,11 @@ def read_file(path: Path) -> str:
         raise ArchiveError("login", f"{path} cannot be read: {error.strerror}") from error
     except UnicodeDecodeError:
         raise ArchiveError("login", f"{path} is not UTF-8 text; {HOW}") from None
+
+
+def _trusts_system(parameters: Mapping[str, str]) -> bool:
+    """Whether a URI asks for the system's authorities. asyncpg would look for a file `system`."""
+    return parameters.get("sslrootcert", os.environ.get("PGSSLROOTCERT")) == "system"
 
 
 async def _set_session_timeout(connection: Any, statement_timeout_s: float) -> bool:
