@@ -3,14 +3,16 @@
 import base64
 import hashlib
 import hmac
+import time
 from pathlib import Path
 
 import pytest
+from aiohttp import web
 
-from context_node.jobs.summaries.calls import RunError
+from context_node.jobs.summaries.calls import RunError, route_url
 from context_node.jobs.summaries.replacements import decode_secret, signature
 from support.compactors.compacting_node import compacting_node
-from support.compactors.endpoints import endpoint, json_responder, silence
+from support.compactors.endpoints import Asked, endpoint, json_responder, silence
 from support.machine.waiting import until
 from support.media import png
 
@@ -145,3 +147,29 @@ async def test_messages_that_a_new_option_skips_are_not_sent(tmp_path: Path) -> 
         assert seqs == [1, 2, 3, 5, 6, 8, 9, 10, 11, 12]
         context = node.node.shards.replica_for("c").context("c")
         assert context is not None and context.meta.window.unsummarized == ()
+
+
+@pytest.mark.slow
+async def test_an_endpoint_gets_no_call_for_as_long_as_it_asks(tmp_path: Path) -> None:
+    called_s: list[float] = []
+
+    async def limited(asked: Asked) -> web.StreamResponse:
+        called_s.append(time.monotonic())
+        if len(called_s) == 1:
+            return web.json_response({}, status=429, headers={"Retry-After": "1.5"})
+        return await REPLACEMENT(asked)
+
+    async with endpoint(limited) as hook, compacting_node(tmp_path) as node:
+        await node.policy("webhook", {"url": hook.url})
+        for name in "first", "second":
+            await node.context(name)
+            await node.talk(name, 16)
+            await until(lambda: called_s, "the first call")
+        await node.summarised("first")
+    assert called_s[1] - called_s[0] >= 1.5
+
+
+@pytest.mark.parametrize("path", ["", "/", "/embeddings"])
+@pytest.mark.parametrize("query", ["", "?api-version=1"])
+def test_a_route_goes_between_a_base_url_and_its_query(path: str, query: str) -> None:
+    assert route_url(f"http://a/v1{path}{query}", "/embeddings") == f"http://a/v1/embeddings{query}"

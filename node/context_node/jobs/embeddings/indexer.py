@@ -257,7 +257,8 @@ class Indexer:
                 model.suspend()
                 failure = self._failed(error)
                 self.health.set_failing(failure.cause, str(failure).partition("\n")[0])
-                await self._key.wait(BACKOFF.pause_s(retry, self._jitter()))
+                pause_s = BACKOFF.pause_s(retry, self._jitter())
+                await self._key.wait(max(pause_s, failure.retry_after_s))
                 retry += 1
 
     async def _adopt(self, fingerprint: bytes) -> None:

@@ -26,6 +26,7 @@ from context_node.jobs.summaries.calls import (
     RunError,
     check_status,
     read_key,
+    route_url,
     start_child,
     stop_child,
     time_limit,
@@ -250,7 +251,7 @@ class Endpoint:
     """
 
     def __init__(self, url: str, options: EmbeddingOptions) -> None:
-        self._url = url.rstrip("/").removesuffix("/embeddings") + "/embeddings"
+        self._url = route_url(url, "/embeddings")
         self._options = options
         self._calls = HttpCalls()
 
@@ -263,10 +264,10 @@ class Endpoint:
         headers = self._headers()
         body = msgspec.json.encode({"model": self._options.model, "input": texts})
         bytes_max = len(texts) * DIMENSIONS_MAX * NUMBER_BYTES_MAX
-        status, data = await self._calls.post(self._url, body, headers, bytes_max)
-        check_status(status, data, _ADVICE)
+        response = await self._calls.post(self._url, body, headers, bytes_max)
+        check_status(response, _ADVICE)
         try:
-            found = _decode_response(data).data
+            found = _decode_response(response.data).data
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             found = []
         if len(found) != len(texts):

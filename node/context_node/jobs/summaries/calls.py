@@ -12,7 +12,7 @@ from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 from urllib.request import getproxies, proxy_bypass
 
@@ -25,15 +25,20 @@ process."""
 
 CONNECTIONS_MAX = 64
 KEY_BYTES_MAX = 64 * 1024
+RETRY_AFTER_S_MAX = 600.0
 
 
 class RunError(Exception):
     """A call to a model or a webhook gave no usable result. `cause` is a stable label for metrics.
     API clients can see the error's text, so it must not contain chat content, URLs or keys."""
 
-    def __init__(self, cause: str, message: str, *, blames_endpoint: bool = True) -> None:
+    def __init__(
+        self, cause: str, message: str, *, blames_endpoint: bool = True, retry_after_s: float = 0.0
+    ) -> None:
         super().__init__(message)
         self.cause = cause
+        self.retry_after_s = retry_after_s
+        """For how many seconds the endpoint has asked not to be called."""
         self.blames_endpoint = blames_endpoint
         """True if the model or webhook itself seems to be at fault, so that calls for other
         contexts would probably fail too."""
@@ -45,6 +50,12 @@ class Refused(RunError):
 
     def __init__(self, cause: str, message: str) -> None:
         super().__init__(cause, message, blames_endpoint=False)
+
+
+class Response(NamedTuple):
+    status: int
+    data: bytes
+    retry_after_s: float
 
 
 class HttpCalls:
@@ -73,9 +84,8 @@ class HttpCalls:
 
     async def post(
         self, url: str, body: bytes, headers: Mapping[str, str], bytes_max: int = RESPONSE_BYTES_MAX
-    ) -> tuple[int, bytes]:
-        """POST a JSON body, and return the response's status and body. Raises `RunError`. The
-        caller must set a timeout."""
+    ) -> Response:
+        """POST a JSON body. Raises `RunError`. The caller must set a timeout."""
         if self._session is None:
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit=CONNECTIONS_MAX),
@@ -92,11 +102,28 @@ class HttpCalls:
                     data += chunk
                     if len(data) > bytes_max:
                         raise RunError("too_long", f"The response has more than {bytes_max} bytes.")
-                return response.status, bytes(data)
+                seconds = re.fullmatch(
+                    r"[0-9]+(\.[0-9]+)?", response.headers.get("Retry-After", "")
+                )
+                wait_s = min(float(seconds[0]), RETRY_AFTER_S_MAX) if seconds else 0.0
+                return Response(response.status, bytes(data), wait_s)
         except (aiohttp.ClientError, OSError, ValueError) as error:
             # The error's own text has the address.
             kind = type(error).__name__
             raise RunError("unreachable", f"The endpoint cannot be reached ({kind}).") from None
+
+
+def route_url(base: str, route: str, *copied: str) -> str:
+    """Return the URL of an API's route, with the query of `base`, such as Azure's `api-version`.
+
+    Many users copy the whole address of a request, so `base` may end with the route, or with the
+    suffixes `copied`.
+    """
+    address, separator, query = base.partition("?")
+    address = address.rstrip("/")
+    for suffix in (route, *copied):
+        address = address.removesuffix(suffix)
+    return f"{address}{route}{separator}{query}"
 
 
 def read_key(path: Path, missing: str) -> str:
@@ -155,13 +182,13 @@ def _find_proxy(url: str) -> str | None:
     return None if proxy_bypass(parts.netloc) else getproxies().get(parts.scheme)
 
 
-def check_status(status: int, data: bytes, advices: Mapping[int, str] | None = None) -> None:
+def check_status(response: Response, advices: Mapping[int, str] | None = None) -> None:
     """Raise `RunError` if an HTTP request to a model or a webhook got a status other than 2xx.
 
-    If the input was at fault, for example too long, the error is the subclass `Refused`. `data` is
-    the response body. `advices` maps statuses to troubleshooting hints, and replaces the default
-    hints.
+    If the input was at fault, for example too long, the error is the subclass `Refused`. `advices`
+    maps statuses to troubleshooting hints, and replaces the default hints.
     """
+    status, data, retry_after_s = response
     if not 200 <= status < 300:
         code = _error_code(data)
         advice = (
@@ -170,7 +197,10 @@ def check_status(status: int, data: bytes, advices: Mapping[int, str] | None = N
         text = f"The endpoint responded with status {status}{code and f' ({code})'}"
         is_refused = status in _REFUSALS or (status == 500 and _TOO_LONG.search(data))
         cause = "login" if status in (401, 403) else "status"
-        raise (Refused if is_refused else RunError)(cause, f"{text}{advice and f'; {advice}'}.")
+        text += f"{advice and f'; {advice}'}."
+        if is_refused:
+            raise Refused(cause, text)
+        raise RunError(cause, text, retry_after_s=retry_after_s)
 
 
 _REFUSALS = (400, 413, 422)

@@ -28,6 +28,7 @@ from context_node.jobs.summaries.calls import (
     RunError,
     check_status,
     decode_object,
+    route_url,
 )
 from context_node.jobs.summaries.scheduler import CompactorRun
 from context_node.state.messages.texts import plain_text
@@ -127,9 +128,7 @@ async def _ask_openai(
     max_tokens: int,
     billed: list[Any],
 ) -> str:
-    # Many users copy the whole address of a request.
-    base = config.endpoint.rstrip("/").removesuffix("/chat/completions")
-    url = f"{base}/chat/completions"
+    url = route_url(config.endpoint, "/chat/completions")
     headers = {} if config.key is None else {"Authorization": f"Bearer {calls.key(config.key)}"}
     body: dict[str, Any] = {
         **config.parameters,
@@ -142,13 +141,13 @@ async def _ask_openai(
     }
     limit = {} if _LIMITS & config.parameters.keys() else {"max_tokens": max_tokens}
     sent = encode_json({**body, **limit})
-    status, data = await calls.post(url, sent, headers)
-    if status == 400 and limit and b"max_completion_tokens" in data:
+    received = await calls.post(url, sent, headers)
+    if received.status == 400 and limit and b"max_completion_tokens" in received.data:
         # OpenAI's newer models refuse the old name, and other servers know only that one.
         sent = encode_json({**body, "max_completion_tokens": max_tokens + THOUGHT_TOKENS})
-        status, data = await calls.post(url, sent, headers)
-    check_status(status, data)
-    response = decode_object(data)
+        received = await calls.post(url, sent, headers)
+    check_status(received)
+    response = decode_object(received.data)
     billed.append(response.get("usage"))
     try:
         choice = response["choices"][0]
@@ -168,8 +167,7 @@ async def _ask_anthropic(
     max_tokens: int,
     billed: list[Any],
 ) -> str:
-    base = config.endpoint.rstrip("/").removesuffix("/messages").removesuffix("/v1")
-    url = f"{base}/v1/messages"
+    url = route_url(config.endpoint, "/v1/messages", "/messages", "/v1")
     headers = {"anthropic-version": "2023-06-01"}
     if config.key is not None:
         headers["x-api-key"] = calls.key(config.key)
@@ -181,9 +179,9 @@ async def _ask_anthropic(
         "system": instructions,
         "messages": [{"role": "user", "content": transcript}],
     }
-    status, data = await calls.post(url, encode_json(body), headers)
-    check_status(status, data)
-    response = decode_object(data)
+    received = await calls.post(url, encode_json(body), headers)
+    check_status(received)
+    response = decode_object(received.data)
     billed.append(response.get("usage"))
     try:
         text = _join_text(response["content"])
@@ -285,10 +283,10 @@ async def webhook_replacement(
     if config.key is not None:
         secret = decode_secret(calls.key(config.key))
         headers["webhook-signature"] = signature(secret, run.name, now_ms // 1000, body)
-    status, data = await calls.post(config.url, body, headers)
-    check_status(status, data)
+    received = await calls.post(config.url, body, headers)
+    check_status(received)
     given = await asyncio.to_thread(
-        lambda: read_replacement(decode_object(data).get("replacement"))
+        lambda: read_replacement(decode_object(received.data).get("replacement"))
     )
     asker = {"summary": {"policy": run.policy}}
     return [msgspec.structs.replace(each, metadata={**asker, **each.metadata}) for each in given]

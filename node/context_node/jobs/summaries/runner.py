@@ -312,6 +312,8 @@ class Compactors:
                     run.policy,
                     extra={"event": "compactor_paused", "policy": run.policy},
                 )
+            if error.retry_after_s:
+                self.circuits.hold(config, self._loop.time() + error.retry_after_s)
             if error.blames_endpoint or isinstance(error, Refused):
                 self._note_failing(config, run, key, error)
             await self._fail(run, error)
@@ -410,7 +412,8 @@ class Compactors:
         )
         max_s = KEY_BACKOFF_MAX_S if error.cause in ("login", "key") else BACKOFF_MAX_S
         backoff = Backoff(self._options.backoff_s, max_s)
-        pause_ms = round(1000 * backoff.pause_s(run.failures, self._jitter()))
+        pause_s = max(backoff.pause_s(run.failures, self._jitter()), error.retry_after_s)
+        pause_ms = round(1000 * pause_s)
         works = self._loop.time() < self._works_until_s.get(run.policy, 0)
         blames_policy = error.blames_endpoint or (isinstance(error, Refused) and not works)
         await self._runs.fail(run, str(error), pause_ms, blames_policy=blames_policy)
@@ -435,6 +438,8 @@ class _Circuit:
     until_s: float = 0.0
     """The earliest time, in seconds, at which a failing summary model or webhook may be called
     again."""
+    held_until_s: float = 0.0
+    """The end of the pause that the endpoint has asked for."""
 
 
 class Circuits:
@@ -452,6 +457,8 @@ class Circuits:
         """Return whether the circuit breaker allows a call to the summarizing model or webhook that
         `config` identifies. After repeated failures, it allows only an occasional trial call."""
         circuit = self._failing.get(config)
+        if circuit is not None and now_s < circuit.held_until_s:
+            return False
         if circuit is None or circuit.failures < FAILURES_MAX:
             return True
         if now_s < circuit.until_s:
@@ -476,6 +483,10 @@ class Circuits:
             return False
         circuit.until_s = now_s + CIRCUIT_BACKOFF.pause_s(circuit.failures - FAILURES_MAX)
         return circuit.failures == FAILURES_MAX
+
+    def hold(self, config: Hashable, until_s: float) -> None:
+        """Allow no call before this time. Call `note` for the failure first."""
+        self._failing[config].held_until_s = until_s
 
     def is_open(self, config: Hashable) -> bool:
         """Return whether the circuit breaker for a summary model or webhook (`config`) has tripped
