@@ -196,6 +196,11 @@ def test_a_backup_is_overdue_after_the_longest_gap_of_its_schedule_and_some_grac
     assert backup_age_s_max(schedule) == age_s
 
 
+@pytest.mark.parametrize(("schedule", "gap_hours"), [("0 2 * * *", 47), ("0 4 * * *", 25)])
+def test_summer_time_lengthens_the_gap_between_backups(schedule: str, gap_hours: int) -> None:
+    assert backup_age_s_max(schedule, "America/New_York") == (gap_hours + 2) * HOUR
+
+
 @pytest.mark.parametrize("suspend", [False, True])
 def test_the_alerts_and_the_dashboard_follow_the_schedule_of_backups(suspend: bool) -> None:
     backup = {"destination": {"url": "s3://bucket"}, "schedule": "@hourly", "suspend": suspend}

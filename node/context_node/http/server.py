@@ -28,8 +28,8 @@ from context_node.http.responses import encode_error
 
 logger = logging.getLogger("contextstore.http")
 
-KEEPALIVE_S = 75.0
-"""The seconds for which an idle HTTP connection stays open. This exceeds the usual 60 s of load
+KEEPALIVE_S = 620.0
+"""The seconds for which an idle HTTP connection stays open. This exceeds the 600 s of Google's load
 balancers, so that they never reuse a connection that the node is just closing."""
 SHUTDOWN_TIMEOUT_S = 10.0
 TLS_HANDSHAKE_S = 10.0

@@ -86,8 +86,9 @@ def target(cluster: Cluster) -> alerts.Target:
     """Collect the facts about a cluster that its alerts and dashboard depend on."""
     meta, spec = cluster.metadata, cluster.spec
     # A suspended schedule still alerts, because it is easy to forget to resume it.
-    schedule = spec.backup and spec.backup.schedule
-    age_s_max = backup_age_s_max(schedule) if schedule else None
+    age_s_max = None
+    if spec.backup is not None and spec.backup.schedule:
+        age_s_max = backup_age_s_max(spec.backup.schedule, spec.backup.time_zone)
     labels = spec.monitoring.alert_labels
     has_gateway = spec.gateway is not None and spec.gateway.replicas != 0
     return alerts.Target(

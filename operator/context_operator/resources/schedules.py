@@ -5,6 +5,7 @@ import re
 from datetime import datetime, timedelta
 from functools import lru_cache
 from itertools import pairwise, takewhile
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
 
@@ -32,20 +33,20 @@ _DAY, _YEARS = timedelta(days=1), timedelta(days=5 * 365)
 
 
 @lru_cache(maxsize=256)
-def backup_age_s_max(schedule: str) -> int | None:
+def backup_age_s_max(schedule: str, time_zone: str = "Etc/UTC") -> int | None:
     """Return how many seconds old the last backup may get before it is overdue, given the cron
     `schedule`. This is the longest gap between two runs, plus time for a backup to finish.
 
     Returns None if the schedule is invalid or runs less than twice in five years.
     """
     try:
-        gap_s = int(_longest_gap_s(schedule.strip()))
-    except (CronSimError, ValueError):
+        gap_s = int(_longest_gap_s(schedule.strip(), ZoneInfo(time_zone)))
+    except (CronSimError, ValueError, ZoneInfoNotFoundError):
         return None
     return gap_s + min(max(gap_s, GRACE_S_MIN), GRACE_S_MAX)
 
 
-def _longest_gap_s(schedule: str) -> float:
+def _longest_gap_s(schedule: str, zone: ZoneInfo) -> float:
     if schedule.startswith("@every "):
         parts = re.findall(r"(?<![\d.])([\d.]+)([hms])", schedule)
         return sum(float(number) * _UNITS_S[unit] for number, unit in parts)
@@ -54,7 +55,23 @@ def _longest_gap_s(schedule: str) -> float:
     times = _runs(f"{minute} {hour} * * *", _DAY)
     days = _runs(f"0 0 {' '.join(date)}", _YEARS)
     between_days = max(late - early for early, late in pairwise(days)) - (times[-1] - times[0])
-    return max([between_days, *(late - early for early, late in pairwise(times))]).total_seconds()
+    usual = max([between_days, *(late - early for early, late in pairwise(times))])
+    hours = sorted({time.hour for time in times})
+    runs = [day.replace(hour=hour) for day in days for hour in hours]
+    return usual.total_seconds() + _summer_time_s(runs, zone)
+
+
+def _summer_time_s(runs: list[datetime], zone: ZoneInfo) -> float:
+    """Return how much summer time adds to the longest gap between these local times. Kubernetes
+    skips a time that does not exist, and runs one that exists twice both times."""
+    real = sorted(
+        at_s
+        for run in runs
+        for at_s in {run.replace(tzinfo=zone, fold=fold).timestamp() for fold in (0, 1)}
+        if datetime.fromtimestamp(at_s, zone).hour == run.hour
+    )
+    usual_s = max(late - early for early, late in pairwise(runs)).total_seconds()
+    return max(0.0, max(late - early for early, late in pairwise(real)) - usual_s)
 
 
 def _runs(schedule: str, span: timedelta) -> list[datetime]:
