@@ -10,6 +10,7 @@ import re
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import urlsplit
@@ -68,13 +69,16 @@ class Destination:
         url: str,
         secrets: tuple[str, ...] = (),
         first: "ObjectStore | None" = None,
+        with_checksums: "ObjectStore | None" = None,
     ) -> None:
         """Wrap the obstore client `store`.
 
         `first` is an optional client with fewer retries. It is used until a request succeeds, so
         that wrong settings fail fast. `secrets` are strings to redact from error messages.
+        `with_checksums` is a client for an S3 bucket that demands them.
         """
         self.url = url
+        self._with_checksums = with_checksums
         self._store = store if first is None else first
         self._later_store = store
         self._secrets = secrets
@@ -82,13 +86,21 @@ class Destination:
     def adopt(self, other: "Destination") -> None:
         """Switch to the newer credentials of `other`, which must have the same URL."""
         self._store, self._later_store = other._store, other._later_store
+        self._with_checksums = other._with_checksums
         self._secrets = tuple({*self._secrets, *other._secrets})
 
     async def put(self, path: str, data: bytes) -> None:
         """Write a file atomically and durably."""
         with self._errors(f"write {path} to"):
-            # A multipart upload that is killed would leave parts which no listing shows.
-            await self._store.put_async(path, data, use_multipart=False)
+            try:
+                # A multipart upload that is killed would leave parts which no listing shows.
+                await self._store.put_async(path, data, use_multipart=False)
+            except exceptions.BaseError as error:
+                # Object Lock demands this header, and some other S3 servers refuse it.
+                if self._with_checksums is None or "x-amz-checksum-" not in str(error):
+                    raise
+                self._store = self._later_store = self._with_checksums
+                await self._store.put_async(path, data, use_multipart=False)
 
     async def get(self, path: str, stop: int | None = None, start: int = 0) -> bytes | None:
         """Return a file's content, or only `content[start:stop]` if `stop` is given. Returns None
@@ -174,8 +186,8 @@ class Folder(Destination):
     async def delete_partial_files(self, folder: str) -> None:
         with self._errors(f"clean {folder} in"):
             # obstore writes to NAME#NUMBER, and then renames the file.
-            for partial in (self._root / folder).glob("*#*"):
-                partial.unlink(missing_ok=True)
+            for unfinished in (self._root / folder).glob("*#*"):
+                unfinished.unlink(missing_ok=True)
         with suppress(OSError):
             (self._root / folder).rmdir()  # only if it is empty
 
@@ -223,18 +235,18 @@ def open_destination(
     try:
         options = _client_options(environment)
         config: Any = {name: value for name, value in credentials.items() if _is_known(url, name)}
-        store, first = (
-            from_url(
-                url.rstrip("/"),
-                config=config,
-                client_options=options,
-                retry_config=_retries(seconds),
-            )
-            for seconds in (RETRY_S, FIRST_RETRY_S)
-        )
+        checksums: Any = {}
+        if scheme == "s3":
+            # Files are deleted one by one, and not every S3 server has the request for many.
+            config["AWS_DISABLE_BULK_DELETE"] = "true"
+            checksums["AWS_CHECKSUM_ALGORITHM"] = "sha256"
+        connect = partial(from_url, url.rstrip("/"), client_options=options)
+        store = connect(config=config, retry_config=_retries(RETRY_S))
+        first = connect(config=config, retry_config=_retries(FIRST_RETRY_S))
+        with_checksums = connect(config=config | checksums, retry_config=_retries(RETRY_S))
     except (exceptions.BaseError, OSError, ValueError) as error:
         raise BackupRefused(f"Cannot use {url}: {_reason(error, secrets)}") from None
-    return Destination(store, url, secrets, first)
+    return Destination(store, url, secrets, first, with_checksums)
 
 
 def _is_known(url: str, variable: str) -> bool:
