@@ -353,6 +353,7 @@ def _answers() -> list[timeseries.Panel]:
             " was reached. `abandoned`: the writer disappeared.",
             "ops",
             Line(rate("answers_total", "ending"), "{{ending}}"),
+            colours={"completed": "green", "failed": RED, "abandoned": ORANGE},
         ),
         graph(
             "Takeovers",

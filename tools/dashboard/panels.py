@@ -108,9 +108,15 @@ def tile(
 
 
 def graph(
-    title: str, description: str, unit: str, *lines: Line, red_from: float | None = None
+    title: str,
+    description: str,
+    unit: str,
+    *lines: Line,
+    red_from: float | None = None,
+    colours: Mapping[str, str] = {},
 ) -> timeseries.Panel:
-    """Values over time. The area from `red_from` on is red."""
+    """Values over time. The area from `red_from` on is red. With `colours`, by the names of lines,
+    all other lines are shades of blue."""
     panel = (
         timeseries.Panel()
         .title(title)
@@ -131,6 +137,11 @@ def graph(
         panel.with_target(target.legend_format(line.legend).interval("1m"))
         if line.without:
             panel.no_value(line.without)
+    if colours:
+        panel.color_scheme(FieldColor().mode(models.FieldColorModeId.SHADES).fixed_color("blue"))
+    for name, colour in colours.items():
+        fixed = {"mode": "fixed", "fixedColor": colour}
+        panel.override_by_name(name, [models.DynamicConfigValue("color", fixed)])
     if red_from is not None:
         area = common.GraphThresholdsStyleConfig().mode(styles.GraphThresholdsStyleMode.AREA)
         panel.thresholds(_thresholds(PLAIN, {red_from: RED})).thresholds_style(area)

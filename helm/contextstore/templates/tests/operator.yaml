@@ -23,9 +23,19 @@ spec:
         - python3
         - -c
         - |
+          import time
           from urllib.request import urlopen
           root = "http://{{ include "contextstore.name" . }}:8080"
-          print(urlopen(root + "/health/live", timeout=10).read().decode())
+          # `helm template | kubectl apply` starts this pod together with the operator.
+          deadline = time.monotonic() + 240
+          while True:
+              try:
+                  print(urlopen(root + "/health/live", timeout=10).read().decode())
+                  break
+              except OSError:
+                  if time.monotonic() > deadline:
+                      raise
+                  time.sleep(2)
           assert b"contextstore_operator_oldest_reconcile_seconds" in urlopen(root + "/metrics", timeout=10).read()
       resources:
         limits: {cpu: 200m, memory: 64Mi}
