@@ -9,7 +9,7 @@ import pytest
 from context_node.cluster.transport.frames import (
     PART_BYTES,
     BadFrame,
-    FrameMac,
+    FrameCipher,
     FrameReader,
     FrameWriter,
     Item,
@@ -89,15 +89,16 @@ def test_an_oversized_frame_closes_the_connection(run: Run) -> None:
     run(check)
 
 
-def test_frames_are_read_from_pieces_of_any_size() -> None:
-    writer = FrameWriter(bytes(32))
+@pytest.mark.parametrize("is_encrypted", [True, False])
+def test_frames_are_read_from_pieces_of_any_size(is_encrypted: bool) -> None:
+    writer = FrameWriter(bytes(32), is_encrypted=is_encrypted)
     said: list[list[Item]] = [
         [(Kind.MESSAGE, 0, b"")],
         [(Kind.REQUEST, 1 << 63, b"abc"), (Kind.PONG, 0, bytes(300))],
     ]
     wire = b"".join(map(writer.frame, said))
     for step in (1, 2, 21, 22, 400):
-        reader = FrameReader(bytes(32), 300)
+        reader = FrameReader(bytes(32), 300, is_encrypted=is_encrypted)
         got = [
             item for at in range(0, len(wire), step) for item in reader.feed(wire[at : at + step])
         ]
@@ -117,7 +118,7 @@ def test_a_bad_item_ends_the_frames_after_the_good_ones() -> None:
     with pytest.raises(BadFrame, match="length"):
         list(FrameReader(bytes(32), 300).feed(bytes(21)))
     body = b"\xc1"
-    noise = b"\x01\0\0\0" + FrameMac(bytes(32)).next(body) + body
+    noise = b"\x01\0\0\0" + FrameCipher(bytes(32)).seal(body)
     with pytest.raises(BadFrame, match="not a list of items"):
         list(FrameReader(bytes(32), 300).feed(noise))
 

@@ -151,6 +151,17 @@ def test_a_corrupted_handshake_fails(run: Run, way: str, at: int) -> None:
     run(check)
 
 
+def test_no_text_crosses_the_network_readably(run: Run) -> None:
+    async def check(stack: AsyncExitStack) -> None:
+        one, two = Peer(stack, 1), await Peer(stack, 2).listen()
+        proxy, recorded = await Proxy(stack, two.port).start(), bytearray()
+        proxy.change = dict.fromkeys(("forth", "back"), lambda data: recorded.extend(data) or data)
+        response = await one.transport.request_address(HOST, proxy.port, b"a secret", 30.0)
+        assert response == b"re: a secret" and recorded and b"a secret" not in recorded
+
+    run(check)
+
+
 def test_a_recorded_connection_cannot_be_replayed(run: Run) -> None:
     async def check(stack: AsyncExitStack) -> None:
         one, two = Peer(stack, 1), await Peer(stack, 2).listen()

@@ -4,12 +4,13 @@ Nodes exchange *items*: one-way messages, requests and responses. Items travel i
 holding several small items or one large one. A frame consists of:
 
 - the length of the body (u32, little-endian),
-- a message authentication code (MAC) of 16 bytes,
-- the body, a MessagePack list of (kind, request number, payload).
+- the body, a MessagePack list of (kind, request number, payload), encrypted with ChaCha20-Poly1305
+  (RFC 8439),
+- a message authentication code (MAC) of 16 bytes.
 
-Each direction of a connection has its own MAC key. The MAC also covers a frame counter, so frames
-cannot be forged, repeated, dropped or reordered unnoticed. Nothing is delivered after an invalid
-frame.
+Each direction of a connection has its own key. The nonce is a frame counter, so frames cannot be
+forged, repeated, dropped or reordered unnoticed. Nothing is delivered after an invalid frame. A
+node of 0.5 cannot decrypt, so its frames have the MAC first, and then the plain body.
 
 A very large item is split into parts over several frames, so that hashing it does not block the
 event loop. Its kind and request number are sent in the frame of the last part.
@@ -24,10 +25,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import IntEnum
 from hashlib import blake2b
+from itertools import count
 
 import msgspec
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 HEADER_BYTES = 4 + 16
+"""What a frame adds to its body: the length and the MAC."""
 CHARGE_BYTES_MIN = 512
 """Every queued message counts as at least this many bytes towards the send queue's size limit. This
 keeps the queue from holding a huge number of tiny messages."""
@@ -146,18 +151,42 @@ _encode = msgspec.msgpack.Encoder().encode
 _items = msgspec.msgpack.Decoder(list[Item])
 
 
+class FrameCipher:
+    """Encrypts or decrypts the frames of one direction of a connection. Pass each exactly once, in
+    order."""
+
+    def __init__(self, key: bytes) -> None:
+        self._cipher = ChaCha20Poly1305(key)
+        self._nonces = (number.to_bytes(12, "little") for number in count())
+
+    def seal(self, body: bytes) -> bytes:
+        return self._cipher.encrypt(next(self._nonces), body, None)
+
+    def unseal(self, sealed: memoryview) -> bytes | memoryview:
+        """Return a frame's body, or raise `BadFrame`."""
+        try:
+            return self._cipher.decrypt(next(self._nonces), sealed, None)
+        except InvalidTag:
+            raise BadFrame("wrong MAC") from None
+
+
 class FrameMac:
-    """Computes the message authentication code (MAC) of each packet, or *frame*, sent in one
-    direction of a connection. The code depends on the frame's position in the stream, so frames
-    must be passed in order."""
+    """Takes the place of `FrameCipher` towards a node of 0.5, and only authenticates."""
 
     def __init__(self, key: bytes) -> None:
         self._keyed = blake2b(key=key, digest_size=16)
         self._count = 0
 
-    def next(self, body: bytes | memoryview) -> bytes:
-        """Return the message authentication code for the next frame sent or received on the
-        connection, whose content is `body`. Call this exactly once per frame, in order."""
+    def seal(self, body: bytes) -> bytes:
+        return self._next(body) + body
+
+    def unseal(self, sealed: memoryview) -> bytes | memoryview:
+        mac, body = sealed[:16], sealed[16:]
+        if not hmac.compare_digest(self._next(body), mac):
+            raise BadFrame("wrong MAC")
+        return body
+
+    def _next(self, body: bytes | memoryview) -> bytes:
         mac = self._keyed.copy()
         mac.update(self._count.to_bytes(8, "little"))
         mac.update(body)
@@ -168,22 +197,21 @@ class FrameMac:
 class FrameWriter:
     """Packs outgoing messages into authenticated frames for the wire."""
 
-    def __init__(self, key: bytes) -> None:
-        self._mac = FrameMac(key)
+    def __init__(self, key: bytes, *, is_encrypted: bool = True) -> None:
+        self._cipher = FrameCipher(key) if is_encrypted else FrameMac(key)
 
     def frame(self, items: list[Item]) -> bytes:
-        """Encode a batch of messages for the wire, prefixed with its length and an authentication
-        code."""
+        """Encode a batch of messages for the wire."""
         body = _encode(items)
-        return b"".join((len(body).to_bytes(4, "little"), self._mac.next(body), body))
+        return len(body).to_bytes(4, "little") + self._cipher.seal(body)
 
 
 class FrameReader:
     """Splits the bytes from a peer into frames, checks their authenticity, and decodes the messages
     in them."""
 
-    def __init__(self, key: bytes, payload_bytes_max: int) -> None:
-        self._mac = FrameMac(key)
+    def __init__(self, key: bytes, payload_bytes_max: int, *, is_encrypted: bool = True) -> None:
+        self._cipher = FrameCipher(key) if is_encrypted else FrameMac(key)
         self._payload_bytes_max = payload_bytes_max
         # The items before the last one of a frame are smaller than this, with their headers.
         self._length_max = payload_bytes_max + 2 * WRITE_HIGH_BYTES
@@ -211,19 +239,14 @@ class FrameReader:
         view, at = memoryview(data), 0
         self._wanted = HEADER_BYTES
         while len(data) - at >= HEADER_BYTES:
-            body = at + HEADER_BYTES
             length = int.from_bytes(view[at : at + 4], "little")
             if not 1 <= length <= self._length_max:
                 raise BadFrame(f"invalid length of {length} bytes")
-            if body + length > len(data):
+            if (end := at + HEADER_BYTES + length) > len(data):
                 self._wanted = HEADER_BYTES + length
                 break
-            if not hmac.compare_digest(
-                self._mac.next(view[body : body + length]), view[at + 4 : body]
-            ):
-                raise BadFrame("wrong MAC")
             try:
-                items = _items.decode(view[body : body + length])
+                items = _items.decode(self._cipher.unseal(view[at + 4 : end]))
             except msgspec.MsgspecError as error:
                 raise BadFrame(f"not a list of items: {error}") from None
             if items and items[0][0] == Kind.PART:
@@ -234,7 +257,7 @@ class FrameReader:
                 if len(item[2]) > self._payload_bytes_max:
                     raise BadFrame(f"invalid length of {len(item[2])} bytes")
                 yield item
-            at = body + length
+            at = end
         self._buffer += view[at:]
 
     def _joined(self, items: list[Item]) -> list[Item]:

@@ -11,8 +11,8 @@ the same way. A peer that does not know the secret is told nothing but "refused"
 While the secret is being rotated, the listener accepts both the old and the new one, and uses
 whichever the dialer chose.
 
-This authenticates the traffic but does not encrypt it. Without TLS, an eavesdropper can read it,
-including the nodes' names and ids.
+The later traffic is encrypted if both nodes say that they can. The handshake is not, so without TLS
+an eavesdropper can read the nodes' names and ids.
 """
 
 import hmac
@@ -80,13 +80,14 @@ class SecretMismatch(HandshakeRefused):
 @dataclass(frozen=True, slots=True)
 class Session:
     """The result of a successful handshake: the other node's identity, and the keys that
-    authenticate the traffic in each direction. `rest` holds any normal traffic that arrived
+    protect the traffic in each direction. `rest` holds any normal traffic that arrived
     together with the end of the handshake."""
 
     peer: PeerIdentity
     send_key: bytes
     receive_key: bytes
     rest: bytes
+    is_encrypted: bool
 
 
 class _Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
@@ -102,6 +103,7 @@ class _Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     # node will do, and in the listener's hello.
     expects: _Name
     revision: int = 0
+    encrypts: bool = False  # Releases up to 0.5 neither send nor read it.
 
 
 class _Proof(msgspec.Struct, frozen=True, array_like=True, tag="proof"):
@@ -151,6 +153,7 @@ class Handshake:
         self._nonce = nonce
         self._expects = expects
         self._peer: PeerIdentity | None = None
+        self._peer_encrypts = False
         self._transcript = b""
         self._buffer = bytearray()
         self.session: Session | None = None
@@ -176,6 +179,7 @@ class Handshake:
         if not isinstance(body, _Hello):
             raise self._rejection("a hello was expected")
         self._peer = PeerIdentity(body.cluster_id, body.node, body.store, body.name, body.revision)
+        self._peer_encrypts = body.encrypts
         if self._me.cluster_id and body.cluster_id and self._me.cluster_id != body.cluster_id:
             raise self._rejection("these nodes belong to different clusters")
         if self._expects != "" and (error := self._release_error(self._peer)):
@@ -205,11 +209,20 @@ class Handshake:
         keys = (
             (from_listener, from_dialer) if self._expects is None else (from_dialer, from_listener)
         )
-        self.session = Session(self._peer, *keys, bytes(self._buffer))
+        self.session = Session(self._peer, *keys, bytes(self._buffer), self._peer_encrypts)
 
     def _hello(self) -> _Hello:
         me, expects = self._me, self._expects or ""
-        return _Hello(me.cluster_id, me.node, me.store, me.name, self._nonce, expects, me.revision)
+        return _Hello(
+            me.cluster_id,
+            me.node,
+            me.store,
+            me.name,
+            self._nonce,
+            expects,
+            me.revision,
+            encrypts=True,
+        )
 
     def _rejection(self, reason: str) -> HandshakeRefused:
         """Build the error that refuses an authenticated peer and tells it the reason."""
