@@ -491,3 +491,24 @@ def test_the_generated_key_stays_valid_next_to_the_users_until_it_is_retired(run
         assert operator.status["endpoints"]["apiKeySecret"] == "mine"
 
     run(check)
+
+
+@pytest.mark.slow
+def test_a_full_key_file_takes_no_new_key_and_keeps_the_others(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def check(operator: Operator) -> None:
+        operator.wish(replicas=1)
+        wish(operator, "older")
+        await operator.until(lambda: secret(operator, "older"), "the first key")
+        (text,) = operator.cluster.key_files()
+        monkeypatch.setattr(context_keys, "FILE_BYTES_MAX", len(identity.client_lines(text)[0]) + 1)
+        wish(operator)
+        await operator.reconcile_for(10)
+        assert condition(operator, "Stalled")["reason"] == "TooManyKeys"
+        assert rights(operator, secret(operator, "older")["CONTEXTSTORE_API_KEY"])
+
+        operator.kubernetes.delete("ContextKey", "apps", "older")
+        assert rights(operator, await ready(operator))
+
+    run(check)

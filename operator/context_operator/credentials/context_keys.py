@@ -34,7 +34,12 @@ READ_AGAIN_S = 30.0
 changed or deleted the Secret."""
 
 ACCEPTED = "AcceptedByAllNodes"
-STALLS = ("InvalidSpec", "SecretConflict", "SecretRefused", "KeyInvalid", "KeyIdRefused")
+FILE_BYTES_MAX = 768 * 1024
+"""The size of the nodes' key file from which no further ContextKey gets a key. A Secret holds
+1 MiB, and the rest is for rotations. If it overflowed, no key could be revoked."""
+TOO_MANY = "TooManyKeys"
+
+STALLS = ("InvalidSpec", "SecretConflict", "SecretRefused", "KeyInvalid", "KeyIdRefused", TOO_MANY)
 """The reason codes for errors that block an app's API key until the user fixes them. Any of them
 immediately marks the ContextKey resource as `Stalled`."""
 KEY_MISSING = "KeySecretMissing"
@@ -123,8 +128,15 @@ class ContextKeyKeeper:
         self._holders = {one: key.metadata.name for key in keys for one in key.status.key_ids}
         self._holders |= {identity.parse_line(line).id: "" for line in others}
         # After a restore, a contested id goes to the resource that has had a key.
-        for key in sorted(keys, key=lambda one: names.SECRET_HASH not in one.metadata.annotations):
+        keys.sort(key=lambda one: (not _has_hash(one), not one.status.key_id))
+        size = sum(map(len, others))
+        for key in keys:
+            if size >= FILE_BYTES_MAX and not key.status.key_id:
+                message = "The cluster has all the keys that its Secret holds; delete some."
+                self._issued.append(_Issued(key, Diagnosis(TOO_MANY, message)))
+                continue
             self._issued.append(issued := await self._issue(cluster, key, operator_key, before))
+            size += sum(map(len, issued.lines))
             self._holders |= dict.fromkeys(issued.hashes, key.metadata.name)
         self._issued.sort(key=lambda one: one.key.metadata.name)
         return [line for one in self._issued for line in one.lines]
@@ -166,7 +178,7 @@ class ContextKeyKeeper:
         """
         secret, now = await self._read_secret(key, key.secret_name), self._now()
         # A hash without a status means a restored resource, whose Secret may still be on its way.
-        is_copy = names.SECRET_HASH in key.metadata.annotations and not key.status.key_id
+        is_copy = _has_hash(key) and not key.status.key_id
         if secret is None and is_copy and recreation.is_recent(key.metadata, now):
             message = recreation.waiting_for(f"Secret {key.secret_name}", names.SECRET_HASH)
             return _Issued(key, Diagnosis("SecretAwaited", message))
@@ -450,6 +462,10 @@ def _is_ready(key: ContextKey) -> bool:
         == ("Ready", "True", key.metadata.generation)
         for one in key.status.conditions
     )
+
+
+def _has_hash(key: ContextKey) -> bool:
+    return names.SECRET_HASH in key.metadata.annotations
 
 
 def _with_state(
