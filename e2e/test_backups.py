@@ -25,7 +25,8 @@ from drivers.kubernetes_cli import (
     until,
 )
 from drivers.minio_pod import MinioPod
-from drivers.store_cluster import Cluster
+from drivers.postgres_pod import PostgresPod
+from drivers.store_cluster import ANSWERS, Cluster
 
 CONTENTS = (Path(__file__).parent / "drivers" / "contents.py").read_text()
 PLUGIN = str(ROOT / "operator" / "kubectl-contextstore")
@@ -235,6 +236,74 @@ def test_a_deleted_namespace_returns_with_other_nodes_and_shards(
     assert new.ask("GET", "/contexts", key=key)[0] == 200
     until("the Service has all pods", lambda: len(endpoints(new)) == replicas)
     assert ended(new, "early")["messages"] == status["messages"]
+
+
+def test_b4_a_lost_namespace_returns_elsewhere_with_all_that_was_archived(
+    namespace: str, minio: MinioPod, postgres_image: str, another: Another
+) -> None:
+    postgres = PostgresPod("storage", postgres_image)
+    postgres.start("quail")
+    spec = {
+        "backup": {"destination": minio.destination(namespace)},
+        "archive": {"postgres": {"secretRef": {"name": "pg"}}},
+        "bootstrap": {"fromBackup": {"optional": True}},
+    }
+
+    def apply_manifest(where: str) -> Cluster:
+        minio.admit(where)
+        secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "pg"}}
+        apply({**secret, "stringData": {"uri": postgres.uri("quail")}}, namespace=where)
+        return another("chats", where, **spec)
+
+    def archived(where: str = "true") -> dict[str, int]:
+        query = f"SELECT context_id, max(seq) FROM contextstore.messages WHERE {where} GROUP BY 1"
+        return {row.split("|")[0]: int(row.split("|")[1]) for row in postgres.ask(query)}
+
+    old = apply_manifest(namespace)
+    old.wait_ready(3)
+    old.start_app("talk", program=ANSWERS)
+    secret = {"id": "q", "role": "user", "content": "hunter2"}
+    for name in "erased", "purged":
+        assert (
+            old.ask("POST", f"/contexts/{name}/messages?create=true", {"message": secret})[0] < 300
+        )
+    request_backup(old, "last")
+    backed_up = ended(old, "last")["messages"]
+
+    assert old.ask("DELETE", "/contexts/erased/messages/1")[0] < 300
+    assert old.ask("DELETE", "/contexts/purged?purge=true")[0] < 300
+    until("more answers", lambda: sum(archived().values()) > backed_up + 36)
+    question = {"message": {**secret, "content": "Pay"}, "token": "t", "recovery": {"app": "shop"}}
+    call = {"id": "c", "type": "function", "function": {"name": "pay", "arguments": "{}"}}
+    step = {"messages": [{"role": "assistant", "tool_calls": [call]}]}
+    assert old.ask("POST", "/contexts/paying/turns?create=true", question)[0] < 300
+    assert old.ask("POST", "/contexts/paying/turns/t/messages", step)[1]["calls"]
+    until("the call is archived", lambda: archived().get("paying", 0) >= 2)
+    kubectl("delete", "namespace", namespace, "--timeout=240s", timeout_s=270)
+    confirmed = archived()
+
+    create_namespace(elsewhere := f"{namespace}-new")
+    try:
+        new = apply_manifest(elsewhere)
+        restore = restored(new, 3)
+        print(restore["message"], f"The backup had {backed_up} of {sum(confirmed.values())}.")
+        assert restore["recoveredUntil"] and restore["failedContexts"] == 0
+        for name, last_seq in confirmed.items():
+            messages = new.ask("GET", f"/contexts/{name}/messages?branch=all&limit=1000")[1]
+            assert len(messages["messages"]) >= last_seq and "hunter2" not in str(messages)
+        assert new.ask("GET", "/contexts/purged")[0] == 404
+
+        def has_ended() -> bool:
+            assert not new.ask("POST", "/takeovers", {"app": "shop"})[1]["takeovers"]
+            return bool(new.ask("GET", "/contexts/paying")[1]["turn"]["state"] == "abandoned")
+
+        until("the turn has ended without a worker", has_ended)
+        assert "unknown" in str(new.ask("GET", "/contexts/paying/context")[1])
+        new.wait_condition("ArchiveHealthy", "True")
+        assert new.ask("DELETE", "/contexts/talk-0?purge=true")[0] < 300
+        until("the old rows are gone", lambda: not archived("context_id = 'talk-0'"))
+    finally:
+        kubectl("delete", "namespace", elsewhere, "--wait=false")
 
 
 def test_a_successor_prunes_old_backups_and_lost_manifests_are_an_error(
