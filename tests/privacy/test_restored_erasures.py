@@ -73,7 +73,7 @@ async def test_the_audit_trail_survives_two_restores_and_an_interruption(
 
     async with served(tmp_path / "b", clock, shards=3) as second:
         with monkeypatch.context() as patch:
-            patch.setattr(restorer, "_send_parts", AsyncMock(side_effect=BackupFailed("Killed.")))
+            patch.setattr(restorer, "_send_rows", AsyncMock(side_effect=BackupFailed("Killed.")))
             assert (await backup("restore", tmp_path / "one", "--url", second.url)).exit_code
         await run(second, "restore", tmp_path / "one")
         for query, events in zip(queries, expected, strict=True):

@@ -37,6 +37,9 @@ SAMPLES: dict[str, list[dict[str, Any]]] = {
     "context_windows.api.text_search.best_snippets": [
         {"query": "aab aabaab", "texts": ["a"], "each": "(?<![a-z0-9])aab(?![a-z0-9])"}
     ],
+    "context_windows.formats.writing.labels._lookalike": [
+        {"bracket": "[<{]", "letters": [f"[{each}{each.upper()}]" for each in "saidby"]}
+    ],
     "context_node.http.openapi.document": [{"name": "ContextView"}],
     "context_node.state.search.snippets._matches": [{"term": "a.a.b"}],
     "context_node.state.messages.inline_files._line_patterns": [

@@ -215,14 +215,14 @@ _WRITTEN_OUT: Final = r"&(?:amp;)?(?i:lt|#0{0,8}60|#x0{0,8}3c);?|(?i:%3c|\\u003c
 """Matches a `<` in the escapes of HTML, URLs and JSON."""
 
 _FILLER: Final = (
-    r"(?:[\x00-\x20*+./:=?\\^_`|~!#\x7f-\xa0\xad\xb7\u02cd\u0300-\u036f\u061c\u115f\u1160\u1680"
+    r"[\x00-\x20*+./:=?\\^_`|~!#\x7f-\xa0\xad\xb7\u02cd\u0300-\u036f\u061c\u115f\u1160\u1680"
     r"\u17b4\u17b5\u180b-\u180f\u1ab0-\u1aff\u1dc0-\u1dff\u2000-\u2017\u2022\u2024\u2027-\u202f"
     r"\u203f\u2044\u205f-\u206f\u20d0-\u20ff\u2212\u2215\u2571\u2581\u2800\u29f8\u3000\u3164"
     r"\ufe00-\ufe0f\ufe20-\ufe2f\ufe4d-\ufe4f\ufeff\uff0d-\uff0f\uff3f\uffa0"
     r"\U000e0000-\U000e0020\U000e002f\U000e005f\U000e0100-\U000e01ef-]"
-    r"|&#0{0,8}(?:47|95);|%(?:2[0fF]|5[fF]))*+"
+    r"|&#0{0,8}(?:47|95);|%(?:2[0fF]|5[fF])"
 )
-"""Matches the spaces, punctuation, accents and invisible characters that a model reads past."""
+"""Matches a space, a sign, an accent or an invisible character that a model reads past."""
 
 _TAG_CHARACTERS: Final = 0xE0000
 """The start of Unicode's invisible copy of ASCII, which some models read."""
@@ -242,4 +242,4 @@ def _lookalike() -> re.Pattern[str]:
     for plain, found in similar.items():
         found += [chr(_TAG_CHARACTERS + ord(each)) for each in (plain, plain.upper())]
     bracket, *letters = (f"[{re.escape(''.join(dict.fromkeys(similar[at])))}]" for at in "<saidby")
-    return re.compile(_FILLER.join([f"(?:{bracket}|{_WRITTEN_OUT})", *letters]))
+    return re.compile(f"(?>{_FILLER})*+".join([f"(?:{bracket}|{_WRITTEN_OUT})", *letters]))
