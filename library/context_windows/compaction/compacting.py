@@ -210,8 +210,11 @@ def _add_notes(
     room = plan.room(window)
     values = min(share(room, VALUES_SHARE), VALUES_TOKENS_MAX) if plan.strategy.identifiers else 0
     count = plan.count_text and cache(plan.count_text)
-    is_previous = previous_rules.apply_to(plan.revision, up_to=4)
-    left_out = previous_rules.PreviousLeftOut if is_previous else LeftOut
+    left_out = LeftOut
+    if previous_rules.apply_to(plan.revision, up_to=5):
+        left_out = previous_rules.LeftOut5
+    if previous_rules.apply_to(plan.revision, up_to=4):
+        left_out = previous_rules.LeftOut4
     left = left_out(before, window.items, count, is_by_hand=is_by_hand)
     items = with_gap_notes(
         left, NoteRoom(room, free, wanted, values, plan.items_max - window.count)

@@ -33,7 +33,7 @@ from context_windows.compaction.note_layout import (
 from context_windows.compaction.quotes import Quotes, is_whole
 from context_windows.compaction.user_requests import Typed, speaker_name, typed_texts
 from context_windows.messages.parts import OTHER
-from context_windows.window.items import Item, MessageItem, message_items
+from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem, message_items
 from context_windows.window.list_entries import (
     ASKED,
     CALLED,
@@ -243,11 +243,16 @@ class LeftOut:
         The question does not reply to them, and they do not answer it."""
         return [item for item in messages if not item.precedes]
 
+    def _staying_turns(self) -> Sequence[MessageItem]:
+        """Return the remaining messages that are a part of their turn's exchange."""
+        messages = self._in_order(message_items(self.after))
+        return [item for item in messages if item.role not in SYSTEM_ROLES]
+
     def _lead_into_answers(self) -> None:
         """Say what each answer replies to whose request has left. It could otherwise pass for the
         answer to the last quote."""
         gone = sorted(self.present_turns - self._present - {0})
-        for item in self._in_order(message_items(self.after)) if gone else ():
+        for item in self._staying_turns() if gone else ():
             if gone and item.seq > gone[0]:
                 seq = gone.pop(0)
                 quote = [entry for entry in with_key(self.entries, *QUOTED) if entry.seq == seq]
@@ -270,7 +275,7 @@ class LeftOut:
     def _read_steps(self, before: Sequence[Item]) -> None:
         """Add a marker for each evicted message, and a line for each call that has left."""
         requests = sorted({0, *self.requests, *[at.seq for at in with_key(self.entries, GAP)]})
-        present = self._in_order(message_items(self.after))
+        present = self._staying_turns()
         self.present_turns = {requests[bisect(requests, item.seq) - 1] for item in present}
         shown = {(item.seq, at) for item in self.after for at, _ in item.active_parts()}
         unread = NEW_CALLS_MAX

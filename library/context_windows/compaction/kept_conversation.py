@@ -29,7 +29,7 @@ from context_windows.compaction.user_requests import (
     typed_texts,
 )
 from context_windows.messages.parts import MEDIA, OTHER
-from context_windows.window.items import Item, window_bytes
+from context_windows.window.items import SYSTEM_ROLES, Item, window_bytes
 from context_windows.window.units import Unit, find_claude_summary
 
 OPEN_REQUESTS_MAX = 4
@@ -47,6 +47,9 @@ REPLIES_SHARE = 0.15
 call."""
 IN_FORCE_SHARE = 0.4
 """Maximum fraction of the window for the messages that an app has marked with `in_force`."""
+SYSTEM_SHARE = 0.2
+"""Maximum fraction of the window for the system messages after the first request, with the notes
+between them."""
 DOCUMENT_SHARE = 0.7
 """Maximum fraction of the window for all kept messages, if the newest long request needs more than
 `TASK_SHARE`. A chat about one document is of no use without it."""
@@ -87,6 +90,7 @@ class KeptConversation(KeptUnits):
         if len(exchanges) > 1:
             self._keep_previous(exchanges[-2])
         self._reserve(QUESTION_TOKENS + NOTE_TOKENS_MIN * min(3, len(analysis.whole)))
+        self._keep_system_messages(exchanges)
         self.keep_opening()
         self._keep_first(exchanges)
         self._keep_replies(turns)
@@ -194,6 +198,36 @@ class KeptConversation(KeptUnits):
                 break
         # It is replaced in the next turn, so it must not use up the share of what stays for long.
         self._task_share = before
+
+    def _keep_system_messages(self, exchanges: Sequence[Exchange]) -> None:
+        """Keep the system messages that are not in the pinned prefix: those before the first
+        request, and then the newest. None stays without the later ones, which may override it."""
+        units = [at for at in self.analysis.units if self._first(at).role in SYSTEM_ROLES]
+        # An app's mark says better which of its messages still apply.
+        units = [at for at in units if not metadata_text(self._first(at), "in_force")]
+        units = [unit for unit in units if not unit.in_prefix]
+        first = next((unit for each in exchanges for unit in each.requests), None)
+        opening_end = first.positions[0] if first and self._is_first_request(first) else 0
+        before = self._task_share
+        for unit in [each for each in units if each.positions[0] < opening_end]:
+            self._keep_system_message(unit, DOCUMENT_SHARE)
+        seen, share_max = set[bytes](), self._task_share + SYSTEM_SHARE
+        for unit in reversed([each for each in units if each.positions[0] >= opening_end]):
+            if (text := self._first(unit).parts_json()) not in seen:
+                seen.add(text)
+                share_max -= NOTE_TOKENS_MIN / self.room
+                if not self._keep_system_message(unit, share_max):
+                    break
+        self._task_share = before  # They have a share of their own.
+
+    def _keep_system_message(self, unit: Unit, share_max: float) -> bool:
+        """Keep a message whole, or else truncated. Returns whether it stays."""
+        if unit.floor:
+            return True
+        if self._take([unit], self._whole_share(unit), share_max, NOTE_TOKENS_MIN):
+            self.analysis.whole.append(unit)
+            return True
+        return self._keep([unit], share_max)
 
     def _keep_first(self, exchanges: Sequence[Exchange]) -> None:
         """Keep the conversation's first request with the greeting before it, and its speaker's

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
+from context_windows.compaction import previous_rules
 from context_windows.compaction.compactors import Compactor
 from context_windows.compaction.gap_notes import (
     has_calls,
@@ -168,7 +169,9 @@ class Plan:
             analysis.has_calls = has_calls(items, notes)
             analysis.has_outputs = bool(with_key(notes, OUTPUT))
         if strategy.is_auto:
-            auto = KeptConversation(items, analysis, *limits)
+            is_previous = previous_rules.apply_to(self.revision, up_to=5)
+            conversation = previous_rules.KeptConversation5 if is_previous else KeptConversation
+            auto = conversation(items, analysis, *limits)
             auto.keep_results(strategy.kept_tools)
             auto.keep_for_auto()
         else:

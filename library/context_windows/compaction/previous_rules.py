@@ -7,10 +7,11 @@ name those of any release since 0.4. So they stay, and must never change, not ev
 from collections.abc import Sequence
 
 from context_windows.compaction.gap_notes import LEAD_IN_TOKENS_MAX, LeftOut
+from context_windows.compaction.kept_conversation import Exchange, KeptConversation
 from context_windows.compaction.note_layout import Group
 from context_windows.compaction.quotes import Quotes
 from context_windows.window import sentences
-from context_windows.window.items import MessageItem
+from context_windows.window.items import MessageItem, message_items
 from context_windows.window.list_entries import ListEntry
 
 
@@ -20,6 +21,23 @@ def apply_to(revision: int, *, up_to: int) -> bool:
     Every gate calls this, so that a test can find the gates and remove each in turn.
     """
     return revision <= up_to
+
+
+# --- up to revision 5, which is release 0.5 -------------------------------------------------------
+
+
+class KeptConversation5(KeptConversation):
+    """A system message after the pinned prefix leaves with its turn."""
+
+    def _keep_system_messages(self, exchanges: Sequence[Exchange]) -> None:
+        pass
+
+
+class LeftOut5(LeftOut):
+    """A system message counts as a part of its turn."""
+
+    def _staying_turns(self) -> Sequence[MessageItem]:
+        return self._in_order(message_items(self.after))
 
 
 # --- up to revision 4, which is release 0.4 -------------------------------------------------------
@@ -46,7 +64,7 @@ def is_reply(sentence: str, before: str) -> bool:
     return is_asked and is_short and not sentences.describes_speaker(sentence)
 
 
-class PreviousQuotes(Quotes):
+class Quotes4(Quotes):
     """A sentence needs at most the first of its message, and only statements get more room."""
 
     _asks = staticmethod(asks)
@@ -66,11 +84,11 @@ class PreviousQuotes(Quotes):
         return is_fact and rank >= FACT_MIN
 
 
-class PreviousLeftOut(LeftOut):
+class LeftOut4(LeftOut5):
     """A lead-in repeats only the last sentence of a request. A question may be paired with a
     message that came after it."""
 
-    _quotes_type = PreviousQuotes
+    _quotes_type = Quotes4
     _asks = staticmethod(asks)
     _is_reply = staticmethod(is_reply)
 

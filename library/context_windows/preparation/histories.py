@@ -5,7 +5,15 @@ from itertools import takewhile
 from typing import overload
 
 from context_windows.preparation.prepared_messages import PreparedMessage
-from context_windows.window.items import SYSTEM_ROLES, Info, Item, live_item, timestamp
+from context_windows.window.items import (
+    GREETED_PROMPT_MAX,
+    SYSTEM_ROLES,
+    Info,
+    Item,
+    live_item,
+    may_precede_prompt,
+    timestamp,
+)
 
 NO_TIME = timestamp(0)
 """The placeholder `inserted_at` for a message that has no timestamp."""
@@ -57,7 +65,13 @@ class History(Sequence[Item]):
     def _is_in_prompt(self, position: int) -> bool:
         while self._prompt_count <= position and next(self._rest_of_prompt, None):
             self._prompt_count += 1
-        return position < self._prompt_count
+        return position < self._prompt_count or self._follows_greeting(position)
+
+    def _follows_greeting(self, position: int) -> bool:
+        earlier = (self[at] for at in range(position))
+        return position < GREETED_PROMPT_MAX and all(
+            may_precede_prompt(each.role, each.parts) and not each.is_blank() for each in earlier
+        )
 
 
 def _may_be_prompt(message: PreparedMessage) -> bool:

@@ -35,6 +35,10 @@ from context_windows.messages.parts import (
 
 SYSTEM_ROLES = frozenset({"system", "developer"})
 
+GREETED_PROMPT_MAX = 16
+"""A system prompt that follows a greeting ends at this message at the latest. Otherwise, a chat in
+which no user ever speaks could never remove a system message."""
+
 MESSAGE_OVERHEAD_TOKENS = 4
 """The tokens that a message costs in addition to its parts, for its role and separators."""
 
@@ -172,8 +176,8 @@ class MessageItem(Item, frozen=True):
     original: bytes
     """The message's JSON as it is stored in the history, without edits."""
     is_prompt: bool
-    """Whether the message is part of the system prompt: a system message that precedes all messages
-    of other roles."""
+    """Whether the message is part of the system prompt: a system message that follows only other
+    such messages, and greetings."""
     precedes: int
     """The sequence number of a user message that arrived while the model was still writing this
     answer, or 0 if none did. The window puts the answer before that user message."""
@@ -264,6 +268,11 @@ def are_plain(parts: tuple[PartInfo, ...]) -> bool:
     return True
 
 
+def may_precede_prompt(role: str, parts: tuple[PartInfo, ...]) -> bool:
+    """Whether a system message after this one can still be a part of the system prompt."""
+    return role in SYSTEM_ROLES or (role == "assistant" and are_plain(parts))
+
+
 class FileRef(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """A reference to a file in a message. The file's content is stored outside the message, once
     for each digest."""
@@ -285,8 +294,7 @@ class Info(msgspec.Struct, frozen=True, gc=False, array_like=True):
     version: int
     """The conversation's version number after the message was last saved."""
     is_prompt: bool = False
-    """Whether the message is a system message that precedes all messages of other roles. Compaction
-    never removes such a message (W3)."""
+    """Whether the message is part of the system prompt, which compaction never removes (W3)."""
     files: tuple[FileRef, ...] = ()
     """The distinct files that the message refers to."""
     opened_version: int = 0

@@ -63,7 +63,7 @@ from context_windows.window.extents import (
     restore_items,
     to_extents,
 )
-from context_windows.window.items import live_item
+from context_windows.window.items import GREETED_PROMPT_MAX, live_item, may_precede_prompt
 from context_windows.window.ranges import Range, merged, without
 from context_windows.window.speakers import UNNAMED
 from context_windows.window.synthetic_items import SummaryItem
@@ -319,15 +319,20 @@ class PastWindows:
         An edited chat has several branches. This reads the one that ends at seq `head`.
         """
         meta, branch = self._context.meta, self._context.meta.tree.branch(head)
-        prompt_seq = branch.shared_seq(meta.branch)
-        if prompt_seq > meta.history.prompt_seq:
-            return meta.history.prompt_seq
-        while ranges := branch.after(prompt_seq, PROMPT_MESSAGES_PER_READ):
+        shared_seq, known_seq = branch.shared_seq(meta.branch), meta.history.prompt_seq
+        if shared_seq == head >= known_seq or shared_seq > max(known_seq, GREETED_PROMPT_MAX):
+            return known_seq
+        # Before that limit, the shared messages may end with a greeting.
+        prompt_seq = seq = shared_seq if shared_seq > GREETED_PROMPT_MAX else 0
+        while ranges := branch.after(seq, PROMPT_MESSAGES_PER_READ):
             for row in await self._read(ranges):
                 info = info_decoder.decode(row.info)
-                if not info.is_prompt and not all(part.is_unseen() for part in info.parts):
+                is_unseen = all(part.is_unseen() for part in info.parts)
+                if info.is_prompt or (is_unseen and prompt_seq == seq):
+                    prompt_seq = row.seq
+                elif row.seq >= GREETED_PROMPT_MAX or not may_precede_prompt(info.role, info.parts):
                     return prompt_seq
-                prompt_seq = row.seq
+                seq = row.seq
         return prompt_seq
 
     def next_known_version(self, version: int) -> int:

@@ -71,12 +71,14 @@ from context_windows.messages.parts import PROVIDER_SUMMARY, RESULT
 from context_windows.messages.rewrites import is_overtaken
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.items import (
+    GREETED_PROMPT_MAX,
     SYSTEM_ROLES,
     Info,
     Item,
     MessageItem,
     as_message,
     live_item,
+    may_precede_prompt,
     message_items,
     timestamp,
 )
@@ -553,6 +555,8 @@ def _add_messages(
         if message.usage is not None:
             _charge(state, context, command.payer or Payer(), message, replaced)
         revision = command.rules.compaction_revision
+        if replaced is None and _follows_greeting(context, message, revision):
+            meta.history.prompt_seq = meta.head_seq
         item = _record_message(state, context, message, replaced, precedes, revision)
         if replaced is not None and replaced.shortened is not None:
             item = with_earlier_edits(item, replaced.shortened, replaced.info.parts)
@@ -582,6 +586,21 @@ def _add_messages(
         # Only the command's first message can be a revision.
         replaced = None
     return items
+
+
+def _follows_greeting(context: Context, message: PreparedMessage, revision: int) -> bool:
+    """Whether this is a system message before which only the assistant has spoken."""
+    meta = context.meta
+    if message.role not in SYSTEM_ROLES or meta.last_seq >= GREETED_PROMPT_MAX:
+        return False
+    if context.window.count != count_in(meta.branch.ranges):  # A missing one may be the user's.
+        return False
+    if previous_rules.apply_to(revision, up_to=5):
+        return False
+    return all(
+        type(item) is MessageItem and may_precede_prompt(item.role, item.parts)
+        for item in context.window.items
+    )
 
 
 def _unseen_question(
