@@ -43,6 +43,7 @@ from context_windows.compaction.shrinking import (
     new_notes_tokens,
     removed_messages,
 )
+from context_windows.compaction.user_requests import typed_texts
 from context_windows.messages.parts import REASONING_TYPES, needs_its_reasoning
 from context_windows.window.blocks import (
     has_blocks,
@@ -51,7 +52,7 @@ from context_windows.window.blocks import (
     with_block,
     without_blocks,
 )
-from context_windows.window.items import Item, MessageItem, window_bytes
+from context_windows.window.items import Item, MessageItem, edited, message_items, window_bytes
 from context_windows.window.list_entries import ListEntry, is_gap_note
 from context_windows.window.synthetic_items import ListItem, RecalledItem, list_entries
 from context_windows.window.units import (
@@ -118,6 +119,31 @@ def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outco
         reason = "trigger"
     else:
         return NOTHING
+    if plan.is_budget_guessed:
+        return _compact_sparing_question(window, replace(plan, is_budget_guessed=False), reason)
+    return _compact_now(window, plan, reason)
+
+
+def _compact_sparing_question(window: Window, plan: Plan, reason: str) -> Outcome:
+    """Compact as usual, unless that truncates the newest question. The question then stays outside
+    the budget, so that the steps of its answer still have room."""
+    before = window.items
+    question = next((at for at in reversed(message_items(before)) if at.is_question()), None)
+    outcome = _compact_now(window, plan, reason)
+    if question is None or question in window.items or not any(typed_texts([question])):
+        return outcome
+    if all(
+        at.cuts == question.cuts for at in message_items(window.items) if at.seq == question.seq
+    ):
+        return outcome
+    pinned = edited(question, pinned=True)
+    window.replace_items([pinned if item is question else item for item in before])
+    outcome = compact(window, replace(plan, budget=plan.budget + question.tokens))
+    window.replace_items([question if item is pinned else item for item in window.items])
+    return outcome
+
+
+def _compact_now(window: Window, plan: Plan, reason: str) -> Outcome:
     if has_blocks(window.items):
         return replace(_compact_around_block(window, plan), reason=reason)
     if not plan.marks_gaps:

@@ -131,6 +131,9 @@ class Plan:
     stores the counts with each message, because its replicas must compact without a tokenizer."""
     revision: int = REVISION
     """The version of the rules to follow; see `revisions`."""
+    is_budget_guessed: bool = False
+    """Whether nobody chose the budget, and the model's size is unknown. The newest question is then
+    never truncated, and the window may exceed the budget by its size."""
     notes: Sequence[ListEntry] = ()
     """The entries of the gap notes, while a compaction has taken those out of the window."""
     notes_tokens: int = 0

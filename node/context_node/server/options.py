@@ -77,6 +77,7 @@ class NodeOptions(Settings):
             keys_ttl_ms=round(self.idempotency_ttl_s * 1000),
             metadata_bytes_max=self.limits.metadata_bytes_max,
             compaction_revision=REVISION,
+            has_default_budget=self.default_token_budget is not None,
         )
 
     @property

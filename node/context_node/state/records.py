@@ -24,7 +24,7 @@ ALWAYS_WRITTEN: Final = {
     "SideRows": 5, "Sizes": 4, "StoredPolicy": 3, "Summary": 7, "TokenUsage": 6, "Totals": 5,
     "Tree": 6, "Unchanged": 2, "Upload": 6, "Why": 6, "WindowMeta": 9, "WindowRecord": 10,
     "Withdrawal": 3, "Defaults": 8, "Sources": 8, "Turn": 10, "Question": 2,
-    "Caller": 7, "Approvals": 2, "NewHead": 12, "StoredMessage": 5, "Recount": 5,
+    "Caller": 7, "Approvals": 2, "NewHead": 12, "StoredMessage": 5, "Recount": 5, "Rules": 5,
 }  # fmt: skip
 """Maps the name of each stored struct to its original number of fields.
 

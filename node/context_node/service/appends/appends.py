@@ -67,6 +67,7 @@ from context_node.state.shard.commands import (
 )
 from context_node.state.shard.context import ACTIVE, Config, Context
 from context_node.state.shard.derived import may_be_derived
+from context_node.state.shard.guessed_budgets import higher_guess
 from context_node.state.shard.policies import first_config, strategy_for
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import TurnChange
@@ -417,6 +418,7 @@ class Appends(Operations):
             else _key_use(request, messages),
             basis=model_basis(config),
             payer=request.payer,
+            guessed_budget=higher_guess(config, self.rules, messages),
         )
         if not messages:
             return command

@@ -316,6 +316,8 @@ class WindowReads(Operations):
             view = present_view(replica, context, rules)
             if has_new_default:
                 view = await _with_new_default(view.copy(), replica, context.preamble, rules)
+        if budget_tokens is not None:
+            view.plan = dataclasses.replace(view.plan, is_budget_guessed=False)
         view.format, view.has_segments = request.format, request.has_segments
         view.model = request.model_family or request.model
         # Tools can cost a different number of tokens in this format, which changes the room for
@@ -544,7 +546,9 @@ async def fitted_to_model(
     if sum(item.tokens for item in items) <= messages_budget(meta):
         return view, last
     view.meta, view.preamble = meta, replace(view.preamble, sizes=sizes)
-    view.plan = dataclasses.replace(view.plan, budget=messages_budget(meta))
+    view.plan = dataclasses.replace(
+        view.plan, budget=messages_budget(meta), is_budget_guessed=False
+    )
     view.window = dataclasses.replace(view.window, recent=items)
     view, fitting = await fitted(view, None, last.fitting)
     return view, last._replace(fitting=fitting)

@@ -11,6 +11,7 @@ node can be downgraded until then. CONTRIBUTING.md has the steps.
 """
 
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Final
 
@@ -57,6 +58,8 @@ class Rules(msgspec.Struct, frozen=True, gc=False, array_like=True):
     compaction_revision: int = 1
     """The version of the compaction algorithm to use. It is recorded in the Raft log, so that
     replicas on different releases build the same window."""
+    has_default_budget: bool = False
+    """Whether the leader's operator has set `default_token_budget`."""
 
 
 NEWEST_RULES: Final = Rules(compaction_revision=REVISION)
@@ -332,6 +335,9 @@ class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     """The tenant and API key to which the messages' token usage is attributed."""
     turn: TurnChange | None = None
     """What the append does to the context's turn. With it, `messages` may be empty."""
+    guessed_budget: int | None = None
+    """The budget to which a guessed one rises, because a response has named its model. The rules
+    before revision 6 know no guessed budget, so it has no effect under them."""
 
 
 class PutConfig(ContextWrite, frozen=True, tag="put/1"):
@@ -795,20 +801,24 @@ They omit those fields when they are unused, so that a command has the bytes tha
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
-_ADDED_FIELDS: Final[Mapping[type, str]] = {AppendMessages: "turn", PutConfig: "approvals"}
-"""The last field of each command that has got one since it was released."""
+_ADDED_FIELDS: Final[Mapping[type, int]] = {AppendMessages: 2, PutConfig: 1}
+"""How many last fields each command has got since it was released. Their default is None."""
+
+_encode_rules = lru_cache(maxsize=16)(record_encoder(Rules))
 
 
 def encode_command(command: Command) -> bytes:
     """Encode a command for the Raft log. Newer fields are omitted if they have their default
     values."""
-    if grown := _GROWN_FIELDS.get(type(command)):
-        raw = {name: msgspec.Raw(encode(getattr(command, name))) for name, encode in grown.items()}
-        command = msgspec.structs.replace(command, **raw)
-    last = _ADDED_FIELDS.get(type(command))
-    if last is not None and getattr(command, last) is None:
-        return _encode([command.__struct_config__.tag, *msgspec.structs.astuple(command)[:-1]])
-    return _encode(command)
+    grown = _GROWN_FIELDS.get(type(command), {}).items()
+    encoded = {name: msgspec.Raw(encode(getattr(command, name))) for name, encode in grown}
+    if isinstance(command, ContextWrite):
+        encoded["rules"] = msgspec.Raw(_encode_rules(command.rules))
+    fields = list(msgspec.structs.astuple(msgspec.structs.replace(command, **encoded)))
+    for _ in range(_ADDED_FIELDS.get(type(command), 0)):
+        if fields[-1] is None:
+            fields.pop()
+    return _encode([command.__struct_config__.tag, *fields])
 
 
 def is_append(data: bytes) -> bool:

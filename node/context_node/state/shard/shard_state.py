@@ -33,6 +33,7 @@ from context_node.state.shard.erasures import ERASED_DIGEST
 from context_node.state.shard.file_state import Upload
 from context_node.state.shard.loads import RestoreProgress
 from context_node.state.shard.past_windows import rewrite_record
+from context_node.state.shard.guessed_budgets import is_budget_guessed
 from context_node.state.shard.policies import (
     Policy,
     followed_spec,
@@ -294,8 +295,9 @@ class ShardState:
         plan = context.plan
         if plan is None or self.follows_newer_policy(context):
             return None
-        wanted = rules.window_items_max, rules.compaction_revision
-        return plan if (plan.items_max, plan.revision) == wanted else None
+        is_guessed = is_budget_guessed(context.meta.config, rules)
+        wanted = rules.window_items_max, rules.compaction_revision, is_guessed
+        return plan if (plan.items_max, plan.revision, plan.is_budget_guessed) == wanted else None
 
     def live_plan(self, context: Context, rules: Rules) -> Plan:
         """Return the budget and strategy for compacting a context's window under the latest version
@@ -355,7 +357,15 @@ class ShardState:
         trigger, target = resolve_ratios(config.trigger_ratio, config.target_ratio, strategy)
         revision = rules.compaction_revision
         assert revision >= OLDEST_REVISION, "`check_rules` refuses such an entry"
-        return Plan(budget, trigger, target, strategy, rules.window_items_max, revision=revision)
+        return Plan(
+            budget,
+            trigger,
+            target,
+            strategy,
+            rules.window_items_max,
+            revision=revision,
+            is_budget_guessed=is_budget_guessed(config, rules),
+        )
 
     def follows_newer_policy(self, context: Context) -> bool:
         """Return whether a context's named policy has changed since it was last applied to the

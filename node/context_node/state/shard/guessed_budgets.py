@@ -1,0 +1,55 @@
+"""The budget of a context whose app has named neither a budget nor a model of a known size.
+
+Such a budget is only a guess. So it never costs the newest question a word, and it rises when a
+response shows that the model takes more.
+"""
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from context_node.state.shard.commands import Rules
+from context_node.state.shard.context import Config, Context
+from context_windows.compaction import previous_rules
+from context_windows.models.catalog import model_profile
+from context_windows.preparation.prepared_messages import PreparedMessage
+
+GUESSED_BUDGET_MAX = 32_000
+"""Each call pays for its whole window, so a budget rises no further unless somebody asks for it."""
+
+
+def is_budget_guessed(config: Config, rules: Rules) -> bool:
+    """Whether no app, policy or operator chose the budget, and no model's size decides it."""
+    if config.has_own_budget or config.sources is None or config.sources.token_limit:
+        return False
+    if rules.has_default_budget:
+        return False
+    return not previous_rules.apply_to(rules.compaction_revision, up_to=5)
+
+
+def higher_guess(config: Config, rules: Rules, messages: Iterable[PreparedMessage]) -> int | None:
+    """Return the budget that the newest response among `messages` allows, or None if the context's
+    stays. Only the leader may call this, because each release has its own table of models."""
+    names = [each.usage.model for each in messages if each.usage and each.usage.model]
+    if not names or config.model or not is_budget_guessed(config, rules):
+        return None
+    model = model_profile(names[-1])
+    budget = min(model.budget_tokens, GUESSED_BUDGET_MAX)
+    # The size of an open model depends on its server.
+    is_hosted = model.is_known and not model.is_open
+    return budget if is_hosted and budget > config.token_budget else None
+
+
+def raise_guess(context: Context, budget: int, rules: Rules) -> None:
+    """Raise a context's guessed budget, also in the settings that a call has overridden."""
+
+    def raised(config: Config) -> Config:
+        if config.sources is None or config.model or not is_budget_guessed(config, rules):
+            return config
+        higher = max(budget, config.token_budget)
+        sources = replace(config.sources, default_budget=higher)
+        return replace(config, token_budget=higher, sources=sources)
+
+    meta = context.meta
+    meta.config, meta.overridden = raised(meta.config), meta.overridden and raised(meta.overridden)
+    context.plan = None
