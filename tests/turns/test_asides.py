@@ -52,10 +52,10 @@ async def test_h10_a_regeneration_keeps_a_question_that_waits_before_a_reminder(
     told = await chat.call("POST", "/turns", question="A", regenerate="again", token="t", **READ)
     await chat.write("t", MODEL.answer("Second"))
 
-    assert texts(told["window"]) == ["A"]
+    assert texts(told["window"]) == ["Reminder", "A"]
     assert await chat.page() == ["A", "Second", "Reminder", "B"]
     told = await chat.ask("B", **READ)
-    assert texts(told["window"]) == ["A", "Second", "Reminder", "B"]
+    assert texts(told["window"]) == ["Reminder", "A", "Second", "B"]
 
 
 @in_virtual_time
@@ -69,6 +69,42 @@ async def test_w7_a_regeneration_keeps_a_reminder_before_its_question(chat: Chat
     told = await chat.write("again", RESULT, **READ)
 
     assert texts(told["window"]) == ["Reminder", "A", "call", "Paid"]
+
+
+@in_virtual_time
+async def test_w16_no_aside_stands_between_a_question_and_the_users_reply(chat: Chat) -> None:
+    await chat.talk("Table", "Shall I book it?")
+    await chat.ask("Yes")
+
+    await say(chat, "Shall I upgrade you?")
+    await say(chat, "It is cheap.")
+    await chat.write("Yes", CALL)
+    told = await chat.write("Yes", RESULT, **READ)
+
+    asides = "Shall I upgrade you?", "It is cheap."
+    assert texts(told["window"]) == ["Table", *asides, "Shall I book it?", "Yes", "call", "Paid"]
+    await chat.write("Yes", MODEL.answer("Booked."))
+    before = texts(await read(chat))
+    await chat.call("POST", "/compact", rebuild=True)
+    assert texts(await read(chat)) == before
+    assert await chat.page() == ["Table", "Shall I book it?", "Yes", *asides, "Booked."]
+    await chat.call("POST", "/turns", question="Yes", regenerate="again", token="again")
+    await chat.write("again", MODEL.answer("Done."))
+    assert texts(await read(chat)) == ["Table", *asides, "Shall I book it?", "Yes", "Done."]
+
+
+@in_virtual_time
+async def test_w16_no_aside_parts_a_streamed_question_from_a_reply_that_waits(chat: Chat) -> None:
+    await chat.talk("Hello", "Hi.")
+    await chat.ask("Table")
+    await chat.ask("Yes")
+
+    await say(chat, "Shall I upgrade you?")
+    await chat.write("Table", MODEL.answer("Shall I book it?"))
+
+    told = await chat.ask("Yes", **READ)
+    assert texts(told["window"])[-3:] == ["Table", "Shall I book it?", "Yes"]
+    assert "Shall I upgrade you?" in texts(told["window"])
 
 
 @in_virtual_time

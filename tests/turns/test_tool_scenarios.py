@@ -263,7 +263,7 @@ def test_w7_a_reminder_neither_ends_the_window_of_a_waiting_question_nor_answers
     call.finish("Hi.")
     (call := chat.model()).finish("Booked.")
 
-    assert call.window == ["user: Hello", "assistant: Hi.", reminder, "user: Book it"]
+    assert call.window[-4:] == [reminder, "user: Hello", "assistant: Hi.", "user: Book it"]
     assert first.result(60) == ended("completed", "Hi.")
     assert second.result(60) == ended("completed", "Booked.")
     assert chat.send("Book it").result(60) == ended("completed", "Booked.")
@@ -277,7 +277,7 @@ def test_w7_a_reminder_does_not_end_the_window_of_a_running_turn(chat: Chat):
     chat.tool().finish("Booked")
     (call := chat.model()).finish("Done.")
 
-    assert call.window[2:] == [reminder, "user: Book it", "call", "tool: Booked"]
+    assert call.window[1:] == [reminder, "assistant: Hi.", "user: Book it", "call", "tool: Booked"]
     assert sent.result(60) == ended("completed", "Done.")
 
 
@@ -290,7 +290,13 @@ def test_w7_a_reminder_does_not_block_an_approval(chat: Chat):
     chat.tool().finish("Paid")
     (call := chat.model()).finish("Done.")
 
-    assert call.window[2:] == [reminder, "user: Pay the bill", "call", "tool: Paid"]
+    assert call.window[1:] == [
+        reminder,
+        "assistant: Hi.",
+        "user: Pay the bill",
+        "call",
+        "tool: Paid",
+    ]
     assert approved.result(60) == ended("completed", "Done.")
 
 

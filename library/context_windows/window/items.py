@@ -180,7 +180,8 @@ class MessageItem(Item, frozen=True):
     such messages, and greetings."""
     precedes: int
     """The sequence number of a user message that arrived while the model was still writing this
-    answer, or 0 if none did. The window puts the answer before that user message."""
+    answer, or 0 if none did. The window puts the answer before that user message. A reminder that
+    an app appends during a turn may name an earlier answer instead."""
     pinned: bool
     skipped: tuple[int, ...] = ()
     """The positions of the parts that were removed from the message."""

@@ -288,7 +288,7 @@ class Window:
         if self.speakers:
             item = as_spoken(item, self.speakers)
         precedes = item.precedes if type(item) is MessageItem else 0
-        if precedes and (position := self.question_position(precedes)) is not None:
+        if precedes and (position := self._position_before(precedes)) is not None:
             later = self.recent[position:]
             self.replace_items(self.recent[:position])
             seqs = self.join(item)
@@ -299,6 +299,13 @@ class Window:
             return self._join_marker(item) if type(item) is MarkerItem else self._join_linked(item)
         self.join_plain(item)
         return ()
+
+    def _position_before(self, seq: int) -> int | None:
+        """Return the position of the answer `seq`, or else that of the next question, or None."""
+        for position, item in enumerate(self.items):
+            if item.role == "assistant" and item.is_message(seq):
+                return position
+        return self.question_position(seq)
 
     def question_position(self, seq: int) -> int | None:
         """Return the window position of the first user question with a sequence number of at least

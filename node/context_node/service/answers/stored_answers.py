@@ -297,7 +297,7 @@ class StoredAnswers:
     ) -> tuple[list[Stored], list[Stored]]:
         """Split messages that were added after a question into those that the window shows before
         it, and the others. Both lists have the window's order."""
-        # An aside has the position of its question, and comes first.
+        # An aside has the position of the message that it precedes, and comes first.
         positions = {each.seq: await self._aside_question(each) or each.seq for each in added}
         ordered = sorted(added, key=lambda each: (positions[each.seq], each.is_question))
         before = [each for each in ordered if positions[each.seq] <= question_seq]
@@ -433,7 +433,7 @@ class StoredAnswers:
         return search.answer
 
     async def _aside_question(self, message: Stored) -> int:
-        """Return the question before which the window shows a message without a turn, or 0. Such a
+        """Return the seq before which the window shows a message without a turn, or 0. Such a
         message, like a reminder that was appended while the question waited, is not its answer."""
         if message.role != "assistant" or message.marks.turn is not None:
             return 0

@@ -25,7 +25,7 @@ from context_node.state.apply.checks import (
     model_basis,
 )
 from context_node.state.apply.files import add_files, check_files, drop_files
-from context_node.state.apply.late_answers import later_question, open_question
+from context_node.state.apply.late_answers import aside_position, later_question, open_question
 from context_node.state.apply.pins import with_unit
 from context_node.state.apply.recalls import compact_with_recall, question_position
 from context_node.state.apply.switches import carry_out_switch, check_may_branch, prepare_switch
@@ -541,7 +541,8 @@ def _add_messages(
     """
     meta, window, items = context.meta, context.window, []
     first_seq, replaced = meta.last_seq + 1, former
-    has_asides = not previous_rules.apply_to(command.rules.compaction_revision, up_to=4)
+    revision = command.rules.compaction_revision
+    has_asides = not previous_rules.apply_to(revision, up_to=4)
     # An imported chat is dated by its first message, not by the import.
     if first_seq == 1 and 0 < command.messages[0].at_ms < meta.created_at_ms:
         meta.history.began_at_ms = command.messages[0].at_ms
@@ -549,15 +550,16 @@ def _add_messages(
         precedes = 0
         if command.turn is not None:
             precedes = _unseen_question(context, command.turn.before_seq, message, replaced)
+            if replaced is None and precedes == command.turn.new.last.seq:  # a copy of an aside
+                precedes = aside_position(context, precedes, revision)
         elif replaced is not None:
             precedes = replaced.info.precedes
         elif message.window_version is not None and message.window_version < meta.version - 1:
             precedes = later_question(context, message.window_version, first_seq)
         elif has_asides and not is_draft:
-            precedes = open_question(context, message)
+            precedes = aside_position(context, open_question(context, message), revision)
         if message.usage is not None:
             _charge(state, context, command.payer or Payer(), message, replaced)
-        revision = command.rules.compaction_revision
         if replaced is None and _follows_greeting(context, message, revision):
             meta.history.prompt_seq = meta.head_seq
         item = _record_message(state, context, message, replaced, precedes, revision)
@@ -740,8 +742,7 @@ def _record_message(
 
     Args:
         former: The message's previous state, if this is an update.
-        precedes: The seq of a user message that arrived while the model was still
-            generating `message`, or 0 if there is none.
+        precedes: See `MessageItem.precedes`.
     """
     meta, history = context.meta, context.meta.history
     fields, digest, pinned = message.fields, message.digest, message.pinned

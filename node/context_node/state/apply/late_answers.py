@@ -4,16 +4,20 @@ Suppose that a user sends B while the model is still answering A. The history st
 arrival: A, B, answer. But the model had not seen B, so the window shows: A, answer, B.
 
 An *aside* is a message that an app appends while a turn is open, such as a reminder or a word from
-its staff. The window shows it before the open question, which it would otherwise seem to answer.
+its staff. After the open question, it would seem to answer that. Directly before it, a "Yes" would
+seem to answer the aside. So the window shows it before the answer to which the user has replied.
 """
+
+from itertools import dropwhile, takewhile
 
 import msgspec
 
 from context_node.state.shard.context import Context, ContextMeta
+from context_windows.compaction import previous_rules
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT
 from context_windows.preparation.prepared_messages import PreparedMessage
-from context_windows.window.items import SYSTEM_ROLES, MessageItem
-from context_windows.window.synthetic_items import MarkerItem
+from context_windows.window.items import SYSTEM_ROLES, MessageItem, message_items
+from context_windows.window.synthetic_items import ListItem, MarkerItem, SummaryItem
 
 
 def unread_question(meta: ContextMeta, window_version: int) -> int:
@@ -28,8 +32,27 @@ def unread_question(meta: ContextMeta, window_version: int) -> int:
     return 0
 
 
+def aside_position(context: Context, seq: int, revision: int) -> int:
+    """Return the message before which the window shows an aside, given the open question `seq`.
+    Returns 0 if that is 0."""
+    turn = context.meta.turn
+    if turn is None or not seq or previous_rules.apply_to(revision, up_to=5):
+        return seq
+    # A question that waits may reply to the running answer, whose text is not in the window yet.
+    if turn.state in ("running", "paused"):
+        seq = min(seq, turn.first.seq)
+    window = context.window
+    earlier = reversed(window.items[: window.question_position(seq) or 0])
+    unbroken = [*takewhile(lambda item: type(item) not in (ListItem, SummaryItem), earlier)]
+    seen = [item for item in message_items(unbroken) if not item.precedes]
+    # An answer may have several messages, such as its reasoning and its text.
+    from_answer = dropwhile(lambda item: item.role != "assistant", seen)
+    answer = takewhile(lambda item: item.role == "assistant", from_answer)
+    return min([item.seq for item in answer], default=seq)
+
+
 def open_question(context: Context, message: PreparedMessage) -> int:
-    """Return the question before which the window shows an aside, or 0 if `message` is none."""
+    """Return the oldest question that an aside must not follow, or 0 if `message` is no aside."""
     meta, turn = context.meta, context.meta.turn
     if turn is None or message.role in ("user", "tool", *SYSTEM_ROLES):
         return 0
