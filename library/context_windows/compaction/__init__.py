@@ -30,8 +30,8 @@ Modules:
   strategy's edits, and `eviction` removes units.
 - `kept_units`, `kept_conversation` and `relied_on` decide what the strategy `auto` keeps, with the
   help of `user_requests`. `steps` and `pauses` decide what leaves first, and when.
-- `gap_notes` writes its notes, with `excerpts`, `quotes` and `note_layout`. `list_builder` writes
-  the list.
+- `gap_notes` writes its notes, with `excerpts`, `quotes`, `findings` and `note_layout`.
+  `list_builder` writes the list.
 - `history_replay` builds the window of a whole history.
 - `revisions` and `previous_rules` let a cluster keep the old rules during an upgrade.
 - `explanations` reports why a message is missing from a window.

@@ -2,7 +2,7 @@
 an unbroken conversation. `window.list_entries` shows such a note.
 
 Invariants: each gap has a marker, if there is any room. A reply that means nothing alone, kept or
-quoted, comes with its question. A model's words appear only as such a question, so that no line
+quoted, comes with its question. A model's answer appears only as such a question, so that no line
 reads as the answer to another.
 """
 
@@ -15,6 +15,7 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from context_windows.compaction import excerpts
+from context_windows.compaction.findings import LostTexts, newest_findings, unquoted
 from context_windows.compaction.list_builder import (
     NOTES_TOKENS_MAX,
     CountText,
@@ -53,6 +54,8 @@ from context_windows.window.list_entries import (
     SENTENCE,
     SPEAKER,
     STEPS,
+    UNQUOTED,
+    WROTE,
     ListEntry,
 )
 from context_windows.window.sentences import asks, is_reply, split_sentences
@@ -107,11 +110,18 @@ def with_gap_notes(left: "LeftOut", room: NoteRoom) -> list[Item]:
     for_values = min(room.values, cost_of(values) + NOTE_TOKENS_MIN) if values else 0
     for_values = min(for_values, (room.free - layout.tokens) * 2 // 3)
     first = len(fitting(quotes, quote_tokens(room.room)))
-    for group in (*calls[:1], *quotes[:first], *calls[1:], *quotes[first:]):
-        layout.add(group, min(wanted, room.free - for_values))
+    tokens_max = min(wanted, room.free - for_values)
+    for group in (*calls[:1], *quotes[:first], *calls[1:]):
+        layout.add(group, tokens_max)
+    findings, end = newest_findings(left.entries, quoted, left.present_turns, room.room)
+    is_unbroken = True
+    for group in findings:
+        is_unbroken = layout.add(group, tokens_max if is_unbroken else 0)
+    for group in quotes[first:]:
+        layout.add(group, tokens_max)
     values_max = min(room.values, max(for_values, wanted - layout.tokens) - MARKUP_TOKENS)
     layout.add_values(chosen_values(values, left.after, layout.shown(), values_max))
-    return layout.items()
+    return layout.items([*with_key(left.entries, OUTPUT)[-1:], *([end] if end else [])])
 
 
 def quote_tokens(room: int, share: float = QUOTES_SHARE) -> int:
@@ -156,7 +166,9 @@ class LeftOut:
         self._read_steps(before)
         self._lead_into_answers()
         if is_by_hand:
-            self.entries[carried:] = with_key(self.entries[carried:], LEAD_IN)
+            new = self.entries[carried:]
+            lost = [unquoted(entry.seq) for entry in with_key(new, WROTE, UNQUOTED)]
+            self.entries[carried:] = [*with_key(new, LEAD_IN), *lost]
         if summary := find_claude_summary(after):  # It stands for all before it.
             start = after[summary[0]].seq
             self.entries = [each for each in self.entries if each.seq > start]
@@ -185,11 +197,12 @@ class LeftOut:
 
     def _carried_over(self) -> Iterator[ListEntry]:
         read_again = {item.seq for item in self._messages}
+        yield from with_key(self._old, UNQUOTED)  # The findings of the same message follow it.
         for entry in self._old:
             if entry.is_note and entry.key != LEAD_IN and entry.owner_seq not in read_again:
                 if entry.key in (GAP, STEPS):
                     yield marker(entry.seq, entry.key)
-                elif entry.key in (*QUOTED, QUESTION, CALLED, OUTPUT):
+                elif entry.key in (*QUOTED, QUESTION, CALLED, WROTE, OUTPUT):
                     yield entry
         unread = [at for at in self._old if at.seq not in read_again]
         yield from _of_earlier_releases(unread, self._is_reply, self._asks)
@@ -273,12 +286,13 @@ class LeftOut:
         return sentences if is_whole(sentences) and tokens <= LEAD_IN_TOKENS_MAX else []
 
     def _read_steps(self, before: Sequence[Item]) -> None:
-        """Add a marker for each evicted message, and a line for each call that has left."""
+        """Add a marker for each evicted message, and a line for each call and each finding that
+        has left."""
         requests = sorted({0, *self.requests, *[at.seq for at in with_key(self.entries, GAP)]})
         present = self._staying_turns()
         self.present_turns = {requests[bisect(requests, item.seq) - 1] for item in present}
         shown = {(item.seq, at) for item in self.after for at, _ in item.active_parts()}
-        unread = NEW_CALLS_MAX
+        unread, texts = NEW_CALLS_MAX, self._lost_texts()
         for unit in reversed(link(before).units):
             step, remarks = message_items([before[at] for at in unit.positions]), None
             for item in step:
@@ -295,10 +309,19 @@ class LeftOut:
                     or item.is_results_alone()
                 ):
                     self.entries.append(marker(item.seq, STEPS))
+                request = requests[bisect(requests, item.seq) - 1]
+                lines = texts.entries(item, request, may_quote=unread > 0) if texts else {}
                 if calls and (unread := unread - 1) >= 0:
                     remarks = excerpts.outcomes(step) if remarks is None else remarks
-                    request = requests[bisect(requests, item.seq) - 1]
-                    self.entries += excerpts.calls(item, calls, remarks, request, self._count)
+                    called = excerpts.calls(item, calls, remarks, request, self._count)
+                    lines.update(zip(calls, called, strict=True))
+                self.entries += [lines[at] for at in sorted(lines)]
+
+    def _lost_texts(self) -> LostTexts | None:
+        """Return None for a chat without tool calls, which has no findings."""
+        if not (has_calls(self._before, self._old) or with_key(self._old, WROTE, UNQUOTED)):
+            return None
+        return LostTexts(self._in_order(self._messages), message_items(self.after))
 
 
 def _is_postscript(item: MessageItem, before: MessageItem, asks: Callable[[str], bool]) -> bool:

@@ -21,11 +21,11 @@ from context_windows.window.list_entries import (
     EXCERPTS_TOKENS,
     GAP,
     LEAD_IN,
-    OUTPUT,
     QUESTION,
     SAID,
     SPEAKER,
     STEPS,
+    WROTE,
     ListEntry,
     list_tokens,
 )
@@ -119,8 +119,9 @@ class Layout:
             self._place_markers(markers)
         self.has_room = self.tokens <= room.free
 
-    def add(self, group: Sequence[ListEntry], tokens_max: int) -> None:
-        """Show these excerpts if all notes then have at most `tokens_max`, or else hide them."""
+    def add(self, group: Sequence[ListEntry], tokens_max: int) -> bool:
+        """Show these excerpts if all notes then have at most `tokens_max`, or else hide them.
+        Returns whether they are shown."""
         new = [entry for entry in group if not self._is_shown.get(entry)]
         anchors = {self._anchor(entry) for entry in new} - self._with_excerpts
         cost = cost_of(new) + EXCERPTS_TOKENS * len(anchors)
@@ -129,6 +130,7 @@ class Layout:
             self.tokens += cost
             self._with_excerpts |= anchors
         self._is_shown |= dict.fromkeys(new, fits)
+        return fits
 
     def shown(self) -> list[ListEntry]:
         return [entry for entry, is_shown in self._is_shown.items() if is_shown]
@@ -141,17 +143,17 @@ class Layout:
         elif any(entry.is_shown for entry in values):
             self._notes[self._anchor(values[0])] = [marker(values[-1].seq, DATA), *values]
 
-    def items(self) -> list[Item]:
-        """Return the window's items with the notes among them."""
+    def items(self, hidden: Sequence[ListEntry]) -> list[Item]:
+        """Return the window's items with the notes among them. The first note carries `hidden`."""
         quoted = {entry.seq for entry in with_key(self.shown(), SAID)}
-        for entry in sorted(self._entries, key=lambda entry: (entry.seq, entry.key != CALLED)):
+        for entry in sorted(self._entries, key=lambda at: (at.seq, at.key not in (CALLED, WROTE))):
             if (is_shown := self._is_shown.pop(entry, None)) is not None:
                 is_repeated = entry.key == ASKED and entry.seq in quoted
                 note = self._notes[self._anchor(entry)]
                 note.append(replace(entry, is_shown=is_shown and not is_repeated))
         items, first = list(self._items), min(self._notes, default=0)
         if self._notes:
-            self._notes[first] += with_key(self._entries, OUTPUT)[-1:]
+            self._notes[first] += hidden
         for position in sorted(self._notes, reverse=True):
             is_first = int(position == first)
             note = [
@@ -172,7 +174,7 @@ class Layout:
         # An excerpt outlives its marker if that message is hidden, or returns to the window.
         implied = [
             marker(at.seq, GAP if at.key in (SAID, SPEAKER) else STEPS)
-            for at in with_key(self._entries, SAID, ASKED, CALLED, SPEAKER, LEAD_IN)
+            for at in with_key(self._entries, SAID, ASKED, CALLED, WROTE, SPEAKER, LEAD_IN)
         ]
         by_gap = defaultdict[int, list[ListEntry]](list)
         for entry in sorted([*markers, *implied], key=attrgetter("seq")):

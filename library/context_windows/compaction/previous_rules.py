@@ -4,7 +4,7 @@ A cluster follows the previous release's rules until its upgrade is finalized, a
 name those of any release since 0.4. So they stay, and must never change, not even to fix a bug.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from context_windows.compaction.gap_notes import LEAD_IN_TOKENS_MAX, LeftOut
 from context_windows.compaction.kept_conversation import Exchange, KeptConversation
@@ -12,7 +12,7 @@ from context_windows.compaction.note_layout import Group
 from context_windows.compaction.quotes import Quotes
 from context_windows.window import sentences
 from context_windows.window.items import MessageItem, message_items
-from context_windows.window.list_entries import ListEntry
+from context_windows.window.list_entries import UNQUOTED, WROTE, ListEntry
 
 
 def apply_to(revision: int, *, up_to: int) -> bool:
@@ -34,7 +34,14 @@ class KeptConversation5(KeptConversation):
 
 
 class LeftOut5(LeftOut):
-    """A system message counts as a part of its turn."""
+    """A system message counts as a part of its turn, and a note has no findings."""
+
+    def _carried_over(self) -> Iterator[ListEntry]:
+        entries = super()._carried_over()
+        return (entry for entry in entries if entry.key not in (WROTE, UNQUOTED))
+
+    def _lost_texts(self) -> None:
+        return None
 
     def _staying_turns(self) -> Sequence[MessageItem]:
         return self._in_order(message_items(self.after))

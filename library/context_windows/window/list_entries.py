@@ -11,6 +11,7 @@ The strategy `auto` puts such a message wherever others have left. It is called 
     [Excerpts, oldest first]
     user: I am allergic to peanuts. … My train leaves at nine.
     user (replying to assistant: "Shall I pay the rent?"): Yes, do that.
+    assistant (while working): "The rent is due today."
     assistant called: pay {"amount":900}
     [End of excerpts]
 
@@ -50,7 +51,11 @@ the note."""
 CALLED, SAID, ASKED = "called", "said", "asked"
 """The keys of whole lines: a tool call, and in notes of release 0.3 a user's message and the end of
 the message before it."""
-EXCERPTS = *QUOTED, QUESTION, LEAD_IN, CALLED, SAID, ASKED
+WROTE = "wrote"
+"""The key of a *finding*: a line with a text that the model wrote beside its tool calls."""
+EXCERPTS = *QUOTED, QUESTION, LEAD_IN, CALLED, SAID, ASKED, WROTE
+UNQUOTED = "unquoted"
+"""The key of a hidden entry for the newest text that has left and may retract a finding."""
 OUTPUT = "output"
 """The key of a hidden entry which records that an app has sent an output as a user message."""
 EARLIER_MESSAGE = "an earlier message"
@@ -91,7 +96,7 @@ class ListEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
     - a sentence: how many sentences follow it in its message
     - a speaker: 1 if the message is long, so that it may be a pasted text
     - a question or a lead-in: the sequence number of the message that replies to it
-    - a call: the sequence number of its request
+    - a call or a finding: the sequence number of its request
     - a marker: 1 if it is in the window's first note
     """
     is_shown: bool = True
@@ -209,7 +214,8 @@ def _with_ellipses(lines: Sequence[ListEntry]) -> Iterator[str]:
             is_group = before.key == SPEAKER and _name_in(before.value) != _name_in(entry.value)
             is_apart = is_group and before.seq + 1 != entry.seq
         else:
-            is_same_turn = before.key == entry.key == CALLED and before.weight == entry.weight
+            are_steps = {before.key, entry.key} <= {CALLED, WROTE}
+            is_same_turn = are_steps and before.weight == entry.weight
             is_apart = not (is_same_turn or before.seq in (entry.weight, entry.seq))
         if is_apart:
             yield ELLIPSIS

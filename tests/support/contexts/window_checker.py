@@ -1,4 +1,4 @@
-"""Checks the promises W15 to W18 and W20 to W22 on the windows of `fit`, by what a model reads.
+"""Checks the promises W15 to W18 and W20 to W23 on the windows of `fit`, by what a model reads.
 
     PYTHONPATH=tests .venv/bin/python -m support.contexts.window_checker [BUDGET LOGS...]
 
@@ -28,6 +28,7 @@ _FROM_APP = re.compile(r"<[a-z_-]+[ >]|\[Request interrupted")
 _REPLYING = re.compile(r'repl(?:ying|ies) to [^"]*"(?P<words>[^"]*)"(?:\): (?P<reply>.*))?')
 _EXCERPTS = re.compile(r"\[Excerpts, oldest first\]\n(.*?)\n\[End of excerpts\]", re.DOTALL)
 _NEXT_EXCERPT = re.compile(r"\n(?=user(?::| \()|assistant(?::| called| \()|\[\.\.\.\]\n)")
+_FINDING = re.compile(r'assistant \(while working\): "([^"]*)"')
 _LABEL = re.compile(r'user(?: \([^()"]*\))*(?: \(replying to [^"]*"[^"]*"\))?: ')
 
 
@@ -38,6 +39,7 @@ class Message:
     name: str
     text: str
     lines: list[str]
+    texts: list[str]
     calls: int
     outputs: list[str]
     is_typed: bool
@@ -60,6 +62,7 @@ def read(message: Json) -> Message:
         name=message.get("source", {}).get("members", {}).get("name", ""),
         text=text,
         lines=whole.splitlines(),
+        texts=[flat(part["text"]) for part in parts if part["type"] == "text"],
         calls=calls,
         outputs=[flat(each[-60:]) for each in outputs if isinstance(each, str)],
         tokens=message["token_count"],
@@ -93,7 +96,7 @@ class Checker:
 
     def faults(self) -> Iterator[tuple[str, str]]:
         rules = self.what_fits, self.replies, self.gaps, self.authors
-        later = self.false_pairs, self.frames, self.labels
+        later = self.false_pairs, self.frames, self.labels, self.findings
         for number, rule in (*enumerate(rules, 15), *enumerate(later, 20)):
             if fault := next(rule(), None):
                 yield f"W{number}", fault
@@ -181,6 +184,20 @@ class Checker:
             own = f"user ({each.name})" if each.name else "user"
             if each.label != (own if is_group and each.seq and each.is_typed else ""):
                 yield f"message {each.seq} has the label {each.label!r}"
+
+    def findings(self) -> Iterator[str]:
+        """The quoted words of the model are whole, and no text after the first is missing."""
+        lines = [line for at in self.added for line in self.window[at].lines]
+        quoted = [found[1] for line in lines if (found := _FINDING.fullmatch(line))]
+        kept = {(each.seq, text) for each in self.window for text in each.texts}
+        lost = [
+            text.replace('"', "'")
+            for each in self.history
+            for text in each.texts
+            if each.role == "assistant" and text and (each.seq, text) not in kept
+        ]
+        if quoted and sorted(quoted) != sorted(lost[-len(quoted) :]):
+            yield f"the findings from {quoted[0]!r} on are not the newest texts that have left"
 
     def gaps(self) -> Iterator[str]:
         turn, previous, lost = -1, -1, list[Message]()
@@ -285,7 +302,9 @@ def recorded(budget: int, paths: list[str]) -> Iterator[tuple[list[Json], int]]:
 
 def main(words: list[str]) -> None:
     warnings.simplefilter("ignore", FitWarning)
-    counts = Counter(dict.fromkeys(("calls", "W15", "W16", "W17", "W18", "W20", "W21", "W22"), 0))
+    counts = Counter(
+        dict.fromkeys(("calls", "W15", "W16", "W17", "W18", "W20", "W21", "W22", "W23"), 0)
+    )
     chats = recorded(int(words[0]), words[1:]) if words else map(generated, range(40))
     for number, chat in enumerate(chats):
         found = [*faults_in(*chat)]
