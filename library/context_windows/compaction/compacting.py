@@ -10,6 +10,7 @@ possible (W1). If no compaction is due, the check costs a few comparisons for a 
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import cache
+from itertools import dropwhile
 from math import ceil
 
 from context_windows.compaction import previous_rules
@@ -89,6 +90,9 @@ the next one does not follow at once. They may always take half of what is free,
 BESIDE_SUMMARY_SHARE = 0.2
 """The fraction of the room for gap notes after a summary, which says much of what they would."""
 
+CACHE_REACH_PARTS = 20
+"""Claude finds a cached beginning only if it ends within this many parts before a breakpoint."""
+
 KEPT_BLOCK_SHARE, KEPT_PROFILE_SHARE = 0.95, 0.5
 """Limits for the search results that survive a compaction, as fractions of the tokens that would be
 free if all evictable messages were removed.
@@ -145,7 +149,7 @@ def _compact_sparing_question(window: Window, plan: Plan, reason: str) -> Outcom
 
 def _compact_now(window: Window, plan: Plan, reason: str) -> Outcome:
     if has_blocks(window.items):
-        return replace(_compact_around_block(window, plan), reason=reason)
+        return replace(_compact_around_block(window, plan, reason), reason=reason)
     if not plan.marks_gaps:
         return _compact_around_list(window, plan, reason)
     if previous_rules.apply_to(plan.revision, up_to=4):
@@ -335,18 +339,20 @@ def _free_for_list(window: Window, plan: Plan, listed: int) -> int:
     return listed if free < 0 and window.waiting else free
 
 
-def _compact_around_block(window: Window, plan: Plan) -> Outcome:
+def _compact_around_block(window: Window, plan: Plan, reason: str) -> Outcome:
     """Compact a window into which search results were inserted.
 
-    Old search results are removed first. If that is not enough, the messages are compacted too. The
-    user's profile and the results for an unanswered question are kept if they fit.
+    Old search results are removed first. If that is not enough, or costs the prompt cache anyway,
+    the messages are compacted too. The user's profile and the results for an unanswered question
+    are kept if they fit.
     """
     before = window.items
     block, profile = unread_block(before), profile_block(before)
     window.replace_items(
         [item for item in before if type(item) is not RecalledItem or item in (block, profile)]
     )
-    if not is_due(window, plan):
+    is_enough = not is_due(window, plan)
+    if is_enough and not _is_cache_lost(before, window.items, plan, reason):
         return Outcome(changed=window.items != before, forced=False)
     window.replace_items(without_blocks(before))
     trigger, kept = 1 if plan.strategy.manual else plan.trigger_ratio, []
@@ -359,10 +365,27 @@ def _compact_around_block(window: Window, plan: Plan) -> Outcome:
                 items_max=plan.items_max - 1,
                 bytes_max=plan.bytes_max - len(each.body),
             )
-    outcome = compact(window, plan)
+    if is_enough:  # The window is not full, so it must not lose as much as a full one.
+        outcome = _compact_now(window, plan, "budget" if reason == "trigger" else reason)
+    else:
+        outcome = compact(window, plan)
     for each in kept:
         window.replace_items(with_block(window.items, each))
     return replace(outcome, changed=window.items != before)
+
+
+def _is_cache_lost(before: Sequence[Item], after: Sequence[Item], plan: Plan, reason: str) -> bool:
+    """Whether a provider will read the whole window again, now that old blocks have left. The next
+    compaction would soon make it do so a second time."""
+    if reason != "pause":
+        staying = set(after)
+        from_gone = [*dropwhile(staying.__contains__, before)]
+        # A chat that has recalled only from other chats may still be whole (W15).
+        has_left = any(type(item) is RecalledItem and item.quoted for item in from_gone)
+        parts = sum([len(item.parts) for item in from_gone if item in staying])
+        if plan.strategy.manual or not has_left or parts < CACHE_REACH_PARTS:
+            return False
+    return not previous_rules.apply_to(plan.revision, up_to=5)
 
 
 def _reason(window: Window, plan: Plan) -> str:

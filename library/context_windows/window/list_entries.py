@@ -197,13 +197,18 @@ def excerpt_lines(entries: Sequence[ListEntry]) -> list[ListEntry]:
 
 
 def _quote_line(speaker: ListEntry, sentences: Sequence[ListEntry], question: str) -> str:
+    about = f" (replying to {question})" if sentences[0].key == REPLY else ""
+    return f"{speaker.value}{about}: " + quoted_text(speaker, sentences)
+
+
+def quoted_text(speaker: ListEntry, sentences: Sequence[ListEntry]) -> str:
+    """Join the sentences of one message, with a sign at each cut."""
     text = sentences[0].value
     for before, entry in pairwise(sentences):
         is_next = before.weight == entry.weight + 1
         text = (text if is_next else text.rstrip(" \r\n") + " … ") + entry.value
     end = " …" if speaker.weight and sentences[-1].weight else ""
-    about = f" (replying to {question})" if sentences[0].key == REPLY else ""
-    return f"{speaker.value}{about}: " + text.rstrip(" \r\n") + end
+    return text.rstrip(" \r\n") + end
 
 
 def _with_ellipses(lines: Sequence[ListEntry]) -> Iterator[str]:

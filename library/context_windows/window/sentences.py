@@ -172,18 +172,19 @@ def split_sentences(text: str) -> list[str]:
     text. An empty string stands for the middle of a text that is too long."""
     if len(text) > TEXT_CHARS_MAX:
         end = TEXT_CHARS_MAX // END_DIVISOR
-        first, *head = _split(text[: TEXT_CHARS_MAX - end])
+        first, *head = all_sentences(text[: TEXT_CHARS_MAX - end])
         # The cuts may have split a sentence.
-        found = [first, *head[:-1], "", *[*_split(text[-end:])][1:]]
+        found = [first, *head[:-1], "", *[*all_sentences(text[-end:])][1:]]
     else:
-        found = [*_split(text)]
+        found = [*all_sentences(text)]
     if len(found) > SENTENCES_MAX:
         end = SENTENCES_MAX // END_DIVISOR
         found[SENTENCES_MAX - end - 1 : -end] = [""]
     return found
 
 
-def _split(text: str) -> Iterator[str]:
+def all_sentences(text: str) -> Iterator[str]:
+    """As `split_sentences`, but for a text of any length."""
     ends = sorted({0, *[found.end() for found in SENTENCE_BREAK.finditer(text)], len(text)})
     for start, end in pairwise(ends):
         while end - start > SENTENCE_CHARS_MAX:

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import cache
-from itertools import groupby, pairwise
+from itertools import chain, groupby, pairwise
 from random import Random
 from typing import Any
 
@@ -29,6 +29,7 @@ _REPLYING = re.compile(r'repl(?:ying|ies) to [^"]*"(?P<words>[^"]*)"(?:\): (?P<r
 _EXCERPTS = re.compile(r"\[Excerpts, oldest first\]\n(.*?)\n\[End of excerpts\]", re.DOTALL)
 _NEXT_EXCERPT = re.compile(r"\n(?=user(?::| \()|assistant(?::| called| \()|\[\.\.\.\]\n)")
 _FINDING = re.compile(r'assistant \(while working\): "([^"]*)"')
+_RECALLED = re.compile(r"^(\d+) \w+[^:\n]*: (.*(?:\n .*)*)", re.MULTILINE)
 _LABEL = re.compile(r'user(?: \([^()"]*\))*(?: \(replying to [^"]*"[^"]*"\))?: ')
 
 
@@ -154,6 +155,14 @@ class Checker:
                 request = next(one for one, two in pairs if two.seq == following.seq)
                 if request.is_typed and request.text[-END_CHARS:] not in note.text[-200:]:
                     yield f"message {following.seq} reads as the answer to the last excerpt"
+        for above, quote in chain(*map(pairwise, self.blocks())):
+            if quote.start() == above.end() + 1 and int(quote[1]) != int(above[1]) + 1:
+                yield f"{quote[0]!r} reads as the answer to {above[0]!r}"
+
+    def blocks(self) -> list[list[re.Match[str]]]:
+        """The quotes of each recalled block, with their seq and their text."""
+        texts = ["\n".join(self.window[at].lines) for at in self.added]
+        return [[*_RECALLED.finditer(text)] for text in texts if text.startswith("<recalled>")]
 
     def follows(self, reply: str, words: str) -> bool:
         """Whether a message with `reply` has `words` before it, from the speaker before its own."""
@@ -177,6 +186,11 @@ class Checker:
                     quote = flat(excerpt[label.end() :].replace("\n> ", "\n"))
                     if quote != "(a file)" and not any(is_fair(quote, each) for each in said):
                         yield f"the quote {quote!r} has lost its frame"
+        by_seq = {each.seq: each for each in self.history}
+        for found in chain(*self.blocks()):
+            message, quote = by_seq[int(found[1])], flat(found[2].replace("&lt;", "<"))
+            if not (message.calls or any(message.outputs) or is_fair(quote, message)):
+                yield f"the recalled quote {quote!r} has lost its frame"
 
     def labels(self) -> Iterator[str]:
         is_group = len({self.history[at].name for at in self.typed}) > 1

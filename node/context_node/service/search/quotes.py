@@ -14,12 +14,15 @@ from context_node.state.shard.context import BodyRow, Config
 from context_node.state.shard.derived import named_sources
 from context_node.state.window.recalled_blocks import (
     CLOSING,
+    GAP,
     NAME_CHARS_MAX,
+    Place,
     Quote,
     day_line,
     quote_line,
 )
 from context_windows import tokens
+from context_windows.compaction.excerpts import LONG_CHARS
 from context_windows.formats.senders import quoted_name
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, SYSTEM_ROLES
 
@@ -29,7 +32,8 @@ to `1 / QUOTE_DIVISOR` of recall's token budget."""
 
 QUOTE_TOKENS_MIN, QUOTE_TOKENS_MAX = 48, 500
 """Recall shortens long messages before it quotes them in the window. The token limit for one quote
-depends on the space available, but always lies between these two values."""
+depends on the space available, but always lies between these two values. A short message, and the
+ends of a long one, may exceed it (W21)."""
 
 CHARS_PER_TOKEN_MAX = 6
 """A generous estimate of the characters in a token. It is used to cut a long message roughly to
@@ -54,6 +58,10 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
     """The approximate word count of the whole message, even if `text` is only an excerpt."""
     source: str = ""
     """The id of the chat in which recall found this message, or "" for the current chat."""
+
+    @property
+    def place(self) -> Place:
+        return self.source, self.seq
 
 
 def read_said(
@@ -112,12 +120,16 @@ class Quoter:
         (count,) = tokens.count_parts(self._config.tokenizer, [part], self._config.model)
         return MESSAGE_OVERHEAD_TOKENS + count
 
-    def quote(self, said: Said, score: float) -> Quote:
+    def gap_tokens(self) -> int:
+        return self._count(GAP)
+
+    def quote(self, said: Said, score: float, *, may_shorten: bool = True) -> Quote:
         text, chars = said.text, self.chars_max
         while True:
             line = quote_line(said.seq, said.role, text, said.speaker)
             count = self._count(line)
-            if count <= self._tokens_max or chars <= QUOTE_TOKENS_MIN // 4:
+            is_shortest = len(text) <= LONG_CHARS or chars <= QUOTE_TOKENS_MIN
+            if count <= self._tokens_max or is_shortest or not may_shorten:
                 break
             # Aim 10 % below the limit, because tokens are not spread evenly over the text.
             chars = min(chars, len(text)) * self._tokens_max * 9 // (10 * count)

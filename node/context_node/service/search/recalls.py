@@ -25,6 +25,7 @@ from context_node.cluster.replication.command_needs import id_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.service.history import HistoryReader
 from context_node.service.preparation import MessagePreparer
+from context_node.service.search.needs import neighbours, with_needed
 from context_node.service.search.other_contexts import (
     Asking,
     OtherContexts,
@@ -51,12 +52,18 @@ from context_node.state.shard.commands import (
 from context_node.state.shard.context import BodyRow, Context
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.policies import recall_for, strategy_for
-from context_node.state.window.recalled_blocks import OPENING, PROFILE_OPENING, Place, Quote
+from context_node.state.window.recalled_blocks import (
+    ONLY_NEEDED,
+    OPENING,
+    PROFILE_OPENING,
+    Place,
+    Quote,
+)
 from context_node.state.window.stored_items import shared_blocks
 from context_windows.compaction.plan import Plan, free_tokens
 from context_windows.window.extents import Listed, Recalled, held_ranges
 from context_windows.window.list_entries import list_tokens
-from context_windows.window.ranges import merged
+from context_windows.window.ranges import merged, without
 
 logger = logging.getLogger("contextstore.recall")
 
@@ -88,6 +95,13 @@ SHARED_MAX, SHARED_TOKENS_MIN = 400, 24
 question. `SHARED_TOKENS_MIN` is the assumed size of a message, for estimating how many will fit in
 the window."""
 
+STATEMENTS_MAX, RELATED_MAX = 4, 8
+"""A correction may share no word with the question. So the words of this many of the user's best
+statements are searched too, and this many later matches of each are read."""
+
+NEEDS_SINCE = 6
+"""The feature level from which replicas keep a quote together with those that it needs."""
+
 SHARED_ATTEMPTS = 2
 """How many attempts at an append may include recall's search of the user's other chats. Further
 retries go ahead without that search."""
@@ -109,6 +123,8 @@ class _Search:
     """How many tokens recall can add to the window without triggering compaction. It is negative if
     the append may push messages out of the window even without recall."""
     has_profile: bool
+    has_needs: bool
+    """Whether all replicas know `Candidates.needs`."""
 
 
 class RecallCounts:
@@ -260,21 +276,32 @@ class Recaller:
             # prepare more of them than would fit.
             wanted.append((inside, 2 * search.tokens_max))
         quoter, quotes = Quoter(question, context.meta.config, search.tokens_max), list[Quote]()
+        read: dict[Place, Said] = {}
         for places, size in wanted:
             seqs = [seq for source, seq in places if not source]
-            quotes += await self._quotes(replica, context, quoter, own, seqs, size)
+            quotes += await self._quotes(replica, context, quoter, own, seqs, size, read)
         if asking is not None:
             count = min(SHARED_MAX // 2, search.tokens_max // SHARED_TOKENS_MIN + SPARE_CANDIDATES)
-            read = [by_place[at] for places, _ in wanted for at in places[:count] if at[0]]
-            said = await self.others.messages(asking, read, question, quoter.chars_max)
+            best = [by_place[at] for places, _ in wanted for at in places[:count] if at[0]]
+            said = await self.others.messages(asking, best, question, quoter.chars_max)
+            said = [*_without_copies(said)]
+            read |= {each.place: each for each in said}
             await vocabularies.load(context.meta.config.tokenizer)
             quotes += await in_slices(
                 quoter.quote(each, ranking.by_length(scores[each.source, each.seq], each.words))
-                for each in _without_copies(said)
+                for each in said
             )
         erased = {("", seq) for seq in erased_seqs(context.meta.history.erasures)}
         quotes = [quote for quote in quotes if quote.place not in erased]
-        quoted = {quote.place for quote in quotes}
+        if search.has_needs and quotes:
+            branch = Branch(without(search.branch.ranges, merged((at, at) for at in opened)))
+            read |= await self._related(replica, context, quoter, branch, quotes, read)
+            read = {place: said for place, said in read.items() if place not in erased}
+            await vocabularies.load(context.meta.config.tokenizer)
+            complete = partial(with_needed, quotes, read, branch, shown, quoter)
+            quotes, needs = await self.preparer.in_thread(complete)
+            found = replace(found, needs=needs, gap_tokens=quoter.gap_tokens())
+        quoted = {quote.place for quote in quotes if quote.score != ONLY_NEEDED}
         return replace(
             found,
             quotes=_best_first(quotes),
@@ -284,6 +311,34 @@ class Recaller:
             other_score=next((scores[place] for place in inside if place not in quoted), 0),
         )
 
+    async def _related(
+        self,
+        replica: Replica,
+        context: Context,
+        quoter: Quoter,
+        branch: Branch,
+        quotes: Sequence[Quote],
+        read: Mapping[Place, Said],
+    ) -> dict[Place, Said]:
+        """Read the context's further messages that `quotes` may need."""
+        own = [read[quote.place] for quote in _best_first(quotes) if not quote.source]
+        seqs, words = neighbours(branch, [each.seq for each in own]), [quoter.question]
+        for said in [each for each in own if each.role == "user"][:STATEMENTS_MAX]:
+            if ranges := branch.between(said.seq + 1, branch.head):
+                later = Branch(ranges)
+                seqs.update(
+                    await self.searcher.by_words(replica, context, said.text, later, RELATED_MAX)
+                )
+            words.append(said.text)
+        ranges = merged((seq, seq) for seq in seqs if ("", seq) not in read)
+        if not ranges:
+            return {}
+        rows = await self.histories.read(replica, context, ranges, bytes_max=READ_BYTES_MAX)
+        found = await self.preparer.in_thread(
+            partial(read_said, rows, " ".join(words), quoter.chars_max)
+        )
+        return {each.place: each for each in found}
+
     async def _quotes(
         self,
         replica: Replica,
@@ -292,13 +347,15 @@ class Recaller:
         scores: Mapping[int, float],
         ranked: Sequence[int],
         tokens_min: int,
+        read: dict[Place, Said],
     ) -> list[Quote]:
         """Read the messages that a search has found, and shorten them into quotes for the window.
         `ranked` lists their seqs, best match first. Stops once the quotes total `tokens_min`
-        tokens."""
+        tokens. Adds the messages to `read`."""
 
         def make(rows: Sequence[BodyRow]) -> list[Quote]:
             said = read_said(rows, quoter.question, quoter.chars_max)
+            read.update({each.place: each for each in said})
             return [quoter.quote(each, scores[each.seq]) for each in said]
 
         quotes: list[Quote] = []
@@ -369,4 +426,5 @@ def _plan_search(
         0 if settings.when == "always" else ratio,
         free,
         has_profile,
+        plan.revision >= NEEDS_SINCE,
     )

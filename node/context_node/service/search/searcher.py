@@ -182,6 +182,15 @@ class Searcher:
         scores = ranking.for_results(own, searched.branch)
         return Matches(_without_erased(replica, context, scores), weights, coverage)
 
+    async def by_words(
+        self, replica: Replica, context: Context, text: str, branch: Branch, count: int
+    ) -> list[int]:
+        """Return the `count` seqs of `branch` whose messages best match the words of `text`."""
+        searched = [Searched(context.ordinal, context.meta, branch, context.tail)]
+        found, counts = await match_words(replica, searched, query_terms(text))
+        best = await best_matches(found, counts, searched, count, count)
+        return [row & SEQ_MASK for row, _, _, _ in best]
+
     async def _own_scores(
         self,
         replica: Replica,

@@ -511,12 +511,15 @@ def _compact_after_append(
     position = None if command.recall is None else question_position(command.messages)
     # The last revision of an open message has its place in the window already.
     is_revised_question = former is not None and position == 0
+    # An app may append a question only with its answer, whose call has renewed the cache.
+    is_answered = len(items) > 1 and any(item.role == "assistant" for item in items)
+    came = arrival(items[-1], 0 if is_answered else context.meta.last_message_at_ms, earlier_ms)
     if command.recall is None or position is None or is_revised_question:
-        # An app may append a question only with its answer, whose call has renewed the cache.
-        is_answered = len(items) > 1 and any(item.role == "assistant" for item in items)
-        at_ms = 0 if is_answered else context.meta.last_message_at_ms
-        return compact(context.window, plan, arrival(items[-1], at_ms, earlier_ms)), None
-    outcome, recalled = compact_with_recall(context, plan, command.recall, items[position].seq)
+        return compact(context.window, plan, came), None
+    is_previous = previous_rules.apply_to(plan.revision, up_to=5)  # Recall ignored pauses.
+    outcome, recalled = compact_with_recall(
+        context, plan, command.recall, items[position].seq, None if is_previous else came
+    )
     if command.recall.embeddings != "off":
         recalled = msgspec.structs.replace(recalled, embeddings=command.recall.embeddings)
     return outcome, recalled

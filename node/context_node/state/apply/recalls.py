@@ -14,14 +14,24 @@ from msgspec.structs import replace
 from context_node.state.api.searches import RecallResult, skipped
 from context_node.state.shard.commands import Candidates, Shared
 from context_node.state.shard.context import Context, ContextMeta
-from context_node.state.window.recalled_blocks import Place, Quote, block_item, quoted_seqs
+from context_node.state.window.recalled_blocks import (
+    ONLY_NEEDED,
+    Place,
+    Quote,
+    block_item,
+    quoted_seqs,
+    with_needs,
+)
 from context_windows.compaction.compacting import compact
+from context_windows.compaction.note_layout import with_key
+from context_windows.compaction.pauses import Arrival
 from context_windows.compaction.plan import Outcome, Plan, free_tokens, room_for_block, share
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, TEXT
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.blocks import profile_block, with_block
 from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem
-from context_windows.window.synthetic_items import RecalledItem
+from context_windows.window.list_entries import SPEAKER
+from context_windows.window.synthetic_items import RecalledItem, list_entries
 from context_windows.window.window import Window
 
 # The margin also lets a read with a slightly smaller budget keep the quotes.
@@ -67,24 +77,24 @@ def is_worth_a_block(best_outside: float, best_inside: float, ratio: float) -> b
 
 
 def compact_with_recall(
-    context: Context, plan: Plan, candidates: Candidates, question_seq: int
+    context: Context, plan: Plan, candidates: Candidates, question_seq: int, came: Arrival | None
 ) -> tuple[Outcome, RecallResult]:
     """Compact the window after a user's question, and add search results that may help the model
     answer.
 
-    `candidates` holds those results: older messages, and facts remembered about the user. Returns
-    the outcome of the compaction, and a report of what was added.
+    `candidates` holds those results: older messages, and facts remembered about the user. For
+    `came`, see `compact`. Returns the outcome of the compaction, and a report of what was added.
     """
     window, meta, shared = context.window, context.meta, candidates.shared
     window.settle()
     # The search results may belong to a purged context with the same id.
     if candidates.incarnation != meta.incarnation:
-        return compact(window, plan), skipped(candidates.skipped or "no_match")
+        return compact(window, plan, came), skipped(candidates.skipped or "no_match")
     is_offered = False
     if shared is not None and shared.profile is not None and profile_block(window.items) is None:
         _add_profile(context, plan, shared, question_seq)
         is_offered = bool(shared.profile)
-    outcome, result = _compact_with_block(context, plan, candidates, question_seq)
+    outcome, result = _compact_with_block(context, plan, candidates, question_seq, came)
     result = replace(result, partial=candidates.is_partial)
     if shared is None:
         return outcome, result
@@ -112,16 +122,16 @@ def _add_profile(context: Context, plan: Plan, shared: Shared, question_seq: int
 
 
 def _compact_with_block(
-    context: Context, plan: Plan, candidates: Candidates, question_seq: int
+    context: Context, plan: Plan, candidates: Candidates, question_seq: int, came: Arrival | None
 ) -> tuple[Outcome, RecallResult]:
     window, meta = context.window, context.meta
     if not candidates.quotes:
-        return compact(window, plan), skipped(candidates.skipped or "no_match")
+        return compact(window, plan, came), skipped(candidates.skipped or "no_match")
     choice = _Choice(meta, candidates, question_seq)
     block = choice.block(window.items, _tokens_max(window, plan))
     if block is not None:
         window.insert_recent(with_block(window.items, block))
-    outcome = compact(window, plan)
+    outcome = compact(window, plan, came)
     if outcome.changed:
         # The messages that were just evicted may match better, so choose again. The new block gets
         # only free room, so nothing more is evicted.
@@ -187,7 +197,7 @@ class _Choice:
         """
         candidates, shown = self._candidates, _shown_places(items)
         outside = [quote for quote in self._quotes if quote.place not in shown]
-        if not outside:
+        if all(quote.score == ONLY_NEEDED for quote in outside):
             self.failure = skipped(candidates.skipped or "no_match")
             return None
         inside = [quote.score for quote in self._quotes if quote.place in shown]
@@ -196,12 +206,14 @@ class _Choice:
         if not self._is_wanted:
             self.failure = skipped("not_needed")
             return None
-        tokens_max = min(tokens_max, candidates.tokens_max)
-        taken = _fitting(outside, tokens_max - candidates.frame_tokens)
+        tokens_max, known = min(tokens_max, candidates.tokens_max), {*shown, *_noted_places(items)}
+        taken = _fitting(outside, tokens_max - candidates.frame_tokens, candidates, known)
         self.failure = skipped("no_room")
         if not taken:
             return None
-        block = block_item(self._question_seq, taken, candidates.frame_tokens, self._version)
+        block = block_item(
+            self._question_seq, taken, candidates.frame_tokens, self._version, candidates.gap_tokens
+        )
         return block if block.tokens <= tokens_max else None
 
 
@@ -215,15 +227,33 @@ def _shown_places(items: Sequence[Item]) -> Set[Place]:
     return shown
 
 
-def _fitting(quotes: Sequence[Quote], room: int) -> list[Quote]:
+def _noted_places(items: Sequence[Item]) -> list[Place]:
+    """Return the messages that the window's notes quote whole."""
+    speakers = with_key(list_entries(items), SPEAKER)
+    return [("", entry.seq) for entry in speakers if entry.is_shown and not entry.weight]
+
+
+def _fitting(
+    quotes: Sequence[Quote], room: int, candidates: Candidates, known: Set[Place]
+) -> list[Quote]:
     """Choose which excerpts of older messages to show to the model, using at most `room` tokens.
-    `quotes` must have the most relevant first."""
-    taken, days = [], set()
+    Each comes with those that it needs, unless the window has them (`known`). `quotes` must have
+    the most relevant first."""
+    by_place, needs = {quote.place: quote for quote in quotes}, dict(candidates.needs)
+    taken, places, days = dict[Place, Quote](), set(known), set[str]()
     for quote in quotes:
+        if quote.score == ONLY_NEEDED or quote.place in taken:
+            continue
+        wanted = with_needs(quote.place, needs, places)
+        if not wanted or not all(place in by_place for place in wanted):
+            continue
+        group = [quote, *[by_place[place] for place in wanted[1:]]]
         # Quotes from the same day share a date heading, so only the first of them pays for it.
-        cost = quote.tokens + (0 if quote.day in days else quote.day_tokens)
+        new_days = {each.day: each.day_tokens for each in group if each.day not in days}
+        cost = sum([each.tokens + candidates.gap_tokens for each in group], sum(new_days.values()))
         if cost <= room:
             room -= cost
-            taken.append(quote)
-            days.add(quote.day)
-    return taken
+            taken |= {each.place: each for each in group}
+            places.update(taken)
+            days.update(new_days)
+    return [*taken.values()]

@@ -20,6 +20,8 @@ from context_node.state.search.words import (
     stems_with_offsets,
     terms_of,
 )
+from context_windows.compaction.excerpts import LONG_CHARS
+from context_windows.compaction.passages import framed
 
 SNIPPET_CHARS: Final = 200
 """The maximum length of a search snippet, not counting the `…` at its ends."""
@@ -86,13 +88,13 @@ def snippet(text: str, weights: Mapping[str, float], chars: int = SNIPPET_CHARS)
 
 
 def excerpt(text: str, question: str, chars: int) -> str:
-    """Shorten a text to the `chars` characters most relevant to a question, and mark the cuts with
-    `…`.
+    """Shorten a long text to about the `chars` characters most relevant to a question, and to the
+    sentences without which they could mislead (W21). A `…` marks each cut.
 
     Line breaks are kept, and the best match is in the middle. Words that are rare in the text count
     more. If nothing matches, the start of the text is returned.
     """
-    if len(text) <= chars:
+    if len(text) <= max(chars, LONG_CHARS):
         return text
     wanted = set(query_terms(question))
     found = [(each.start(), wanted & _terms(stems(each[0]))) for each in _SEGMENT.finditer(text)]
@@ -110,8 +112,7 @@ def excerpt(text: str, question: str, chars: int) -> str:
             best, middle = weight, rarest[0] + _SEGMENT_CHARS // 2
         near.subtract(words)
     first = max(0, min(middle - chars // 2, len(text) - chars))
-    last = first + chars
-    return f"{'…' if first else ''}{text[first:last].strip('…')}{'…' if last < len(text) else ''}"
+    return framed(text, first, first + chars)
 
 
 def has_term(text: str, weights: Mapping[str, float]) -> bool:

@@ -32,7 +32,7 @@ from context_node.state.shard.retention import ForgetKeys, WatchRetention
 from context_node.state.shard.sharing import RecallScope
 from context_node.state.shard.turns import TurnChange
 from context_node.state.window.limits import Limits
-from context_node.state.window.recalled_blocks import Quote
+from context_node.state.window.recalled_blocks import Place, Quote
 from context_windows.compaction.revisions import OLDEST_REVISION, REVISION
 from context_windows.messages.rewrites import Rewrite
 from context_windows.preparation.prepared_messages import PreparedMessage
@@ -281,6 +281,11 @@ class Candidates(msgspec.Struct, frozen=True, array_like=True):
     is_partial: bool = False
     """Whether these search results are incomplete because some of the user's other chats could not
     be searched."""
+    needs: tuple[tuple[Place, tuple[Place, ...]], ...] = ()
+    """The messages without which a quote would mislead, such as its correction, by its place. This
+    and the next field are set from feature level 6 on."""
+    gap_tokens: int = 0
+    """The tokens of the line between quotes that did not follow each other, or 0 for no line."""
 
 
 class ContextWrite(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -786,7 +791,11 @@ Command = (
 
 _encode = msgspec.msgpack.Encoder().encode
 _GROWN_FIELDS: Final = {
-    AppendMessages: {"create": record_encoder(Defaults), "parent": record_encoder(NewHead)},
+    AppendMessages: {
+        "create": record_encoder(Defaults),
+        "parent": record_encoder(NewHead),
+        "recall": record_encoder(Candidates),
+    },
     PutConfig: {"defaults": record_encoder(Defaults), "head": record_encoder(NewHead)},
     SwitchBranch: {"head": record_encoder(NewHead)},
     PutPolicyCommand: {"record": record_encoder(PolicyRecord)},

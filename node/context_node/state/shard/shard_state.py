@@ -31,9 +31,9 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.erasures import ERASED_DIGEST
 from context_node.state.shard.file_state import Upload
+from context_node.state.shard.guessed_budgets import is_budget_guessed
 from context_node.state.shard.loads import RestoreProgress
 from context_node.state.shard.past_windows import rewrite_record
-from context_node.state.shard.guessed_budgets import is_budget_guessed
 from context_node.state.shard.policies import (
     Policy,
     followed_spec,

@@ -1,0 +1,84 @@
+"""Applies the rules of a note's quotes to the texts that a search has found (W20, W21).
+
+Only a leader runs this code, and puts its results into the command, so a change needs no gate.
+"""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import accumulate
+
+from context_windows.compaction.excerpts import LONG_CHARS, end_of
+from context_windows.compaction.note_layout import Group
+from context_windows.compaction.quotes import END_SENTENCES_MAX, Quotes
+from context_windows.window import sentences
+from context_windows.window.list_entries import SENTENCE, SPEAKER, ListEntry, quoted_text
+from context_windows.window.sentences import WORD_BYTES
+
+NEARBY_SENTENCES = 2
+"""A passage may need this many sentences on each side, such as one that limits it."""
+
+_PIECE = re.compile(r".{1,100}(?:\s|$)|.{1,100}", re.DOTALL)
+"""Matches a piece of a text that has no sentences, such as JSON."""
+
+
+def framed(text: str, start: int, end: int) -> str:
+    """Return the quote for the characters `[start, end)` of a message. That is all of a short
+    message. Of a long one, it has whole sentences and both ends, and shows each cut."""
+    if len(text) <= LONG_CHARS:
+        return text
+    found = [*_pieces(text)]
+    ends = [*accumulate(map(len, found))]
+    hit = [at for at, each in enumerate(found) if start < ends[at] < end + len(each)]
+    near = range(hit[0] - NEARBY_SENTENCES, hit[-1] + NEARBY_SENTENCES + 1)
+    # Reading each sentence of a long document would take too long.
+    read = {*range(END_SENTENCES_MAX), *near, *range(len(found) - END_SENTENCES_MAX, len(found))}
+    chosen = {at: found[at] for at in sorted(read) if 0 <= at < len(found)}
+    speaker, *entries = _entries(0, chosen, len(found), is_long=True)
+    wanted = [entry for at, entry in zip(chosen, entries, strict=True) if hit[0] <= at <= hit[-1]]
+    group = set(Quotes([speaker, *entries]).with_needed(wanted))
+    kept = [entry for entry in entries if entry in group]
+    return text if len(kept) == len(found) else quoted_text(speaker, kept)
+
+
+def corrections(texts: Sequence[str]) -> list[set[int]]:
+    """Return, for each of these messages, the positions of the later ones that may correct it."""
+    entries = []
+    for seq, text in enumerate(texts):
+        found, is_long = sentences.split_sentences(text), len(text) > LONG_CHARS or "\n" in text
+        entries += _entries(seq, dict(enumerate(found)), len(found), is_long=is_long)
+    quotes = Quotes(entries)
+    return [quotes.corrections_of(seq) for seq in range(len(texts))]
+
+
+def needs_question(text: str, before: str) -> bool:
+    """Whether a message, such as "Yes", means nothing without the message `before` it."""
+    first, *others = sentences.split_sentences(text[:LONG_CHARS])
+    # A longer message that only begins with few words, such as a greeting, can stand alone.
+    is_bare = not others or sentences.is_yes_or_no(first)
+    return is_bare and sentences.is_reply(first, end_of(before))
+
+
+def repeats(text: str, before: str) -> bool:
+    """Whether an answer repeats a number, or a third of its words, from the message `before` it.
+    A correction of that message then applies to the answer too."""
+    words = {at for at in sentences.words_in([text]) if len(at) >= WORD_BYTES or at.isdigit()}
+    shared = words & sentences.words_in([before])
+    return any(map(bytes.isdigit, shared)) or 0 < len(words) <= 3 * len(shared)
+
+
+def _pieces(text: str) -> Iterator[str]:
+    for sentence in sentences.all_sentences(text):
+        is_long = len(sentence) > sentences.SENTENCE_CHARS_MAX
+        yield from _PIECE.findall(sentence) if is_long else [sentence]
+
+
+def _entries(seq: int, chosen: Mapping[int, str], count: int, *, is_long: bool) -> Group:
+    """Return the entries for some of a message's `count` sentences, by their position."""
+    return [
+        ListEntry(seq, SPEAKER, "", 0, 0, int(is_long), is_note=True),
+        *[
+            ListEntry(seq, SENTENCE, sentence, 0, 0, count - at - 1, is_note=True)
+            for at, sentence in chosen.items()
+            if sentence
+        ],
+    ]

@@ -1,0 +1,135 @@
+"""A recalled block follows the rules of a note (W20, W21), and spares the prompt cache."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+
+from support.api.http_api import Api
+from support.contexts.recalls import blocks
+from support.contexts.window_checker import Checker, read
+from support.nodes.in_process import http_api
+
+Json = dict[str, Any]
+CHAT = "/v1/contexts/c"
+ALWAYS = {"strategy": "last_n", "recall": {"when": "always", "tokens": 300}}
+
+
+def chat(*texts: str) -> list[Json]:
+    return [{"role": ("user", "assistant")[n % 2], "content": text} for n, text in enumerate(texts)]
+
+
+def talk(turns: int, words: int = 5) -> list[Json]:
+    return [each for at in range(turns) for each in chat(f"Day {at}?", "Rain. " * words)]
+
+
+@asynccontextmanager
+async def context(policy: Json, history: list[Json], budget: int = 1_500) -> AsyncIterator[Api]:
+    async with http_api() as api:
+        await api.call("PUT", CHAT, {"token_budget": budget, "policy": policy})
+        assert (await api.call("POST", f"{CHAT}/messages", {"messages": history})).status == 201
+        yield api
+
+
+async def step(api: Api, message: Json) -> Json:
+    assert (await api.call("POST", f"{CHAT}/messages", {"message": message})).status == 201
+    window: Json = (await api.get(f"{CHAT}/context")).json
+    return window
+
+
+async def recalled(history: list[Json], question: str, policy: Json = ALWAYS) -> str:
+    """The block for a question, which the checker has read, or "" if there is none."""
+    async with context(policy, [*history, *talk(90)]) as api:
+        window = await step(api, chat(question)[0])
+        stored = (await api.get(f"{CHAT}/messages?limit=1000")).json["messages"]
+    checker = Checker([*map(read, stored)], [*map(read, window["messages"])], 1_500)
+    assert [*checker.false_pairs(), *checker.frames()] == []
+    return window["messages"][-2]["parts"][0]["text"] if blocks(window) else ""
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    ("first", "filler", "last"),
+    [
+        (
+            "Here is a page that I found:\n",
+            "Nothing is new in the town. ",
+            "Is that a scam, you think?",
+        ),
+        (
+            "Übersetze diese Seite bitte für mich:\n",
+            "Es gibt nichts Neues. ",
+            "Stimmt das denn alles so?",
+        ),
+    ],
+)
+async def test_w21_the_middle_of_a_pasted_page_comes_with_its_ends(
+    first: str, filler: str, last: str
+):
+    page = f"{first}{filler * 900}I am allergic to walnuts. Only in winter. {filler * 900}{last}"
+
+    block = await recalled(chat(page, "Done."), "Can I eat walnuts?")
+
+    assert first.strip() in block and f"… {last}" in block
+    assert "I am allergic to walnuts. Only in winter." in block
+
+
+@pytest.mark.slow
+async def test_w21_a_short_message_is_recalled_whole():
+    text = "Translate this. " + "It is a line of the play. " * 18 + "I am allergic to walnuts."
+    assert f"1 user: {text}\n" in await recalled(chat(text, "Done."), "Can I eat walnuts?")
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    ("turns", "change"),
+    [
+        (20, "My address is now 9 Oak Road."),
+        (20, "That address is no longer right."),
+        (0, "Sorry, I meant 9 Oak Road."),
+    ],
+)
+@pytest.mark.parametrize("tokens", [300, 70])
+async def test_w20_an_old_address_is_recalled_only_with_its_change(
+    turns: int, change: str, tokens: int
+):
+    old = chat("My address for parcels is 12 Elm Street.", "Parcels go to 12 Elm Street.")
+    policy = {**ALWAYS, "recall": {"when": "always", "tokens": tokens}}
+
+    block = await recalled(
+        [*old, *talk(turns), *chat(change, "Ok.")], "Where do parcels go?", policy
+    )
+
+    assert change in block or (tokens < 300 and "Elm" not in block)
+
+
+@pytest.mark.slow
+async def test_w20_a_recalled_reply_comes_with_its_question():
+    history = chat("Hello", "Which drug must you avoid?", "Penicillin.", "Noted.")
+    policy = {**ALWAYS, "recall": {"when": "always", "tokens": 66}}
+    block = await recalled(history, "Is penicillin fine?", policy)
+    assert "2 assistant: Which drug must you avoid?\n3 user: Penicillin.\n" in block
+
+
+@pytest.mark.slow
+async def test_a_pause_compacts_a_window_with_recall():
+    policy = {"strategy": "auto", "config": {"cache_lifetime_s": 300}, "recall": {"when": "auto"}}
+    history = [{**each, "inserted_at": "2020-01-01T00:00:00Z"} for each in talk(20, 25)]
+    async with context(policy, history) as api:
+        before = (await api.get(f"{CHAT}/context")).json["used_tokens"]
+        after = (await step(api, chat("And tomorrow?")[0]))["used_tokens"]
+    assert after < before * 2 // 3
+
+
+@pytest.mark.slow
+async def test_w4_a_distant_block_leaves_only_with_a_compaction_of_the_messages():
+    policy = {"strategy": "last_n", "recall": {"when": "auto"}}
+    async with context(policy, [*chat("My locker has the code 4711.", "Ok."), *talk(90)]) as api:
+        window = await step(api, chat("Which code has my locker?")[0])
+        assert blocks(window)
+        for message in [*chat("", "It is 4711.")[1:], *chat("Hm.", "Well. " * 8) * 100]:
+            before, window = window, await step(api, message)
+            if not blocks(window):
+                break
+    assert window["used_tokens"] < before["used_tokens"] * 2 // 3
