@@ -66,7 +66,7 @@ def namespace(operator: str, request: pytest.FixtureRequest) -> Iterator[str]:
             ["kubectl", "-n", name, "logs", *jobs], capture_output=True, text=True, check=False
         ).stdout
     )
-    kubectl("delete", "namespace", name, "--wait=false")
+    kubectl("delete", "namespace", name, "--wait=false", "--ignore-not-found")
 
 
 def contents(cluster: Cluster, *words: str, paths: list[str] | None = None) -> Any:
