@@ -810,8 +810,8 @@ They omit those fields when they are unused, so that a command has the bytes tha
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
-_ADDED_FIELDS: Final[Mapping[type, int]] = {AppendMessages: 2, PutConfig: 1}
-"""How many last fields each command has got since it was released. Their default is None."""
+_ADDED_FIELDS: Final[Mapping[type, int]] = {AppendMessages: 2, PutConfig: 1, DeletePolicyCommand: 1}
+"""How many last fields each command has got since its release. Their default is None or False."""
 
 _encode_rules = lru_cache(maxsize=16)(record_encoder(Rules))
 
@@ -825,7 +825,7 @@ def encode_command(command: Command) -> bytes:
         encoded["rules"] = msgspec.Raw(_encode_rules(command.rules))
     fields = list(msgspec.structs.astuple(msgspec.structs.replace(command, **encoded)))
     for _ in range(_ADDED_FIELDS.get(type(command), 0)):
-        if fields[-1] is None:
+        if fields[-1] is None or fields[-1] is False:
             fields.pop()
     return _encode([command.__struct_config__.tag, *fields])
 
