@@ -36,6 +36,7 @@ class UpgradeRun(ClientRun):
         """The number of streamed answers, by the release and the way of their client."""
         self._folder, self._old, self._first = folder, old_python, first_python
         self._past_windows: dict[tuple[str, int], Any] = {}
+        self._finalized = asyncio.Event()
 
     async def upgrade(self) -> Report:
         urls = [machine.url for machine in self.machines]
@@ -101,6 +102,7 @@ class UpgradeRun(ClientRun):
         status = await self._command(sys.executable, "cluster", "status")
         assert "windows and features wait" in status
         await self._raise_level(sys.executable)
+        self._finalized.set()
         await self._check(store, "new")
         await self._kill_leader()
         await self._check(store, "new")
@@ -150,6 +152,8 @@ class UpgradeRun(ClientRun):
         agree."""
         urls = ",".join(machine.url for machine in self.machines)
         async with running_worker(way, urls, **build) as worker:
+            if release != PREVIOUS:  # Apps are upgraded last.
+                await self._finalized.wait()
             while not self._stop.is_set():
                 chat = store.context(f"answer-{next(self._names)}")
                 asked = await worker.ask(chat.id, words=20, pause_s=0.3).shown()
