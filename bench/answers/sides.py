@@ -114,7 +114,8 @@ def _fill_nodes(urls: list[str], workload: Workload, opens_chats: bool) -> None:
     Otherwise each measured turn would change them, which costs a request and a log entry."""
 
     def fill(turn: Turn) -> None:
-        chat = store.open_chat(turn.chat_id, turn.user, "create", **recipe.SETTINGS)
+        # Not `open_chat`, whose check the nodes of an older commit do not know.
+        chat = store.context(turn.chat_id, metadata={"user": turn.user}, **recipe.SETTINGS)
         chat.append(workload.histories[turn.chat_id])
         if not opens_chats:
             store.context(turn.chat_id, **recipe.SETTINGS).window("openai")
