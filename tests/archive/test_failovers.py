@@ -31,6 +31,7 @@ def contents(dsn: str) -> list[set[tuple]]:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("restarts", [False, pytest.param(True, marks=pytest.mark.full)])
 async def test_a_standby_that_lags_gets_the_erasures_and_messages_that_it_has_missed(
     own: PostgresServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, restarts: bool

@@ -99,6 +99,7 @@ async def present(service: Any) -> dict[str, Any]:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 async def test_b4_a_recovery_has_every_archived_write_and_no_erased_text(
     tmp_path: Path, dsn: str
 ) -> None:
@@ -151,6 +152,7 @@ async def test_b1_a_named_backup_is_not_extended_and_a_restore_can_go_without_th
 
 
 @pytest.mark.slow
+@pytest.mark.full
 async def test_a_chat_that_is_damaged_in_the_archive_stays_as_the_backup_has_it(
     tmp_path: Path, dsn: str
 ) -> None:
@@ -163,6 +165,7 @@ async def test_a_chat_that_is_damaged_in_the_archive_stays_as_the_backup_has_it(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 async def test_the_new_cluster_goes_on_in_the_schema_and_its_erasures_reach_the_old_rows(
     tmp_path: Path, dsn: str
 ) -> None:
@@ -218,6 +221,7 @@ def test_h6_only_the_successor_of_a_silent_cluster_takes_its_archive(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("has_backup", [True, False])
 async def test_an_answer_that_was_running_ends_and_no_tool_runs_again(
     tmp_path: Path, dsn: str, monkeypatch: pytest.MonkeyPatch, has_backup: bool

@@ -84,6 +84,7 @@ def test_s8_callers_with_the_same_opening_get_a_chat_each(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_callers_who_ask_at_the_same_moment_get_a_chat_each(
     gateway: Gateway, store: Store, api: str
 ):
@@ -99,6 +100,7 @@ def test_callers_who_ask_at_the_same_moment_get_a_chat_each(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("is_other_ahead", [False, True])
 def test_a_repeat_with_a_key_gets_its_response_although_another_chat_is_equal(
     gateway: Gateway, is_other_ahead: bool
@@ -115,6 +117,7 @@ def test_a_repeat_with_a_key_gets_its_response_although_another_chat_is_equal(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_one_callers_edits_and_other_tries_stay_in_one_chat(
     gateway: Gateway, store: Store, model: Model, api: str
 ):
@@ -132,6 +135,7 @@ def test_one_callers_edits_and_other_tries_stay_in_one_chat(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_chat_whose_every_question_is_rewritten_is_one_chat(
     gateway: Gateway, store: Store, model: Model, api: str
 ):
@@ -145,6 +149,7 @@ def test_a_chat_whose_every_question_is_rewritten_is_one_chat(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_chats_whose_every_answer_is_rewritten_are_one_chat_each(
     gateway: Gateway, store: Store, api: str
 ):

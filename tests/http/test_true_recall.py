@@ -76,6 +76,7 @@ async def test_w21_the_middle_of_a_pasted_page_comes_with_its_ends(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 async def test_w21_a_short_message_is_recalled_whole():
     text = "Translate this. " + "It is a line of the play. " * 18 + "I am allergic to walnuts."
     assert f"1 user: {text}\n" in await recalled(chat(text, "Done."), "Can I eat walnuts?")
@@ -105,6 +106,7 @@ async def test_w20_an_old_address_is_recalled_only_with_its_change(
 
 
 @pytest.mark.slow
+@pytest.mark.full
 async def test_w20_a_recalled_reply_comes_with_its_question():
     history = chat("Hello", "Which drug must you avoid?", "Penicillin.", "Noted.")
     policy = {**ALWAYS, "recall": {"when": "always", "tokens": 66}}
@@ -113,6 +115,7 @@ async def test_w20_a_recalled_reply_comes_with_its_question():
 
 
 @pytest.mark.slow
+@pytest.mark.full
 async def test_a_pause_compacts_a_window_with_recall():
     policy = {"strategy": "auto", "config": {"cache_lifetime_s": 300}, "recall": {"when": "auto"}}
     history = [{**each, "inserted_at": "2020-01-01T00:00:00Z"} for each in talk(20, 25)]
@@ -123,6 +126,7 @@ async def test_a_pause_compacts_a_window_with_recall():
 
 
 @pytest.mark.slow
+@pytest.mark.full
 async def test_w4_a_distant_block_leaves_only_with_a_compaction_of_the_messages():
     policy = {"strategy": "last_n", "recall": {"when": "auto"}}
     async with context(policy, [*chat("My locker has the code 4711.", "Ok."), *talk(90)]) as api:

@@ -45,6 +45,7 @@ def test_w1_a_guessed_budget_cuts_no_question(store: Store, settings: Json):
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_w1_the_steps_after_such_a_question_have_the_budget_to_themselves(store: Store):
     chat = store.context(uuid4().hex)
     question_tokens = chat.append(CONTRACT).token_estimate
@@ -61,6 +62,7 @@ def test_w1_the_steps_after_such_a_question_have_the_budget_to_themselves(store:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_w1_a_chosen_budget_still_cuts_the_question(store: Store):
     own, unset = store.context(uuid4().hex, budget=8_192), store.context(uuid4().hex)
     own.append(CONTRACT)
@@ -74,6 +76,7 @@ def test_w1_a_chosen_budget_still_cuts_the_question(store: Store):
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_w1_the_default_of_an_operator_is_chosen(tmp_path: Path):
     with running_node(tmp_path, "--default-token-budget", "8192") as node, Store(node.url) as store:
         chat = store.context("c")

@@ -91,12 +91,14 @@ def test_w11_a_system_message_after_a_hidden_question_saves_no_answer_from_a_cle
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_w1_a_chat_without_a_user_can_remove_its_system_messages(store: Store):
     run = [each for at in range(60) for each in (GREETING, system(f"Seen {at}. " + "Rain. " * 20))]
     assert len(window(store, [*run, GREETING])) < 60
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_w3_a_later_system_message_stays_in_its_place(store: Store):
     sent = window(store, [PROMPT, *talk(5), DEVELOPER, *talk(40)])
 
@@ -105,6 +107,7 @@ def test_w3_a_later_system_message_stays_in_its_place(store: Store):
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_w3_later_system_messages_stay_in_their_share_and_the_newest_first(store: Store):
     rules = [system(f"Rule {at} replaces all others. " + "Obey. " * 10) for at in range(20)]
     history = [each for at, rule in enumerate(rules) for each in (*turn(at), rule)]
@@ -115,6 +118,7 @@ def test_w3_later_system_messages_stay_in_their_share_and_the_newest_first(store
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_w3_a_repeated_or_long_system_message_displaces_no_other(store: Store):
     reminded = [each for at in range(20) for each in (*turn(at), system("Be brief."))]
     long = system("Here are the prices. " + "One costs two. " * 200)
