@@ -24,6 +24,7 @@ from collections.abc import (
 )
 from concurrent.futures import Future, InvalidStateError
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
+from functools import cache
 from typing import Any, Protocol, TypeVar
 
 from contextstore.core.answering import Answer, AskModel, Job, Returned, RunTools, Work, take_steps
@@ -38,6 +39,7 @@ from contextstore.core.leases import current_lease, when_parent_stops
 from contextstore.core.outputs import Output
 from contextstore.core.responses import ToolCall
 from contextstore.core.running_calls import RETURN_S
+from contextstore.core.tracing import untraced
 from contextstore.core.turns import HandOver, TurnCalls
 
 T = TypeVar("T")
@@ -136,6 +138,7 @@ class AsyncResponder:
         self._turns.add(job.turn)
         task = self._spawn(self._answer(run, job, stored))
         task.add_done_callback(lambda _: stored.cancel())
+        task.add_done_callback(lambda _: job.turn.span.end(None))  # It may be cancelled twice.
         await stored
 
         def stop() -> None:
@@ -150,7 +153,8 @@ class AsyncResponder:
             while True:
                 await claim()
 
-        self._claiming.add(asyncio.create_task(repeat()))
+        with untraced():
+            self._claiming.add(asyncio.create_task(repeat()))
 
     def start_takeover(self, work: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
         """Run an app's function in the background. Returns a function that waits for its end."""
@@ -198,6 +202,7 @@ class AsyncResponder:
         return job.answer(is_new, error)
 
     async def _do_all(self, run: _AsyncRun, job: Job) -> None:
+        job.turn.span.start()
         current_lease.set(job.turn.lease)
         steps = take_steps(job)
         work = _next_work(steps)
@@ -276,6 +281,7 @@ class Responder:
         if self.is_closed:
             raise RuntimeError(CLOSED)
         run(job.turn.ask(job.question, job.read, job.begin_fields))
+        _finish_at_exit()
         answer: Future[Answer] = Future()
         arguments = self._answer, run, job, answer
         # A daemon, because a model that never responds must not keep the process alive.
@@ -301,7 +307,8 @@ class Responder:
                 if not self.is_closed:  # Otherwise its connection was closed under it.
                     raise
 
-        threading.Thread(target=repeat, name="contextstore", daemon=True).start()
+        with untraced():
+            threading.Thread(target=repeat, name="contextstore", daemon=True).start()
 
     def start_takeover(self, work: Callable[[], None]) -> Callable[[], None]:
         """Run an app's function in the background. Returns a function that waits for its end."""
@@ -312,6 +319,7 @@ class Responder:
             except Exception:
                 logger.exception(NOT_TAKEN_OVER)
 
+        _finish_at_exit()
         thread = threading.Thread(target=logged, name="contextstore", daemon=True)
         thread.start()
         self._takeovers.add(thread)
@@ -326,6 +334,7 @@ class Responder:
         self._join(self._shutdown_s)
         for run, job in list(self._jobs.values()):
             run(job.turn.leave(SystemExit(), LEAVE_S))
+            job.turn.span.end(None)  # Its thread may never return.
             job.turn.lease.stopping.send()
         self._join(LEAVE_S)
 
@@ -371,6 +380,7 @@ class Responder:
                 answer.set_result(job.answer(True, error))
 
     def _do_all(self, run: _Run, job: Job) -> None:
+        job.turn.span.start()
         current_lease.set(job.turn.lease)
         steps = take_steps(job)
         work = _next_work(steps)
@@ -413,7 +423,13 @@ class Responder:
 _responders: weakref.WeakSet[Responder] = weakref.WeakSet()
 
 
-@atexit.register
+@cache
+def _finish_at_exit() -> None:
+    """Exit handlers run in reverse order. So this is called at the first answer, when the app has
+    set up what answers use, such as the exporter of their spans."""
+    atexit.register(_finish_answers)
+
+
 def _finish_answers() -> None:
     """Django and Flask have no hook for a shutdown, so the end of the process has to do."""
     for responder in list(_responders):

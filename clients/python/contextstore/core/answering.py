@@ -93,6 +93,7 @@ class Job:
     def answer(self, is_new: bool, error: BaseException | None) -> Answer:
         """Describe the answer once its turn was left. `error` has interrupted it, or is None."""
         turn = self.turn
+        turn.span.end(error)
         if turn.is_handed_over:  # The worker that finishes it has the new answer.
             return Answer(turn.text, "abandoned", False)
         if isinstance(error, TurnTaken):  # The same, after this worker was frozen or partitioned.

@@ -1,5 +1,6 @@
 """Runs the client's background work, such as saving an answer while it streams, in tasks or
-threads. Errors in that work are logged, not raised."""
+threads. Errors in that work are logged, not raised. It serves many requests, so it belongs to the
+trace of none."""
 
 import asyncio
 import os
@@ -8,6 +9,7 @@ from collections.abc import Awaitable, Callable, Hashable
 from contextlib import suppress
 
 from contextstore.core.exchange import logger
+from contextstore.core.tracing import untraced
 
 
 class AsyncBackground:
@@ -23,7 +25,7 @@ class AsyncBackground:
             except Exception:
                 logger.debug("Work in the background failed.", exc_info=True)
 
-        with suppress(RuntimeError):  # There is no loop of asyncio.
+        with untraced(), suppress(RuntimeError):  # There is no loop of asyncio.
             self._tasks.add(task := asyncio.get_running_loop().create_task(run()))
             task.add_done_callback(self._tasks.discard)
 
@@ -47,7 +49,8 @@ class Background:
             except Exception:
                 logger.debug("Work in the background failed.", exc_info=True)
 
-        with suppress(RuntimeError):  # The platform has no threads, or the interpreter is ending.
+        # The platform may have no threads, or the interpreter may be ending.
+        with untraced(), suppress(RuntimeError):
             threading.Thread(target=run, name="contextstore", daemon=True).start()
 
     def cancel(self) -> None:

@@ -33,6 +33,7 @@ from contextstore.core.pages import ChatRequest
 from contextstore.core.refused_results import send_results
 from contextstore.core.responses import Decision, ToolCall, Window, parse_response
 from contextstore.core.takeovers import Takeover
+from contextstore.core.tracing import AnswerSpan
 from contextstore.core.ui_parts import awaits_approval, is_tool_part
 
 IfBusy = Literal["wait", "stop"]
@@ -65,6 +66,7 @@ class TurnCalls:
         self, context: ContextCalls, answer_s: float, live: LiveChannel, is_patient: bool = False
     ) -> None:
         self.lease = Lease()
+        self.span = AnswerSpan(context, self.lease)
         self.heartbeat = Heartbeat(
             context, live, self.lease, answer_s, lambda: self.draft, self._give_up
         )
