@@ -51,10 +51,14 @@ export class FrameworkError extends Error {
   override name = "FrameworkError";
 }
 
+/** A symbol, so that JSON leaves it out of a request. */
+export const ERROR_TYPE = Symbol();
+
 /** The reason for the user as `error`, and that for whoever runs the app as `cause`. */
 export interface Failure {
   error?: string;
   cause: string;
+  [ERROR_TYPE]?: string;
 }
 
 /**
@@ -69,6 +73,7 @@ export function failureOf(error: unknown, reason = reasonForUser(error)): Failur
   return {
     error: reason?.slice(0, CHARS_MAX) || undefined,
     cause: causeOf(error).slice(0, CHARS_MAX),
+    [ERROR_TYPE]: error instanceof Error ? error.name : undefined,
   };
 }
 

@@ -9,6 +9,7 @@ import type { LiveStatus, Progress } from "./api.js";
 import { Unavailable } from "./errors.js";
 import { type Exchange, read } from "./exchange.js";
 import { warnOnce } from "./settings.js";
+import { untraced } from "./tracing.js";
 
 /** The longest that text waits while somebody is reading along. */
 const TICK_MS = 40;
@@ -55,6 +56,10 @@ export class LiveChannel {
 
   /** Send what is due. A heartbeat includes every turn. */
   tick(isHeartbeat: boolean): void {
+    untraced(() => this.sendDue(isHeartbeat));
+  }
+
+  private sendDue(isHeartbeat: boolean): void {
     const filling = new Map<string | undefined, [Map<Writer, Progress>, number]>();
     for (const writer of this.writers.keys()) {
       const progress = !this.sending.has(writer) && writer.progress(isHeartbeat);

@@ -7,6 +7,7 @@
 
 import type { ShardMap as Found } from "./api.js";
 import { blake2b64 } from "./blake2b.js";
+import { untraced } from "./tracing.js";
 
 const NODE_ID = "X-Context-Node-Id";
 /**
@@ -81,7 +82,7 @@ export class ShardMap {
     if (++this.detours < DETOURS_MAX || this.now() < this.refreshAt) return;
     this.detours = 0;
     this.refreshAt = this.now() + VERIFIED_MS; // in case that the process is frozen or this fails
-    this.refresh().catch(() => {});
+    untraced(() => this.refresh()).catch(() => {});
   }
 
   /** Stop using discovered nodes for `RETRY_MAX_MS`, so that requests go to the configured URLs. */

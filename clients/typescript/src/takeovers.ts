@@ -9,6 +9,7 @@ import { NotFound } from "./errors.js";
 import { read } from "./exchange.js";
 import { checkOptions } from "./options.js";
 import type { Shared } from "./shared.js";
+import { untraced } from "./tracing.js";
 
 /** How long one request waits at the node for an answer that needs a worker. */
 const WAIT_S = 20;
@@ -65,7 +66,7 @@ export class Takeovers {
         }
       }
     };
-    worker.track(repeat());
+    worker.track(untraced(repeat));
   }
 
   /** See `Store.takeOver`. */

@@ -54,6 +54,8 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   error: Error | undefined;
   /** Why this worker cannot go on, although its turn is running. */
   failure: Error | undefined;
+  /** The name of the error for which the answer has failed, for its span. */
+  errorType: string | undefined;
   /** Aborted when the model must not go on: after a stop, a `failure`, or the loss of the turn. */
   readonly stopping = new AbortController();
   /** Called after each heartbeat. */

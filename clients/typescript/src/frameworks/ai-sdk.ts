@@ -26,6 +26,7 @@ import { AnswerError, failureOf } from "../failures.js";
 import { checkOptions } from "../options.js";
 import { type Step as TurnStep, TurnCalls } from "../turn-calls.js";
 import type { Takeover } from "../takeovers.js";
+import { inAnswerSpan } from "../tracing.js";
 import { type UserId, userId } from "../users.js";
 import { AnswerStream, type Chunks, openStream, type Writer } from "./answer-stream.js";
 import { AppChanges } from "./app-changes.js";
@@ -250,8 +251,10 @@ async function start<TOOLS extends ToolSet>(
   const answer = async (step: TurnStep): Promise<Answering> => {
     const position = takeover ? undefined : first.position;
     if (!step.token) return { stream: await followed(context, position) };
-    const begun = await begunAt(turn, step, id, posted.message ?? posted.messages?.at(-1));
-    return callModel(turn, begun, ask, own, { ...options, tools }, !takeover);
+    return inAnswerSpan(turn, async () => {
+      const begun = await begunAt(turn, step, id, posted.message ?? posted.messages?.at(-1));
+      return callModel(turn, begun, ask, own, { ...options, tools }, !takeover);
+    });
   };
   if (first.state !== "waiting" || takeover)
     return { waits: !first.token, ...(await answer(first)) };

@@ -12,7 +12,7 @@ import type { Message, MessageUsage } from "../api.js";
 import type { Context } from "../context.js";
 import type { Ending } from "../endings.js";
 import { Conflict, Unavailable } from "../errors.js";
-import { type Failure, failureOf } from "../failures.js";
+import { ERROR_TYPE, type Failure, failureOf } from "../failures.js";
 import { warnOnce } from "../settings.js";
 import type { TurnCalls, WindowRead } from "../turn-calls.js";
 import type { Window } from "../window.js";
@@ -246,6 +246,7 @@ export class AnswerWriter {
   /** Store the final answer, and so end the turn. Returns its ending. */
   async finish(ending: Ending, failure?: Failure): Promise<Ending> {
     const { turn, newest } = this;
+    turn.errorType = failure?.[ERROR_TYPE];
     this.stopListening();
     await this.draft.close();
     try {
@@ -257,6 +258,7 @@ export class AnswerWriter {
       if (turn.state === "running") {
         // Without an ending, the next question would have to wait until the node gives up.
         const end = { ending: "failed", ...failureOf(error) };
+        turn.errorType ??= end[ERROR_TYPE];
         if (!(error instanceof Unavailable)) await turn.write(end).catch(() => {});
         throw error;
       }
