@@ -49,6 +49,7 @@ nav:
   - Reference:
       - For apps:
           - Recipes: using/chat.md
+          - Test your app: using/testing.md
           - Users, teams and staff: using/users.md
           - Agent frameworks in Python: clients/python-agents.md
           - Agent frameworks in TypeScript: clients/typescript-agents.md
