@@ -194,11 +194,11 @@ def test_neither_a_long_chat_nor_another_key_pushes_out_what_was_learned(
     ],
 )
 def test_a_refusal_gives_its_sizes(message: str, sizes: tuple[int | None, int | None]):
-    overflow = as_overflow({"error": {"message": message}})
+    overflow = as_overflow(400, {"error": {"message": message}})
     assert overflow is not None and (overflow.limit, overflow.prompt_tokens) == sizes
 
 
 def test_a_list_of_models_gives_the_limit_of_one():
     models = [{"id": "a", "max_model_len": 10}, {"id": "b", "context_length": 20}, {"id": "c"}]
     assert [listed_limit(models, name) for name in "abcd"] == [10, 20, None, None]
-    assert as_overflow({"error": {"message": "temperature must be below 2"}}) is None
+    assert as_overflow(400, {"error": {"message": "temperature must be below 2"}}) is None

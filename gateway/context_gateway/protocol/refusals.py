@@ -1,29 +1,15 @@
 """Extracts a model's limits from a Chat Completions server's errors and its list of models.
 
-Each server words its "prompt too long" error differently, and this module recognizes the known
-wordings. After any other error with status 400, the gateway has to guess a smaller prompt size.
+The library recognizes the known wordings of "prompt too long". After any other error with status
+400, the gateway has to guess a smaller prompt size.
 """
 
 import re
 from typing import Any
 
 from context_gateway.protocol.errors import Json, Overflow
+from context_windows.refusals import error_text, too_long
 
-_TOO_LONG = re.compile(
-    r"(?:prompt|input|request|messages)s? (?:is |are )?too (?:long|large)|too many tokens"
-    r"|context[ _]?(?:length|size|window)[ _]?exceeded|exceed\w{0,40}.{0,40}(?:context|token limit)"
-    r"|maximum (?:context|prompt|model) length|(?:greater|longer) than.{0,20} context length"
-    r"|context window exceeds|token count.{0,20} exceeds|reduce the length",
-    re.IGNORECASE,
-)
-_LIMIT = re.compile(
-    r"(?:maximum (?:context|prompt|model) length (?:is|of)|context (?:size|length) \(|tokens >"
-    r"|context length is only|tokens allowed \(|model token limit:) ?(\d{1,9})"
-)
-_PROMPT = re.compile(
-    r"(\d{1,9}) (?:in the messages|input tokens)|input token count \((\d{1,9})"
-    r"|(?:resulted in|too long:|request \(|input \(|request contains) ?(\d{1,9}) tokens"
-)
 _IMAGES = re.compile(r"(?:at most|more than|maximum of|up to|only) (\d{1,4}) image", re.IGNORECASE)
 _CEILING = re.compile(
     r"max_\w{0,12}tokens.{0,60}(?:too (?:large|high)|less than|at most|range|exceed|greater than"
@@ -43,32 +29,15 @@ CEILING_MIN, GUESSED_CEILING_MIN = 512, 2_000
 """The lowest `max_tokens` for a retry: `CEILING_MIN` if the server's error names that number, and
 otherwise `GUESSED_CEILING_MIN`."""
 
-TEXT_CHARS_MAX = 2_000
-"""The maximum number of characters read from a model server's error message. Some servers include
-the whole request in the message."""
 
-
-def error_text(body: Any) -> str:
-    """Extract the message from an error response body, looking inside nested `error` and `message`
-    fields. The result is truncated to `TEXT_CHARS_MAX` characters."""
-    while isinstance(body, dict) and (inner := body.get("error") or body.get("message")):
-        body = inner
-    return str(body)[:TEXT_CHARS_MAX]
-
-
-def as_overflow(body: Any) -> Overflow | None:
-    """Return an `Overflow` if the error body says that the input is too long, and otherwise None.
-    The result includes the limit and the prompt size if the server states them."""
-    error = body.get("error", body) if isinstance(body, dict) else {}
-    fields, text = error if isinstance(error, dict) else {}, error_text(body)
-    limit, prompt = _LIMIT.search(text), _PROMPT.search(text)
-    if not limit and not _TOO_LONG.search(f"{text} {fields.get('code')} {fields.get('type')}"):
+def as_overflow(status: int, body: Any) -> Overflow | None:
+    """Return an `Overflow` if the error says that the input is too long, and otherwise None."""
+    if (found := too_long(status, body)) is None:
         return None
-    return Overflow(
-        "Shorten the instructions, the tools or the last message, and leave truncation at auto.",
-        _count(fields.get("n_ctx")) or (int(limit[1]) if limit else None),
-        _count(fields.get("n_prompt_tokens")) or (int(max(prompt.groups(""))) if prompt else None),
+    advice = (
+        "Shorten the instructions, the tools or the last message, and leave truncation at auto."
     )
+    return Overflow(advice, found.limit, found.prompt_tokens)
 
 
 def is_context_full(status: int, body: Any) -> bool:

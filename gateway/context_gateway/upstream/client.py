@@ -33,11 +33,11 @@ from context_gateway.protocol.event_streams import LineBuffer, event_data
 from context_gateway.protocol.refusals import (
     as_overflow,
     context_full_at,
-    error_text,
     is_context_full,
     listed_limit,
 )
 from context_gateway.upstream import ollama
+from context_windows.refusals import error_text
 
 logger = logging.getLogger(__name__)
 
@@ -417,7 +417,7 @@ class Upstream:
             return ContextFull()
         text = error_text(body)
         text = text.replace(self._api_key, "[key]") if self._api_key else text
-        overflow = as_overflow(body) if status != 429 else None
+        overflow = as_overflow(status, body)
         error = overflow or _other_error(status, text, retry_after)
         error.server_text = text
         return error
@@ -506,6 +506,6 @@ def _overflow_in_stream(first: bytes) -> Overflow | None:
     if not first.startswith(b'data: {"error"'):
         return None
     try:
-        return as_overflow(msgspec.json.decode(first[5:].partition(b"\n")[0]))
+        return as_overflow(200, msgspec.json.decode(first[5:].partition(b"\n")[0]))
     except (msgspec.DecodeError, UnicodeDecodeError):
         return None
