@@ -59,6 +59,7 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
     "claimTakeovers": [("/v1/takeovers", {"app": "app", "prefix": at}) for at in ("", "<chat>")],
     "declineTakeover": [(CHAT + "/takeovers/1", None)],
     "stopAnswers": [(CHAT + "/stop", {})],
+    "withdrawAnswer": [(CHAT + "/withdraw", {"message": 1, "reason": "No."})],
     "getMessages": [(CHAT + "/messages", None)],
     "getMessageById": [(CHAT + "/messages/by-id/open", None)],
     "getTail": [(CHAT + "/tail", None)],

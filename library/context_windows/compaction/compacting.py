@@ -48,6 +48,8 @@ from context_windows.compaction.user_requests import typed_texts
 from context_windows.messages.parts import REASONING_TYPES, needs_its_reasoning
 from context_windows.window.blocks import (
     has_blocks,
+    has_message,
+    passages_block,
     profile_block,
     unread_block,
     with_block,
@@ -101,6 +103,9 @@ free if all evictable messages were removed.
 the user's profile, out of the tokens that then remain.
 """
 
+KEPT_PASSAGES_SHARE = 0.85
+"""The most of a window's room for messages that an app's passages keep in a compaction."""
+
 
 def compact(window: Window, plan: Plan, arrival: Arrival | None = None) -> Outcome:
     """Shrink the window in place if it has outgrown the plan's limits. The call is cheap otherwise.
@@ -149,6 +154,8 @@ def _compact_sparing_question(window: Window, plan: Plan, reason: str) -> Outcom
 
 def _compact_now(window: Window, plan: Plan, reason: str) -> Outcome:
     if has_blocks(window.items):
+        if (passages := passages_block(window.items)) is not None:
+            return _compact_around_passages(window, plan, reason, passages)
         return replace(_compact_around_block(window, plan, reason), reason=reason)
     if not plan.marks_gaps:
         return _compact_around_list(window, plan, reason)
@@ -337,6 +344,25 @@ def _free_for_list(window: Window, plan: Plan, listed: int) -> int:
     free = room - (body if is_triggered else ceil(body / plan.trigger_ratio))
     # The window is not sent to a model until the tool results arrive.
     return listed if free < 0 and window.waiting else free
+
+
+def _compact_around_passages(window: Window, plan: Plan, reason: str, passages: Item) -> Outcome:
+    """Compact the rest of the window into the room that an app's passages leave. They stay, unless
+    the budget has fallen so far that they would crowd their own question out."""
+    before = window.items
+    window.replace_items([item for item in before if item is not passages])
+    if passages.tokens > share(plan.room(window), KEPT_PASSAGES_SHARE):
+        return replace(compact(window, plan), changed=True, reason=reason)
+    smaller = replace(
+        plan,
+        budget=plan.budget - passages.tokens,
+        items_max=plan.items_max - 1,
+        bytes_max=plan.bytes_max - len(passages.body),
+    )
+    outcome = _compact_now(window, smaller, reason)
+    if has_message(window.items, passages.seq):
+        window.replace_items(with_block(window.items, passages))
+    return outcome
 
 
 def _compact_around_block(window: Window, plan: Plan, reason: str) -> Outcome:

@@ -323,7 +323,7 @@ def _is_above_only_by_blocks(window: Window, plan: Plan) -> bool:
     """Whether only inserted search results push the window's tokens over the threshold for
     compaction. They are removed automatically, so they are no reason to pay for a summary."""
     extents = window.extents or to_extents(window.items)
-    recalled = sum([extent.tokens for extent in extents if type(extent) is Recalled])
+    recalled = sum([at.tokens for at in extents if type(at) is Recalled and not at.is_passages])
     body = window.tokens - window.prefix_tokens - recalled
     return recalled > 0 and body <= share(plan.room(window), plan.trigger_ratio)
 

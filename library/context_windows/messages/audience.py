@@ -7,6 +7,9 @@ AUDIENCE: Final = "audience"
 """The metadata field with an `Audience`. Without it, a system message is for the model, and any
 other for both."""
 
+WITHDRAWN: Final = "withdrawn"
+"""The metadata field with the reason, for the user, why an app has taken a message back."""
+
 Audience = Literal["both", "model", "page", "none"]
 
 AUDIENCES: Final = get_args(Audience)
@@ -21,7 +24,10 @@ def audience_of(role: str, metadata: Mapping[str, Any]) -> Audience:
 
 
 def is_for_page(message: Mapping[str, Any]) -> bool:
-    """Whether the people in a chat may read a stored message."""
+    """Whether the people in a chat may read a stored message. A question that was rejected stays
+    for them to see."""
+    if type(message["metadata"].get(WITHDRAWN)) is str and message["role"] != "user":
+        return False
     return audience_of(message["role"], message["metadata"]) in ("both", "page")
 
 

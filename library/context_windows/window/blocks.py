@@ -5,7 +5,8 @@ into one generated user message, called a *block*.
 
 Invariants: a block comes directly before the question for which it was recalled, and copies no
 message that is in the window. At most one block contains the user's profile, and that block belongs
-to no question. docs/design/search.md gives the reasons.
+to no question. At most one has an app's passages, and comes before its question's other block.
+docs/design/search.md gives the reasons.
 """
 
 from collections.abc import Iterable, Sequence
@@ -35,6 +36,9 @@ def with_block(items: Sequence[Item], block: Item, question_seq: int = 0) -> lis
     """
     if seq := block.seq or question_seq:
         position = next(at for at in reversed(range(len(items))) if items[at].is_message(seq))
+        earlier = items[position - 1] if position else None
+        if block.is_passages() and type(earlier) is RecalledItem and earlier.seq == seq:
+            position -= 1
     else:
         non_system = (at for at, item in enumerate(items) if item.role not in SYSTEM_ROLES)
         position = next(non_system, len(items))
@@ -45,6 +49,16 @@ def profile_block(items: Iterable[Item]) -> Item | None:
     """Return the generated message that tells the model what is known about the user from other
     chats, or None if the window has no such message."""
     return next((item for item in items if item.is_profile()), None)
+
+
+def passages_block(items: Sequence[Item]) -> Item | None:
+    """Return the block with an app's passages, or None if the window has none."""
+    return next((item for item in reversed(items) if item.is_passages()), None)
+
+
+def has_message(items: Sequence[Item], seq: int) -> bool:
+    """Whether a window has this message itself, as a block's question must be."""
+    return any(item.is_message(seq) for item in reversed(items))
 
 
 def unread_block(items: Sequence[Item]) -> Item | None:

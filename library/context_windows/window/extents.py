@@ -105,6 +105,11 @@ class Recalled(msgspec.Struct, frozen=True, array_like=True, tag=4, forbid_unkno
         sequence numbers: the messages that were found, and the question that the search was for."""
         return *self.quoted, (self.seq, self.seq)
 
+    @property
+    def is_passages(self) -> bool:
+        """Whether it holds an app's passages for the answer to the question `seq`."""
+        return bool(self.seq) and not (self.quoted or self.sources)
+
 
 class Listed(msgspec.Struct, frozen=True, array_like=True, tag=5, forbid_unknown_fields=True):
     """The database record of the generated message that lists ids, paths and sentences saved from

@@ -107,6 +107,10 @@ class Item(msgspec.Struct, frozen=True, gc=False, eq=False):
         message."""
         return False
 
+    def is_passages(self) -> bool:
+        """Whether this is the block of passages that an app has given for one answer."""
+        return False
+
     def is_profile(self) -> bool:
         """Whether the item contains the user's profile, which was recalled from other chats."""
         return False
@@ -304,6 +308,8 @@ class Info(msgspec.Struct, frozen=True, gc=False, array_like=True):
     precedes: int = 0
     """The sequence number of a user message that arrived while the model was still writing this
     answer, or 0 if none did. A window puts the answer before that user message."""
+    sent: bytes = b""
+    """For a step of an answer, the store's record of the request that it has made for the model."""
 
     @property
     def first_version(self) -> int:

@@ -58,7 +58,8 @@ class RecalledItem(Item, frozen=True):
     """A generated user message that shows the model earlier messages which a search has found.
 
     Its `seq` is the sequence number of the user question that the search was for. If it contains
-    the user's profile instead, which serves all questions, `seq` is 0.
+    the user's profile instead, which serves all questions, `seq` is 0. One that has a question but
+    quotes no message holds an app's passages. Their tokens count like those of pinned messages.
     """
 
     kind: ClassVar[int] = 3
@@ -74,6 +75,9 @@ class RecalledItem(Item, frozen=True):
 
     def is_profile(self) -> bool:
         return not self.seq
+
+    def is_passages(self) -> bool:
+        return self.in_prefix_itself
 
     def is_question(self) -> bool:
         return True
@@ -179,9 +183,10 @@ def stored_block(
     `body` is its complete JSON, and `seq` is the sequence number of the question that the search
     was for."""
     parts = (PartInfo(TEXT, "text", max(0, tokens - MESSAGE_OVERHEAD_TOKENS)),)
+    is_passages = bool(seq) and not (quoted or sources)
     return RecalledItem(
         seq, seq, "user", body, tokens, parts,
-        is_plain=True, in_prefix_itself=False, file_weight=0,
+        is_plain=True, in_prefix_itself=is_passages, file_weight=0,
         origin=origin, quoted=quoted, sources=sources,
     )  # fmt: skip
 

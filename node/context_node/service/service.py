@@ -15,9 +15,11 @@ from context_node.service.answers.ended_turns import EndedTurns
 from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.live_text import LiveText
 from context_node.service.answers.questions import Questions
+from context_node.service.answers.refusals import Refusals
 from context_node.service.answers.takeovers import Takeovers
 from context_node.service.answers.turn_log import TurnLog
 from context_node.service.answers.turns import Turns
+from context_node.service.answers.withdrawn_answers import WithdrawnAnswers
 from context_node.service.appends.appends import Appends
 from context_node.service.contexts.clock_resets import ClockResets
 from context_node.service.contexts.compactions import Compactions
@@ -222,6 +224,7 @@ class Service:
         self.takeovers = Takeovers(
             **common, log=turn_log, histories=histories, answers=self.answers
         )
+        self.withdrawn_answers = WithdrawnAnswers(**common, log=turn_log)
         self.turns: Turns = Turns(
             **common,
             log=turn_log,
@@ -229,13 +232,14 @@ class Service:
                 turn_log, Approvals(turn_log), self.appends, histories, self.answers
             ),
             ended=EndedTurns(turn_log, histories),
+            refusals=Refusals(turn_log, settings, common["now_ms"]),
+            withdrawn=self.withdrawn_answers,
             takeovers=self.takeovers,
             appends=self.appends,
             histories=histories,
             answers=self.answers,
             feature_level=feature_level,
         )
-        settings.before_override = self.takeovers.keep_preamble
         self.drafts = Drafts(
             **common,
             takeovers=self.takeovers,

@@ -25,7 +25,8 @@ ALWAYS_WRITTEN: Final = {
     "Tree": 6, "Unchanged": 2, "Upload": 6, "Why": 6, "WindowMeta": 9, "WindowRecord": 10,
     "Withdrawal": 3, "Defaults": 8, "Sources": 8, "Turn": 10, "Question": 2,
     "Caller": 7, "Approvals": 2, "NewHead": 12, "StoredMessage": 5, "Recount": 5, "Rules": 5,
-    "Candidates": 10, "Quote": 9, "Shared": 4,
+    "Candidates": 10, "Quote": 9, "Shared": 4, "Prompt": 2, "KeptPrompt": 3, "PromptChange": 2,
+    "LearnedLimit": 3, "Trial": 2, "Passages": 3,
 }  # fmt: skip
 """Maps the name of each stored struct to its original number of fields.
 

@@ -11,6 +11,7 @@ import msgspec
 from msgspec import UNSET
 
 from context_node.state.api.views import Segment, WindowMetadata
+from context_node.state.window.stored_items import passages_extent
 from context_windows.compaction.plan import Plan, needs_compaction, over_budget_reason
 from context_windows.messages.parts import encode_json
 from context_windows.window.extents import Extent, Summary, held_ranges, to_extents
@@ -61,6 +62,8 @@ def window_metadata(
     # A provider's cached prefix includes the instructions and tools, so the hash must too.
     if preamble:
         digest = sha256(preamble.digest() + digest.encode()).hexdigest()
+    extents = window.extents or to_extents(window.items)
+    passages = passages_extent(extents)
     return WindowMetadata(
         version=version,
         last_seq=last_seq,
@@ -71,9 +74,7 @@ def window_metadata(
         token_count=used_tokens,
         needs_compaction=needs_compaction(window, plan),
         over_budget=reason is not None,
-        segments=segments(window.extents or to_extents(window.items), last_seq)
-        if has_segments
-        else [],
+        segments=segments(extents, last_seq) if has_segments else [],
         prefix_hash=digest,
         stable_through_seq=window.stable_seq,
         rewritten_version=window.rewritten_version,
@@ -82,6 +83,7 @@ def window_metadata(
         forced=window.forced or UNSET,
         instructions_tokens=preamble.sizes.instructions if preamble.instructions else UNSET,
         tools_tokens=preamble.sizes.tools if preamble.tools else UNSET,
+        passages_tokens=passages.tokens if passages else UNSET,
         **(about_model or {}),
     )
 

@@ -157,6 +157,9 @@ class LargestRequests:
         add("reportProgress", "", "", body={"turns": reports})
         answer = {"messages": [{**self._largest_messages[0], "role": "assistant"}]}
         add("writeTurn", "", "", body=answer, id="turn-#", token="t")
+        passages = {"passages": [{"text": "word " * 200, "title": "😀" * 100}] * 1_000}
+        add("writeTurn", "passages", "turns", body=passages, id="tool-#", token="t")
+        add("withdrawAnswer", "", "", body={"message": 1, "reason": "😀" * 2_000}, id="turn-#")
         add("claimTakeovers", "", "", body={"app": "app", "limit": 100})
         add("declineTakeover", "", "", id="turn-#", seq=1)
         add("stopAnswers", "", "open", id="open-#")

@@ -82,7 +82,7 @@ class Chats:
         self.hidden: dict[str, set[int]] = {"chat": set()}
         self.cleared = {"chat": 0}
         self.billed = 0
-        """The input tokens that answers have reported."""
+        """The cached tokens that answers have reported. The estimate for a stop has none."""
         self._open: set[tuple[str, str]] = set()
         """By context and id, the version of the last save of a message that was left open."""
         self._requests: dict[str, Any] = {}
@@ -116,7 +116,7 @@ class Chats:
         await operation(self)
         await self.check(self._id)
         usage = (await self.api.get("/v1/usage")).json
-        assert usage["total"]["input_tokens"] - usage["summaries"]["input_tokens"] == self.billed
+        assert usage["total"]["cache_read_tokens"] == self.billed
 
     def operations(self) -> dict[Operation, int]:
         return OPERATIONS
@@ -268,7 +268,8 @@ class Chats:
 
     async def report_usage(self) -> None:
         """It is counted once, whatever copies or erases the answer later."""
-        usage = {"input_tokens": self._random.randint(1, 50), "output_tokens": 1}
+        count = self._random.randint(1, 50)
+        usage = {"input_tokens": count, "cache_read_tokens": count, "output_tokens": 1}
         await self._append({"role": "user", "content": self._text()})
         if await self._append({"role": "assistant", "content": self._text(), "usage": usage}):
             self.billed += usage["input_tokens"]
@@ -520,6 +521,11 @@ class Chats:
         told = await self._ask("POST", "/turns", {**body, "hold_calls": holds_calls, "window": {}})
         if "token" in told:
             assert told["window"]["messages"][-1]["role"] == "user", "H10"
+        if "token" in told and self._random.random() < 0.5:
+            found = [{"text": "A passage. " * self._random.randint(1, 40)}] * 2
+            told = await self._write(token, passages=found, window={})
+            blocks = [at for at in told["window"]["messages"] if "passages" in at["metadata"]]
+            assert len(blocks) == bool(told["passages"]), "W10"
         return id, token
 
     async def _write(self, token: str, *messages: Message, **more: Any) -> Any:

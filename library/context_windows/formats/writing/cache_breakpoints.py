@@ -56,6 +56,9 @@ RECALLED = "<recalled>\nQuotes"
 """The text that starts a block of recalled messages: excerpts of old messages that a search found,
 which are inserted into the window for a single question."""
 
+PASSAGES = "<passages>\nPassages"
+"""The same for the passages that an app has given for one answer."""
+
 _FIELDS = {
     ANTHROPIC: {"cache_control": {"type": "ephemeral"}},
     OPENAI: {"prompt_cache_breakpoint": {"mode": "explicit"}},
@@ -229,8 +232,9 @@ class _Placer:
         """Return the index of the first message that contains recalled messages (excerpts of old
         messages, inserted for one question), or None."""
         roles = self._roles
+        starts = RECALLED, PASSAGES
         found = (
-            at for at, each in enumerate(self._elements) if _has_recalled_block(each, roles[at])
+            at for at, each in enumerate(self._elements) if _has_block(each, roles[at], starts)
         )
         return next(found, None)
 
@@ -282,7 +286,8 @@ class _Placer:
             # A breakpoint would turn the text of an OpenAI tool result into a list, and the next
             # request would turn it back.
             is_openai_result = self._provider == OPENAI and _is_result(self.annotated[at])
-            if not is_openai_result and self.add(at, reserved=0):
+            is_leaving = _has_block(self._elements[at], self._roles[at], (PASSAGES,))
+            if not (is_openai_result or is_leaving) and self.add(at, reserved=0):
                 return
 
 
@@ -336,9 +341,9 @@ def _blocks(element: Element) -> list[Any]:
     return found if isinstance(found, list) else []
 
 
-def _has_recalled_block(element: Element, role: str) -> bool:
+def _has_block(element: Element, role: str, starts: tuple[str, ...]) -> bool:
     texts = (object_or_empty(block).get("text") for block in _blocks(element))
-    return role == USER and any(type(text) is str and text.startswith(RECALLED) for text in texts)
+    return role == USER and any(type(text) is str and text.startswith(starts) for text in texts)
 
 
 def _with_breakpoint(

@@ -22,7 +22,7 @@ from context_node.state.api.views import ContextView, Frame, Page, Role
 from context_node.state.shard.derived import may_be_derived, named_sources
 from context_windows.formats import with_metadata
 from context_windows.formats.senders import SENT_BY, sender_of
-from context_windows.messages.audience import AUDIENCE, audience_of, is_for_page
+from context_windows.messages.audience import AUDIENCE, WITHDRAWN, audience_of, is_for_page
 from context_windows.messages.parts import MODEL_OUTPUT, encode_json
 
 Json = dict[str, Any]
@@ -35,7 +35,7 @@ _CONTENT = frozenset({"id", "parts", "metadata", "token_count", "file_key"})
 _FIELDS = _POSITION | _CONTENT | {"open", "live", "erased"}
 _MARKS = frozenset({*OF_TURN, ENDING, UNFINISHED})
 _ABOUT_CHAT = "title", "visibility"
-_SIGNS = [b'"%b"' % each.encode() for each in ("system", "developer", AUDIENCE, CAUSE)]
+_SIGNS = [b'"%b"' % each.encode() for each in ("system", "developer", AUDIENCE, CAUSE, WITHDRAWN)]
 
 
 def context_for_visitor(view: ContextView) -> ContextView:

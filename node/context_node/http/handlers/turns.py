@@ -23,12 +23,13 @@ from context_node.http.handlers.contexts import call_settings
 from context_node.http.handlers.media import json_for_clients
 from context_node.http.routing import CONTEXT, PATH, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
-from context_node.http.schema.bodies import PageBody, StopBody, TurnBody, WriteBody
+from context_node.http.schema.bodies import PageBody, StopBody, TurnBody, WithdrawBody, WriteBody
 from context_node.http.schema.queries import BeginQuery, WriteQuery
-from context_node.http.schema.responses import StopResponse, TurnResponse
+from context_node.http.schema.responses import StopResponse, TurnResponse, WithdrawResponse
 from context_node.http.users import no_such_chat
 from context_node.service.answers import browser
 from context_node.service.answers.messages import has_content
+from context_node.service.answers.passages import sources
 from context_node.service.answers.turns import TurnStep
 from context_node.service.pages.answer_reads import FIRST_SEQ, chunks_so_far, position_after
 from context_node.service.pages.shown_ids import last_shown, shown_seq
@@ -40,9 +41,10 @@ from context_node.state.api.errors import (
     Unprocessable,
 )
 from context_node.state.api.requests import Append
-from context_node.state.api.turns import Begin, PageRequest, TurnResult, Write
+from context_node.state.api.turns import Begin, PageRequest, TurnResult, Withdrawing, Write
 from context_node.state.shard.approvals import TOOLS_LEVEL
 from context_node.state.shard.members import MEMBERS_LEVEL, member_fields
+from context_node.state.shard.prompts import REQUESTS_LEVEL
 from context_windows.messages.file_stubs import file_keys
 from context_windows.messages.parts import RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
@@ -88,6 +90,8 @@ async def _begin_turn(
         await call.service.feature_level.require(TOOLS_LEVEL, "Stored approvals")
     if body.name:
         await call.service.feature_level.require(MEMBERS_LEVEL, "Names of senders")
+    if body.passages:
+        await call.service.feature_level.require(REQUESTS_LEVEL, "Passages")
     body = await _with_stored_names(call, context_id, body)
     request = replace(_begin(call, context_id, query, body, upload), page=page)
     read = None if body.window is None else window_read(call, body.window)
@@ -150,6 +154,13 @@ async def _write_turn(
         raise InvalidRequest("Send hand_over alone.", field="hand_over")
     if (body.error or body.cause) and body.ending != "failed":
         raise InvalidRequest("error and cause need the ending failed.", field="error")
+    does_more = bool(messages or body.pause or body.start or body.running or body.hand_over)
+    if body.passages is not None and (does_more or body.ending or body.refusal):
+        raise InvalidRequest("Send passages alone, or with window.", field="passages")
+    if body.refusal is not None and body.ending != "failed" and (does_more or body.ending):
+        raise InvalidRequest("refusal needs window, or the ending failed.", field="refusal")
+    if body.passages is not None or body.withdraw:
+        await call.service.feature_level.require(REQUESTS_LEVEL, "Passages and withdrawals")
     if body.may_need_approval and not body.pause:
         raise InvalidRequest("may_need_approval needs pause.", field="may_need_approval")
     if body.running or body.may_need_approval:
@@ -166,7 +177,27 @@ async def _write_turn(
     async with upload.stored_files(call, context_id):
         timeout_s = call.limits.request_timeout_s / 2
         step = await call.service.turns.write_turn(context_id, request, read, timeout_s)
-    return await _respond(call, context_id, step, token, is_repaired)
+    if body.passages is None or step.turn.passages is None:
+        return await _respond(call, context_id, step, token, is_repaired)
+    named = sources(body.passages[: step.turn.passages])
+    return await _respond(call, context_id, step, token, is_repaired, sources=named)
+
+
+@routes.add(
+    "POST", CONTEXT + "/withdraw", WRITE, PATH, body_bytes_max=lambda _: 16 << 10, rate="overdraft"
+)
+async def withdraw_answer(call: Call, context_id: str, body: WithdrawBody) -> WithdrawResponse:
+    """Take an answer back, or reject a question, as your own guard may.
+
+    A running answer is stopped. Pages show the reason in place of the answer, and no model reads it
+    again. Its tool calls stay in the window with their results. It is safe to send this again.
+    """
+    service, name = call.service, body.message
+    await service.feature_level.require(REQUESTS_LEVEL, "Withdrawals")
+    if isinstance(name, str):
+        name = await shown_seq(service.reads, context_id, name)
+    how = Withdrawing(body.reason, body.question)
+    return WithdrawResponse(await service.withdrawn_answers.withdraw(context_id, name, how))
 
 
 @routes.add(
@@ -335,6 +366,7 @@ def _begin(call: Call, context_id: str, query: BeginQuery, body: TurnBody, uploa
         owner=owner,
         incarnation=incarnation,
         name=body.name,
+        wants_query=body.passages,
         needs_approval=body.needs_approval,
         may_need_approval=body.may_need_approval,
     )
@@ -345,6 +377,11 @@ def _write(token: str, append: Append, body: WriteBody) -> Write:
         raise InvalidRequest("Name the calls that need a decision.", field="pause")
     reasons = body.finish_reason if isinstance(body.finish_reason, list) else [body.finish_reason]
     first, *others = [each for each in reasons if each] or [""]
+    if body.withdraw and not body.error:
+        raise InvalidRequest("withdraw needs error, the reason for the user.", field="error")
+    if body.withdraw and body.error:
+        withdrawal = Withdrawing(body.error, body.withdraw == "question")
+        return Write(token, append, "stopped", running=body.running, withdrawal=withdrawal)
     return Write(
         token,
         append,
@@ -359,6 +396,8 @@ def _write(token: str, append: Append, body: WriteBody) -> Write:
         cause=body.cause,
         hands_over=body.hand_over,
         running=body.running,
+        passages=body.passages,
+        refusal=body.refusal,
         may_need_approval=body.may_need_approval,
     )
 
@@ -380,7 +419,9 @@ def _checked_question(message: NewMessage) -> NewMessage:
 def _append(
     call: Call, context_id: str, body: TurnBody | WriteBody, messages: Sequence[NewMessage]
 ) -> Append:
-    payer = call.payer(context_id) if any(each.usage for each in messages) else None
+    # The step that reads a window is billed even if it is stopped.
+    is_billed = body.window is not None or any(each.usage for each in messages)
+    payer = call.payer(context_id) if is_billed else None
     return Append(messages, settings=call_settings(call, body), payer=payer)
 
 
@@ -411,6 +452,12 @@ async def _respond(
         draft=pre_encoded(draft) if draft else UNSET,
         answer=turn.answer if turn.answer is not None and call.may_read else UNSET,
         token_estimate=turn.token_estimate or UNSET,
+        query=turn.query if turn.query is not None and call.may_read else UNSET,
+        passages=UNSET if turn.passages is None else turn.passages,
+        ask_again=turn.asks_again or UNSET,
+        token_budget=turn.token_budget or UNSET,
+        hidden=[*turn.hidden] or UNSET,
+        withdrawn=turn.withdrawal or UNSET,
         repaired=is_repaired or UNSET,
         incarnation=UNSET if step.incarnation is None else str(step.incarnation),
         **for_page,

@@ -10,6 +10,7 @@ from context_node.http.calls import Call
 from context_node.http.handlers.appends import read_upload
 from context_node.http.handlers.contexts import call_settings, check_min_version, shown_context
 from context_node.http.handlers.media import window_with_files
+from context_node.http.handlers.senders import require_own
 from context_node.http.responses import Forbidden
 from context_node.http.routing import CONTEXT, PATH, READ, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
@@ -26,6 +27,7 @@ from context_node.state.api.requests import (
     Usage,
 )
 from context_node.state.api.views import ContextView, WindowJson
+from context_node.state.shard.prompts import REQUESTS_LEVEL
 from context_windows.formats.reading.usage import input_tokens, is_summed
 from context_windows.messages.shapes import FormatError
 
@@ -50,6 +52,10 @@ async def get_window(call: Call, context_id: str, query: WindowQuery) -> web.Res
     Send the last `ETag` as `If-None-Match` to get 304 if the window is unchanged. A client that has
     cached an earlier window can use the `base` parameter to receive only what has changed.
     """
+    if query.for_seq is not None:
+        await call.service.feature_level.require(REQUESTS_LEVEL, "Stored requests")
+        if call.user is not None:
+            await require_own(call, context_id, query.for_seq)
     window = await call.service.windows.window(context_id, _read(call, query))
     return await _window_response(call, context_id, query, window)
 
@@ -73,8 +79,9 @@ async def get_window_for_settings(
     settings such as the model or token budget. If they differ from the context's current settings,
     the API key also needs the scope `write`. A retry is safe.
     """
-    if query.at_version is not None:
-        raise InvalidRequest("An earlier window has no settings; use GET.", field="at_version")
+    for name, given in ("at_version", query.at_version), ("for_seq", query.for_seq):
+        if given is not None:
+            raise InvalidRequest("An earlier window takes no settings; use GET.", field=name)
     settings = call_settings(call, body) or CallSettings(PutContext())
     read = msgspec.structs.replace(_read(call, query), etag=None)
     may_write = Scope.WRITE in call.identity.scopes
@@ -89,7 +96,11 @@ async def get_window_for_settings(
 
 
 def _read(call: Call, query: WindowQuery) -> ReadWindow:
-    is_about_past = query.at_version is not None or query.explain
+    others = query.at_version, query.if_version, query.budget_tokens
+    if query.for_seq is not None and others != (None, None, None):
+        text = "for_seq cannot be combined with at_version, if_version or budget_tokens."
+        raise InvalidRequest(text, field="for_seq")
+    is_about_past = query.at_version is not None or query.for_seq is not None or query.explain
     if is_about_past and query.if_version is not None:
         name = "explain" if query.at_version is None else "at_version"
         raise InvalidRequest(
@@ -108,6 +119,7 @@ def _read(call: Call, query: WindowQuery) -> ReadWindow:
         if_version=query.if_version,
         at_version=query.at_version,
         nearest=query.nearest,
+        for_seq=query.for_seq,
         local=None if is_about_past else query.local,
         has_references=query.media == "reference",
         has_segments=query.segments,
@@ -118,7 +130,7 @@ def _read(call: Call, query: WindowQuery) -> ReadWindow:
 async def _window_response(
     call: Call, context_id: str, query: WindowQuery, window: WindowJson
 ) -> web.Response:
-    if query.at_version is None and not query.explain:
+    if query.at_version is None and query.for_seq is None and not query.explain:
         check_min_version(query.min_version, window.version)
     call.headers = {"ETag": window.etag, "Cache-Control": "no-cache"}
     if window.pieces is None:

@@ -27,7 +27,7 @@ from context_node.state.api.fields import (
     Version,
 )
 from context_node.state.api.searches import ENTRY_CHARS_MAX, Recall
-from context_node.state.api.turns import AppName, Decision, Progress, Recovery
+from context_node.state.api.turns import AppName, Decision, Passage, Progress, Recovery, Refusal
 from context_windows.formats.reading.usage import COUNT_MAX
 from context_windows.preparation.fields import JsonObject, MessageId, MetadataObject, Tokens
 
@@ -259,6 +259,8 @@ class TurnBody(CallBody, frozen=True):
     """The tools whose calls you judge one by one, and pause at yourself. The context remembers
     them, and a writer that does not name them gets none of their calls undecided. With `true` you
     judge all tools, and name each in the write that pauses at it."""
+    passages: bool = False
+    """Whether you have passages to give. The response then has `query` if the answer needs them."""
     follow: bool = False
     """Whether to stop waiting as soon as another worker runs this question's turn, in order to
     follow its draft."""
@@ -324,6 +326,25 @@ class WriteBody(CallBody, frozen=True):
     """With `pause`: as in the beginning of a turn."""
     window_version: Count | None = None
     """The `version` of the window that the model got, if it is not the turn's own."""
+    passages: Annotated[list[Passage], Meta(max_length=1_000)] | None = None
+    """Texts for this answer's model, the best first. Send them alone, or with `window`."""
+    refusal: Refusal | None = None
+    """The provider's error. Send it with `window` if you may call the model again, and in any case
+    with the ending `failed`."""
+    withdraw: Literal["answer", "question"] | None = None
+    """With the ending `failed` and `error`: does what `POST /withdraw` does. The turn is then
+    `stopped`, so that no retry goes on with it."""
+
+
+class WithdrawBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to take an answer back, or to reject a question."""
+
+    message: MessageName
+    """The seq or id of a question, or of a message of its answer."""
+    reason: Annotated[str, Meta(min_length=1, max_length=2_000)]
+    """What pages show in place of the answer."""
+    question: bool | None = None
+    """Whether the question goes too. By default it does if `message` names it."""
 
 
 class BranchBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from context_node.state.api.fields import Base, Budget, Count, ModelFamily
+from context_node.state.api.fields import Base, Budget, Count, ModelFamily, Seq
 from context_windows.formats import FORMATS
 from context_windows.preparation.fields import SEQ_MAX
 
@@ -235,8 +235,10 @@ class WindowQuery(MessageQuery, frozen=True):
     if_version: Count | None = None
     """Respond with 409 unless the window has this version."""
     at_version: Count | None = None
-    """Return the window as it was in the past, for example to see what the model was sent. Give the
-    `version` that the window had at that time."""
+    """Return the window as it was in the past. Give the `version` that it had at that time."""
+    for_seq: Seq | None = None
+    """Return the request that the node has made for this step of an answer, with the instructions,
+    tools, passages and budget of that time."""
     nearest: Literal["earlier", "later"] | None = None
     """What to do if the past window requested with `at_version` is no longer available: return the
     nearest `earlier` or `later` version instead."""

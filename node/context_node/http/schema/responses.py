@@ -152,6 +152,22 @@ class TurnResponse(msgspec.Struct, frozen=True):
     """The text of the answer, once the turn has ended."""
     token_estimate: Count | UnsetType = UNSET
     """The size of the messages that were written."""
+    query: str | UnsetType = UNSET
+    """After a begin with `passages`: the text of the questions. It is absent if the answer goes on
+    with the passages that it has."""
+    passages: Count | UnsetType = UNSET
+    """After a write with `passages`: how many of the first ones have fitted the budget."""
+    sources: list[dict[str, Any]] | UnsetType = UNSET
+    """Their parts for pages. Begin your answer with them."""
+    ask_again: Literal[True] | UnsetType = UNSET
+    """After a write with `refusal`: the window has changed, so call the model again."""
+    token_budget: Count | UnsetType = UNSET
+    """The context's lower budget for this model, after a refusal of the window's size."""
+    hidden: list[Seq] | UnsetType = UNSET
+    """The earlier messages that are hidden now, because the model has answered without them."""
+    withdrawn: str | UnsetType = UNSET
+    """The reason, if the answer was withdrawn while you wrote it. Send its text to nobody. The
+    error `turn_ended` has the same in its `details`."""
     repaired: Literal[True] | UnsetType = UNSET
     window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
     """The input of the model's next call, if you have asked for it and have the token."""
@@ -184,6 +200,12 @@ class StopResponse(msgspec.Struct, frozen=True):
     answers that were stopped."""
 
     stopped: Count
+
+
+class WithdrawResponse(msgspec.Struct, frozen=True):
+    """The messages that no model reads any more."""
+
+    seqs: list[Seq]
 
 
 class VersionResponse(msgspec.Struct, frozen=True):

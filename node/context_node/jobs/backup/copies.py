@@ -131,6 +131,7 @@ def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
     """
     new = meta.copy()
     new.last_seq, new.opened, new.turn = last_seq, [], None
+    new.prompts = ()  # The copy may lack the past windows that have them.
     new.tree = meta.tree.up_to(last_seq, head, meta.version)
     history = new.history
     history.prompt_seq = min(history.prompt_seq, head)

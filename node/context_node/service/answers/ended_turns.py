@@ -63,6 +63,19 @@ class EndedTurns:
 
     async def write(self, ref: ContextRef, token: str, writing: Writing) -> TurnResult:
         """Store what a turn that has ended still takes. Raises `TurnEnded` for all else."""
+        reason = None
+        if ref.newest is not None and ref.meta.rows.patched_revision and ref.turn.token == token:
+            reason = (
+                await StoredAnswers(self.histories, ref).message(ref.turn.last_seq)
+            ).withdrawal
+        try:
+            return replace(await self._write(ref, token, writing), withdrawal=reason)
+        except TurnEnded as ended:
+            if reason is None:
+                raise
+            raise TurnEnded(ended.message, **ended.details, withdrawn=reason) from None
+
+    async def _write(self, ref: ContextRef, token: str, writing: Writing) -> TurnResult:
         await self.log.close_withdrawn(ref)
         messages = writing.output.messages
         state = "stopped" if ref.newest is None else ref.turn.state_for(token)

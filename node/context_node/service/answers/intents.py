@@ -12,7 +12,7 @@ import msgspec
 from context_node.service.tool_rules import Guard
 from context_node.state.api.answers import Ending
 from context_node.state.api.requests import Append, MessageName
-from context_node.state.api.turns import Begin, Decision, Recovery, Write
+from context_node.state.api.turns import Begin, Decision, Passage, Recovery, Refusal, Write
 from context_windows.preparation.new_messages import NewMessage
 
 # --- requests to begin a turn ---------------------------------------------------------------------
@@ -203,6 +203,19 @@ class End(msgspec.Struct, frozen=True):
     error: str | None = None
     cause: str | None = None
     """With the ending `failed`: the reason for the user, and that for whoever runs the app."""
+    refusal: Refusal | None = None
+
+
+class GivePassages(msgspec.Struct, frozen=True):
+    passages: Sequence[Passage]
+    output: Output = Output()
+
+
+class Refused(msgspec.Struct, frozen=True):
+    """Asks for another window, because the model's provider has refused the last one."""
+
+    refusal: Refusal
+    output: Output = Output()
 
 
 class HandOver(msgspec.Struct, frozen=True):
@@ -211,7 +224,7 @@ class HandOver(msgspec.Struct, frozen=True):
     output: Output = Output()
 
 
-Writing = Store | Start | Pause | End | HandOver
+Writing = Store | Start | Pause | End | HandOver | GivePassages | Refused
 
 
 def read_write(request: Write) -> Writing:
@@ -221,7 +234,11 @@ def read_write(request: Write) -> Writing:
     if request.hands_over:
         return HandOver()
     if request.ending is not None:
-        return End(output, request.ending, request.error, request.cause)
+        return End(output, request.ending, request.error, request.cause, request.refusal)
+    if request.refusal is not None:
+        return Refused(request.refusal)
+    if request.passages is not None:
+        return GivePassages(request.passages)
     if request.pause:
         return Pause(output, request.undecided, request.may_need_approval)
     return Store(output, request.has_more) if output.messages else Start(output)

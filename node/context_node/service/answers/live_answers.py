@@ -18,10 +18,13 @@ from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.orphans import Orphan, orphan_of
 from context_node.state.api.answers import LEASE_S, Ending, Piece
 from context_node.state.api.marks import Marks
+from context_node.state.api.sent import Sent
 from context_node.state.api.turns import TurnStatus
+from context_node.state.api.usage import Payer
 from context_node.state.shard.context import ACTIVE, BodyRow, Context
 from context_node.state.shard.shard_state import Event
 from context_node.state.shard.turns import WAITING_MAX, Turn
+from context_windows.window.preambles import Preamble
 
 Spawn = Callable[[Coroutine[Any, Any, None], str], None]
 """A function that starts a coroutine as a named background task. The task is cancelled when the
@@ -54,6 +57,17 @@ class Offer:
     """When its worker was last known to be alive, in Unix milliseconds."""
 
 
+class Handed(msgspec.Struct, frozen=True):
+    """The last window that a turn's writer has got. The draft's next save stores this."""
+
+    token: str
+    draft_seq: int
+    sent: Sent
+    preamble: Preamble
+    digest: bytes
+    payer: Payer | None = None
+
+
 class LiveContext:
     """Tracks the answers that are currently streaming into one context, and who is writing them."""
 
@@ -78,6 +92,7 @@ class LiveContext:
         self.asked_at_s: float | None = None
         """When the writer with `timed_token` got its turn, on the event loop's clock. None once
         its model has produced something."""
+        self.handed: Handed | None = None
         self._waiters: dict[asyncio.Event, Callable[[], bool]] = {}
 
     @property

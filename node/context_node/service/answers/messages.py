@@ -11,6 +11,7 @@ from context_node.state.api.marks import Marks, Outcome
 from context_windows import formats
 from context_windows.formats.senders import Sender, sender_of
 from context_windows.messages import parts as kinds
+from context_windows.messages.audience import WITHDRAWN
 from context_windows.messages.parts import describe_part, part_kind
 from context_windows.preparation.new_messages import NewMessage, Part
 
@@ -72,6 +73,12 @@ class Stored:
     def is_question(self) -> bool:
         # Some formats send tool results with the role "user".
         return self.role == "user" and not calls.result_ids(self.parts)
+
+    @property
+    def withdrawal(self) -> str | None:
+        """The reason for which the app has taken it back, if it has."""
+        reason = self.metadata.get(WITHDRAWN)
+        return reason if type(reason) is str else None
 
     @property
     def has_content(self) -> bool:
@@ -138,6 +145,8 @@ def answer_text(messages: Iterable[Stored]) -> str:
     finished a text, these are paragraphs."""
     texts = [""]
     for message in messages:
+        if message.withdrawal is not None:
+            return ""
         for part in message.parts:
             if part_kind(part) in (kinds.CALL, kinds.RESULT, kinds.CALL_AND_RESULT):
                 texts = [""]

@@ -12,7 +12,16 @@ from context_node.service.answers import calls, marks, tool_parts
 from context_node.service.answers.messages import has_content, stays_open
 from context_node.state.api.answers import Ending
 from context_node.state.api.errors import Unprocessable
-from context_node.state.api.marks import CAUSE, ENDING, ERROR, LEASE, OUTCOMES, Marks, Outcome
+from context_node.state.api.marks import (
+    CAUSE,
+    ENDING,
+    ERROR,
+    LEASE,
+    OUTCOMES,
+    REFUSED,
+    Marks,
+    Outcome,
+)
 from context_node.state.shard.turns import Action, Turn
 from context_windows.messages.parts import STEP_START
 from context_windows.preparation.new_messages import NewMessage
@@ -39,6 +48,8 @@ class Change:
     error: str | None = None
     cause: str | None = None
     """With `ending`: why the answer has failed, for its user and for whoever runs the app."""
+    refused: int | None = None
+    """With `ending`: the mark of that name."""
     pause: Sequence[str] | None = None
     """If the turn is to wait for a person: the calls that need a decision. Empty if the writer has
     named none."""
@@ -211,10 +222,11 @@ def _last_step(old: Turn, turn: Turn, messages: list[NewMessage], change: Change
     token = {LEASE: turn.token} if awaits_text or awaits_result else {}
     last = marks.with_marks(last, own | token | {ENDING: change.ending})
     error = RESTORED if turn.is_copy and change.ending == "abandoned" else change.error
-    if reasons := {name: at for name, at in ((ERROR, error), (CAUSE, change.cause)) if at}:
+    named = (ERROR, error), (CAUSE, change.cause), (REFUSED, change.refused)
+    if reasons := {name: at for name, at in named if at}:
         last = marks.with_fields(last, reasons)
     last = replace(last, open=last.open or awaits_result)
-    return Step(replace(turn, calls=()), [*messages, last], keeps_draft=awaits_text)
+    return Step(replace(turn, calls=(), trial=None), [*messages, last], keeps_draft=awaits_text)
 
 
 def _has_calls(message: NewMessage) -> bool:

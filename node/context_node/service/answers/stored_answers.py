@@ -24,7 +24,7 @@ from context_node.service.lookups import COPY, find_copies, find_seq, next_copy_
 from context_node.service.tool_rules import is_among
 from context_node.state.api.answers import Ending
 from context_node.state.api.errors import IdempotencyConflict, MessageNotFound
-from context_node.state.api.marks import Outcome
+from context_node.state.api.marks import KEPT, Outcome
 from context_node.state.api.requests import MessageName
 from context_node.state.api.turns import Decision, ToolCall
 from context_node.state.apply.checks import conflict
@@ -170,6 +170,9 @@ class StoredAnswers:
     async def message(self, seq: int) -> Stored:
         return (await self._read([(seq, seq)]))[0]
 
+    async def within(self, ranges: list[Range]) -> list[Stored]:
+        return [each async for each in self._after(Branch(ranges), 0)]
+
     async def steps(self, first: int, last: int) -> list[Stored]:
         """Return the finished messages of turns from `first` to `last`, on the branch of `last`."""
         branch = Branch(self.ref.meta.tree.branch(last).between(first, last))
@@ -299,6 +302,7 @@ class StoredAnswers:
         it, and the others. Both lists have the window's order."""
         # An aside has the position of the message that it precedes, and comes first.
         positions = {each.seq: await self._aside_question(each) or each.seq for each in added}
+        positions |= {each.seq: question_seq for each in added if KEPT in each.metadata}
         ordered = sorted(added, key=lambda each: (positions[each.seq], each.is_question))
         before = [each for each in ordered if positions[each.seq] <= question_seq]
         return before, ordered[len(before) :]

@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 import msgspec
 from msgspec.structs import replace
 
-from context_node.cluster.replication.replica import Replica
 from context_node.service.answers import orphans
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.live_answers import LiveAnswers, LiveContext, Offer
@@ -21,6 +20,7 @@ from context_node.service.answers.stored_answers import StoredAnswers
 from context_node.service.answers.turn_log import TurnLog
 from context_node.service.history import HistoryReader
 from context_node.service.routing import On, Operations, read, write
+from context_node.service.windows.kept_prompts import kept_version, read_prompt
 from context_node.state.api.errors import ApiError, Stale
 from context_node.state.api.turns import Claim, Takeover
 from context_node.state.shard.context import ACTIVE
@@ -42,9 +42,6 @@ those in a second to each app."""
 
 NODE_TIMEOUT_S = 1.0
 """How long a node that does not respond can hold up a claim."""
-
-KEPT_BYTES_MAX = 256 << 10
-"""The most instructions and tools that a turn's record keeps for a takeover."""
 
 HOPELESS = "The answer was interrupted too often. Try again."
 
@@ -173,27 +170,6 @@ class Takeovers(Operations):
         if live is not None and live.offer is None and self.needs_review(live):
             await self.review(live)
 
-    async def keep_preamble(self, replica: Replica, context_id: str) -> None:
-        """Copy a context's instructions and tools into its turn's record, if a takeover would need
-        them. Call this before another request's settings replace them, and hold the lock."""
-        ref = ContextRef(replica, context_id)
-        if (turn := ref.newest) is None or not (turn.caller or turn.next_caller):
-            return
-        own = ref.context.preamble
-        if len(own.instructions) + len(own.tools) > KEPT_BYTES_MAX or ref.meta.status != ACTIVE:
-            return
-
-        def keeping(caller: Caller | None) -> Caller | None:
-            if caller is None or caller.preamble is not None or caller.digest != own.digest():
-                return caller
-            return replace(caller, preamble=(own.instructions, own.tools))
-
-        kept = replace(turn, caller=keeping(turn.caller))
-        kept = kept.with_callers(filter(None, map(keeping, turn.waiting_callers)))
-        if kept != turn:
-            with suppress(Stale):
-                await self.log.change(ref, kept)
-
     async def _obstacle(self, ref: ContextRef, orphan: Orphan, offer: Offer) -> str | None:
         """Return why no worker may take an orphan over, or None.
 
@@ -293,7 +269,10 @@ def _preamble(ref: ContextRef, caller: Caller) -> Preamble | None:
     """Return the instructions and tools of a request, or None if they are lost."""
     if caller.preamble is not None:
         return Preamble(*caller.preamble)
-    return ref.context.preamble if ref.context.preamble.digest() == caller.digest else None
+    if ref.meta.window.preamble.digest == caller.digest:
+        return ref.context.preamble
+    version = kept_version(ref.context, caller.digest)
+    return None if version is None else read_prompt(ref.replica, ref.context, version)
 
 
 def _describe(ref: ContextRef, offer: Offer) -> Takeover | None:

@@ -11,9 +11,18 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from context_node.cluster.replication.command_needs import id_rows
-from context_node.service.answers import calls, marks, orphans, steps, tool_parts
+from context_node.service.answers import (
+    calls,
+    estimates,
+    marks,
+    orphans,
+    passages,
+    requests,
+    steps,
+    tool_parts,
+)
 from context_node.service.answers.context_ref import ContextRef
-from context_node.service.answers.live_answers import LiveAnswers
+from context_node.service.answers.live_answers import Handed, LiveAnswers
 from context_node.service.answers.marks import BLANK, as_draft, marks_of, with_marks
 from context_node.service.answers.messages import Stored, as_new, has_content
 from context_node.service.answers.steps import Change
@@ -33,8 +42,18 @@ from context_node.state.api.errors import (
 from context_node.state.api.marks import ENDING, LEASE, UNFINISHED, Marks, Outcome
 from context_node.state.api.requests import Append, ChooseBranch, PatchMetadata
 from context_node.state.api.results import Appended
+from context_node.state.api.turns import Passage
 from context_node.state.shard.approvals import TOOLS_LEVEL
-from context_node.state.shard.turns import WAITING_MAX, Batch, Caller, Question, Turn, TurnChange
+from context_node.state.shard.prompts import REQUESTS_LEVEL
+from context_node.state.shard.turns import (
+    WAITING_MAX,
+    Batch,
+    Caller,
+    Passages,
+    Question,
+    Turn,
+    TurnChange,
+)
 from context_windows.preparation.new_messages import NewMessage
 
 NO_MESSAGES = Append(())
@@ -118,9 +137,16 @@ class TurnLog:
         turn = replace(ref.turn, waiting=tuple(waiting))
         await self._propose(ref, turn.with_callers([*turn.waiting_callers, *callers]), append)
 
-    async def add_asides(self, ref: ContextRef, append: Append) -> None:
+    async def add_asides(self, ref: ContextRef, append: Append, turn: Turn | None = None) -> None:
         """Store messages that the window shows before the running turn's question."""
-        await self._propose(ref, ref.turn, append, before_seq=ref.turn.last.seq)
+        await self._propose(ref, turn or ref.turn, append, before_seq=ref.turn.last.seq)
+
+    async def add_passages(self, ref: ContextRef, append: Append, given: Sequence[Passage]) -> None:
+        """Put an app's passages before the running turn's question. `append` has no messages."""
+        await ref.replica.load_window(ref.id)
+        with ref.unchanged():
+            block = await passages.fitted(ref, self.appends.preparer, given)
+        await self._propose(ref, ref.turn, append, block=block)
 
     async def join_waiting(self, ref: ContextRef, count: int) -> None:
         """Let the running turn answer up to `count` questions that wait before its empty draft,
@@ -150,7 +176,7 @@ class TurnLog:
         old = turn or ref.turn
         with ref.unchanged():
             unread = await StoredAnswers(self.histories, ref).unread_questions()
-        step = steps.next_step(old, _as_output(ref, append.messages), change)
+        step = steps.next_step(old, _as_output(ref, append.messages, self._handed(ref)), change)
         replaces_seq = _replaced_seq(ref) if step.messages else 0
 
         added = len(step.messages)
@@ -375,6 +401,10 @@ class TurnLog:
             finally:
                 await self.write_locks.repeat(ref.id, switch_back)
 
+    def _handed(self, ref: ContextRef) -> Handed | None:
+        live = self.answers.contexts.get(ref.id)
+        return None if live is None else live.handed
+
     async def _propose(
         self,
         ref: ContextRef,
@@ -383,10 +413,17 @@ class TurnLog:
         replaces_seq: int = 0,
         before_seq: int = 0,
         draft: NewMessage | None = None,
+        block: Passages | None = None,
     ) -> Appended:
         turn = orphans.with_needed_callers(turn).remembering(ref.newest)
         with ref.next_write() as version:
-            change = TurnChange(version, ref.newest, turn, replaces_seq, before_seq)
+            change = TurnChange(version, ref.newest, turn, replaces_seq, before_seq, passages=block)
+            if ref.exists and self.feature_level.reached() >= REQUESTS_LEVEL:
+                last = self._handed(ref)
+                change = requests.recording(ref, last, change)
+                append = await estimates.with_usage(
+                    ref, self.appends.preparer, last, change, append
+                )
             if not (ref.exists and ref.meta.approvals == ref.approvals):
                 change = replace(change, approvals=ref.approvals)
             return await self.appends.append_to_turn(ref.replica, ref.id, append, change, draft)
@@ -420,7 +457,9 @@ def _running(ref: ContextRef, turn: Turn) -> Turn:
     return replace(turn.after("resume"), lost_tokens=lost)
 
 
-def _as_output(ref: ContextRef, messages: Sequence[NewMessage]) -> list[NewMessage]:
+def _as_output(
+    ref: ContextRef, messages: Sequence[NewMessage], last: Handed | None
+) -> list[NewMessage]:
     """Give a writer's first message the draft's id, and note which window the model has read.
 
     Claude accepts its earlier thinking only while nothing before it has changed.
@@ -430,8 +469,15 @@ def _as_output(ref: ContextRef, messages: Sequence[NewMessage]) -> list[NewMessa
         return output
     reserved = ref.reserved_version(draft.seq)
     is_rewritten = ref.context.window.rewritten_version > reserved
+    # Passages or a lower budget change the window between the draft and the model's call.
+    read = last.sent.version if last is not None and last.draft_seq == draft.seq else 0
+    is_read_again = is_rewritten and read >= ref.context.window.rewritten_version
     for position, message in enumerate(output):
-        if message.role == "assistant" and message.window_version in (None, reserved):
+        if message.role == "assistant" and message.window_version is None and is_read_again:
+            output[position] = replace(
+                message, window_version=ref.meta.version if position else read
+            )
+        elif message.role == "assistant" and message.window_version in (None, reserved):
             # The first keeps the version that the draft has.
             version = reserved if is_rewritten else ref.meta.version
             output[position] = replace(message, window_version=version if position else None)

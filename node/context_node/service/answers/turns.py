@@ -14,14 +14,24 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from context_node.service.answers import calls, handouts, owners, senders, tool_parts
+from context_node.service.answers import (
+    calls,
+    handouts,
+    owners,
+    passages,
+    requests,
+    senders,
+    tool_parts,
+)
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.ended_turns import EndedTurns
 from context_node.service.answers.intents import (
     End,
+    GivePassages,
     HandOver,
     Output,
     Pause,
+    Refused,
     Start,
     Store,
     Writing,
@@ -31,10 +41,12 @@ from context_node.service.answers.intents import (
 from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.messages import Stored, answer_text, has_content, stays_open
 from context_node.service.answers.questions import Questions
+from context_node.service.answers.refusals import Refusals
 from context_node.service.answers.stops import meant_by_stop
 from context_node.service.answers.stored_answers import StoredAnswers
 from context_node.service.answers.takeovers import Takeovers
 from context_node.service.answers.turn_log import TurnLog
+from context_node.service.answers.withdrawn_answers import WithdrawnAnswers
 from context_node.service.answers.writes import meaning_of
 from context_node.service.appends.appends import Appends, Stepped
 from context_node.service.feature_level import FeatureLevel
@@ -56,8 +68,9 @@ from context_node.state.api.views import TurnView
 from context_node.state.apply.checks import check_active, check_version
 from context_node.state.messages.file_references import with_files_from
 from context_node.state.shard.approvals import TOOLS_LEVEL, Approvals
+from context_node.state.shard.prompts import REQUESTS_LEVEL
 from context_node.state.shard.shard_state import not_found
-from context_node.state.shard.turns import turn_ended
+from context_node.state.shard.turns import Trial, turn_ended
 from context_windows.preparation.new_messages import NewMessage
 
 
@@ -79,6 +92,8 @@ class Turns(Operations):
     log: TurnLog
     questions: Questions
     ended: EndedTurns
+    refusals: Refusals
+    withdrawn: WithdrawnAnswers
     takeovers: Takeovers
     appends: Appends
     histories: HistoryReader
@@ -108,6 +123,10 @@ class Turns(Operations):
                 append = await owners.checked_append(ref, request, owner)
             if request.question is not None:  # A purged context's successor must keep its settings.
                 find_seq(*await find_context(self.shards, context_id), request.question)
+            if (seq := self._still_waiting(ref, request)) is not None:
+                return TurnStep(TurnResult("waiting", seq), ref.turn.view)
+            if append.if_version is None:
+                await self.refusals.lift_old_limits(ref)
             append = await self.appends.with_settings(ref.replica, context_id, append, read)
             if request.is_takeover:
                 renew = partial(self.takeovers.renew_offer, context_id)
@@ -127,6 +146,8 @@ class Turns(Operations):
             result = await self._begin(ref, request, user)
             if result.is_own and not ref.turn.calls:  # With open calls, a tool runs first.
                 self.answers.note_asked(self.answers.of(ref.replica, context_id), request.token)
+            if result.is_own and request.wants_query:
+                result = await self._with_query(ref, result)
             step = await self._step(ref, result, request.append, read, timeout_s)
             return replace(step, incarnation=incarnation)
 
@@ -140,7 +161,7 @@ class Turns(Operations):
         writing = read_write(request)
         attempt = partial(self._write, ref, request.token, writing, request.append, read, timeout_s)
         try:
-            async with self.write_locks.hold(context_id):
+            async with self.write_locks.hold(context_id), self._withdrawing(ref, request):
                 return await self.write_locks.repeat(context_id, attempt)
         except (ContextNotFound, ContextTombstoned):
             raise turn_ended("stopped") from None
@@ -213,6 +234,19 @@ class Turns(Operations):
             if not self._begins[context_id]:
                 del self._begins[context_id]
 
+    @asynccontextmanager
+    async def _withdrawing(self, ref: ContextRef, request: Write) -> AsyncIterator[None]:
+        """Withdraw a writer's own answer around its last write, which may have tools' results."""
+        how, turn = request.withdrawal, ref.newest
+        if how is None or turn is None or turn.token != request.token:
+            yield
+            return
+        await self.withdrawn.mark(ref, turn.last_seq, how.reason)
+        try:
+            yield
+        finally:  # A stop may have come first.
+            await self.withdrawn.withdraw(ref.id, turn.last_seq, how)
+
     async def _begin(self, ref: ContextRef, request: Begin, user: str | None) -> TurnResult:
         is_new = not ref.exists
         intent = read_begin(request, self.now_ms(), await self._guard(ref, request), user)
@@ -231,6 +265,22 @@ class Turns(Operations):
         if not ref.is_run_by(request.token):
             return replace(result, state=ref.turn.state_for(request.token), is_own=False)
         return replace(result, guarded=ref.turn.guarded)
+
+    def _still_waiting(self, ref: ContextRef, request: Begin) -> int | None:
+        """Return the seq of a question that a poll finds waiting. Such a poll leaves the settings
+        to the running turn, which would otherwise have to write its own again at each step."""
+        if request.question is None or request.retry is not False or request.owner is not None:
+            return None
+        waiting = ref.turn.waiting if ref.state == "running" else ()
+        return next((each.seq for each in waiting if request.question in (each.seq, each.id)), None)
+
+    async def _with_query(self, ref: ContextRef, result: TurnResult) -> TurnResult:
+        """Add the text for which to find passages, unless the answer goes on with its earlier ones.
+        An answer without content has lost their sources."""
+        has_content = bool(result.messages or ref.turn.calls or _draft_with_content(ref))
+        if has_content and passages.own_block(ref) is not None:
+            return result
+        return replace(result, query=await passages.query(StoredAnswers(self.histories, ref)))
 
     async def _guard(self, ref: ContextRef, request: Begin) -> Guard:
         """Return the guard for a request's writer, and let the context remember what the request
@@ -343,13 +393,32 @@ class Turns(Operations):
             await self._follow_needs(ref, output)
         await self.log.forget_closed_draft(ref)
         # A draft can be saved on any branch.
-        tip_seq = 0 if read is None and _only_saves(ref, output.messages) else ref.turn.tip_seq
-        async with self.log.on_branch_of(ref, tip_seq):
+        is_save = read is None and _only_saves(ref, output.messages) and ref.turn.trial is None
+        async with self.log.on_branch_of(ref, 0 if is_save else ref.turn.tip_seq):
+            news = await self._note_outcome(ref, writing)
             appended = await self._store(ref, writing, append, reads_window=read is not None)
             step = await self._after_write(ref, token, writing, appended, append, read, timeout_s)
+        if news is not None:
+            told = {"token_budget": news.token_budget, "hidden": news.hidden}
+            step = replace(step, turn=replace(step.turn, asks_again=news.asks_again, **told))
         if step.turn.state in ("stopped", "failed", "abandoned"):
             await self.log.show_previous_answer(ref)
         return step
+
+    async def _note_outcome(self, ref: ContextRef, writing: Writing) -> TurnResult | None:
+        """Act on what a write shows of the provider's response. Returns the writer's news."""
+        if self.feature_level.reached() < REQUESTS_LEVEL:
+            return None
+        if isinstance(writing, Refused):
+            return await self.refusals.remedy(ref, writing.refusal)
+        if isinstance(writing, End) and writing.refusal is not None:  # For the next question.
+            budget = await self.refusals.lower_budget(ref, writing.refusal)
+            return TurnResult("failed", token_budget=budget)
+        if ref.turn.trial is not None and any(
+            has_content(at.parts) for at in writing.output.messages
+        ):
+            return TurnResult("running", hidden=await self.refusals.confirm_trial(ref))
+        return None
 
     async def _after_write(
         self,
@@ -365,6 +434,8 @@ class Turns(Operations):
         if not has_more:  # Otherwise the response may have more calls.
             await self._pause_if_due(ref, token)
         result = await self._written(ref, token, appended, has_more)
+        if isinstance(writing, GivePassages) and result.is_own:
+            result = replace(result, passages=passages.count_in_window(ref))
         # A framework that does not ask has all its calls already.
         is_framework = has_more and ref.turn.started is None
         return await self._step(ref, result, append, read, timeout_s, withholds=not is_framework)
@@ -381,11 +452,15 @@ class Turns(Operations):
     async def _store(
         self,
         ref: ContextRef,
-        writing: Store | Start | Pause | End,
+        writing: Store | Start | Pause | End | GivePassages | Refused,
         append: Append,
         reads_window: bool,
     ) -> Appended | None:
         """Carry out a write of the running turn. Returns None if it had nothing to store."""
+        if isinstance(writing, GivePassages):
+            await self.log.add_passages(ref, append, writing.passages)
+        if isinstance(writing, GivePassages | Refused):
+            return None
         output = writing.output
         needs_calls = output.start or isinstance(writing, Pause)
         open_calls = await self._calls_to_guard(ref) if needs_calls else []
@@ -486,8 +561,18 @@ class Turns(Operations):
         switch to another branch can."""
         with ref.unchanged():
             unread = await StoredAnswers(self.histories, ref).unread_questions()
-        if unread:
-            read = replace(read, without=tuple(unread), base=None)
+        trial = ref.turn.trial or Trial((), "")
+        if unread or trial.seqs:
+            read = replace(read, without=(*trial.seqs, *unread), note=trial.note, base=None)
+        stepped = await self._read_window(ref, draft_seq, append, read, timeout_s)
+        if stepped.window is not None and ref.newest is not None:
+            handed = requests.handed(ref, read, stepped.window.version)
+            self.answers.of(ref.replica, ref.id).handed = replace(handed, payer=append.payer)
+        return stepped
+
+    async def _read_window(
+        self, ref: ContextRef, draft_seq: int, append: Append, read: ReadWindow, timeout_s: float
+    ) -> Stepped:
         meta, seq, draft = ref.meta, ref.turn.draft_seq, ref.open_message(draft_seq)
         read_window = partial(self.appends.read_window, ref.replica, ref.id, append)
         is_followed = meta.last_seq > seq and seq in meta.branch

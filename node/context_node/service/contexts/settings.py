@@ -5,7 +5,7 @@ requests could overwrite each other's settings. So a request holds the context's
 applies its settings and reads the window.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, cast
@@ -38,7 +38,15 @@ from context_node.state.api.requests import FOLLOW_POLICY, CallSettings, PutCont
 from context_node.state.api.results import Put
 from context_node.state.apply.checks import check_active, model_basis, version_basis
 from context_node.state.apply.recounts import recounted_items
-from context_node.state.shard.commands import Basis, Defaults, PutConfig, Recount, Rules, key_use
+from context_node.state.shard.commands import (
+    Basis,
+    Defaults,
+    LearnedLimit,
+    PutConfig,
+    Recount,
+    Rules,
+    key_use,
+)
 from context_node.state.shard.context import (
     ACTIVE,
     LONG_ITEMS,
@@ -81,8 +89,6 @@ class ContextSettings:
     defaults: Defaults
     rules: Rules
     now_ms: Callable[[], int]
-    before_override: Callable[[Replica, str], Awaitable[None]] | None = None
-    """Called before a request's settings replace those that a context has in force."""
 
     def command(self, context_id: str, request: PutContext) -> PutConfig:
         """Validate the context settings in `request`, and return a Raft command that stores them.
@@ -147,6 +153,20 @@ class ContextSettings:
         ):
             return await self.write_locks.repeat(context_id, attempt)
 
+    async def set_learned(
+        self, replica: Replica, context_id: str, learned: tuple[LearnedLimit, ...]
+    ) -> None:
+        """Replace the limits that a context has learned from refusals, and fit its window to them.
+        A call's settings stay in force. Hold the context's lock."""
+
+        async def attempt() -> None:
+            name = require_context(replica, context_id).meta.settings_hash
+            command = self.command(context_id, NO_CHANGE)
+            command = replace(command, learned=learned, settings_hash=name, may_create=False)
+            accepted(await replica.propose(await self._prepared(replica, command, NO_CHANGE)))
+
+        await self.write_locks.repeat(context_id, attempt)
+
     def are_in_force(
         self,
         replica: Replica,
@@ -195,8 +215,6 @@ class ContextSettings:
                 return if_version
 
         async def attempt() -> int | None:
-            if self.before_override is not None and call is not None and call.given is not None:
-                await self.before_override(replica, context_id)
             await replica.read_barrier()
             context = replica.context(context_id)
             request, command = NO_CHANGE, self.command(context_id, NO_CHANGE)

@@ -6,7 +6,7 @@ Token counts, hashes and timestamps are computed once, on the leader, so that al
 same values.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from functools import partial
@@ -299,6 +299,18 @@ class Writes(Operations):
 
         async with self.withdrawing(context_id):
             return await self.write_locks.repeat(context_id, lambda: self._hide(context_id, change))
+
+    async def hide_all(self, context_id: str, seqs: Collection[int]) -> None:
+        """Hide exactly these messages, with one entry. Call this on the leader."""
+
+        async def change(_: Replica, context: Context, old: Hiding) -> Hiding:
+            meta, ranges = context.meta, merged((seq, seq) for seq in seqs)
+            if (new := old.with_hidden(ranges, meta.version + 1, meta.last_seq)) != old:
+                old.check_room()
+            return new
+
+        async with self.withdrawing(context_id):
+            await self.write_locks.repeat(context_id, lambda: self._hide(context_id, change))
 
     @write(On.SHARD_LEADER)
     async def clear(

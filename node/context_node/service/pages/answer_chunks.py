@@ -8,7 +8,7 @@ import msgspec
 from context_node.service.pages.rows import Row
 from context_node.service.pages.tail import Growth, Tail
 from context_node.service.pages.ui_chunks import Chunk, ChunkWriter
-from context_node.service.pages.ui_messages import UiMessage, ui_message
+from context_node.service.pages.ui_messages import UiMessage, ui_message, withdrawal_of
 from context_node.state.api.marks import Marks
 from context_node.state.api.views import Frame, TurnView
 
@@ -147,6 +147,8 @@ class AnswerChunks:
 
     def _has_ended(self) -> bool:
         rows = self.tail.rows
+        if withdrawal_of(rows) is not None:
+            return True
         if rows and (rows[-1].marks.ending or rows[-1].is_unfinished):
             return not (rows[-1].is_unfinished or self.awaits_writer)
         if not self._is_live:

@@ -10,6 +10,7 @@ from context_node.service.pages.rows import Part, Row
 from context_node.state.api.marks import ENDING, ERROR, MARKS, STORED, UNFINISHED, AnswerKey
 from context_node.state.api.views import TurnView
 from context_windows.messages import parts as kinds
+from context_windows.messages.audience import WITHDRAWN
 
 UiMessage = dict[str, Any]
 Group = list[Row]
@@ -81,9 +82,19 @@ def ui_message(
     if not is_answer(group):
         role = "user" if first.role == "user" else "system"
         return {"id": first.id, "role": role, "metadata": metadata, "parts": first.parts}
+    if (reason := withdrawal_of(group)) is not None:
+        metadata.pop(UNFINISHED, None)
+        metadata |= {ENDING: "failed", ERROR: reason, WITHDRAWN: True}
+        return {"id": first.id, "role": "assistant", "metadata": metadata, "parts": []}
     undecided = turn.undecided or () if turn is not None and _is_of(group, turn) else ()
     parts = _answer_parts(group, undecided, UNFINISHED in metadata)
     return {"id": first.id, "role": "assistant", "metadata": metadata, "parts": parts}
+
+
+def withdrawal_of(group: Group) -> str | None:
+    """Return the reason for which the app has taken an answer back, if it has."""
+    reasons = [row.metadata.get(WITHDRAWN) for row in group]
+    return next((each for each in reasons if type(each) is str), None)
 
 
 def with_calls_closed(message: UiMessage, group: Group, turn: TurnView | None) -> UiMessage:

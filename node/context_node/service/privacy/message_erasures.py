@@ -28,6 +28,7 @@ from context_node.service.routing import On, Operations, read, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.withdrawals import Erased, Withdrawals
 from context_node.state.api.errors import ApiError, ArchiveUnavailable, ContextNotFound, accepted
+from context_node.state.api.marks import Marks
 from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, ListContexts
 from context_node.state.api.results import Rewritten
 from context_node.state.api.searches import Source
@@ -226,8 +227,9 @@ class MessageErasures(Operations):
     async def _copies(self, replica: Replica, context: Context, seq: int) -> list[int]:
         """Return the other seqs under which a turn has stored the same message, or a part of it."""
         check_seq(context.meta, seq)
-        if context.meta.branch.ranges == [(1, context.meta.last_seq)]:
-            return []  # It has never had a second branch.
+        meta = context.meta
+        if meta.branch.ranges == [(1, meta.last_seq)] and meta.history.hiding is None:
+            return []  # It has never had a second branch, nor a withdrawn answer.
         message = await self._stored(replica, context, seq) or {}
         copies = find_copies(replica, context, message.get("id") or f"seq-{seq}")
         if message.get("role") == "assistant":
@@ -245,6 +247,15 @@ class MessageErasures(Operations):
             return None  # An erasure must not wait for the archive.
         return dict(msgspec.json.decode(rows[0][1])) if rows else None
 
+    async def _asked_seq(self, replica: Replica, context: Context, seq: int) -> int:
+        """Return the first question of the turn that has written a message, or 0 if none has. If
+        that is unknown, all earlier passages go."""
+        if (message := await self._stored(replica, context, seq)) is None:
+            return 1
+        if (name := Marks.of(message["metadata"]).turn) is None:
+            return 0
+        return min(find_copies(replica, context, name), default=1)
+
     async def _erase_message(
         self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
     ) -> Rewritten:
@@ -256,6 +267,8 @@ class MessageErasures(Operations):
         command = EraseMessage(context_id, self.now_ms(), self.rules, incarnation, seq, actor=actor)
         if seq in erased_seqs(context.meta.history.erasures):
             return Rewritten(context.meta.version)
+        if context.meta.had_passages:
+            command = replace(command, asked_seq=await self._asked_seq(replica, context, seq))
         if first_version := await _erase_past_windows(replica, context, command):
             context = require_context(replica, context_id)
         # The command must be prepared again if more messages move to the archive, because it would

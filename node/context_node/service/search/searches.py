@@ -20,7 +20,7 @@ from context_node._native import hash_words
 from context_node.admission.scheduler import in_thread_if, next_slice, reserve_memory
 from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
-from context_node.service.history import HistoryReader
+from context_node.service.history import HistoryReader, with_patches
 from context_node.service.lookups import Tenants, find_context, pause, require_context, same_context
 from context_node.service.positions import find_positions
 from context_node.service.reads.lists import Lists
@@ -367,7 +367,7 @@ class Searches(Operations):
                     before = None
                     if own_id not in (None, context.id):
                         before = await self._text_before(replica, present, seq)
-                for _, body in rows:
+                for _, body in with_patches(replica, present, rows):  # It may be withdrawn.
                     read_hit = partial(self._with_snippet, bare, body, weights, before)
                     hit = await in_thread_if(len(body) > CHUNK_CHARS, read_hit)
             if hit is not None:

@@ -349,12 +349,17 @@ class Forks(Operations):
             head = next((each.head_seq for each in rewrites if each.last_seq >= 0), -1)
             # A window of another branch becomes a placeholder, because it may summarize messages
             # that the fork does not get.
-            found.append((version, record if not head or head in branch else _UNKNOWN))
+            found.append((version, record if not head or head in branch else _only_prompt(record)))
             size += len(record)
         return found
 
 
 _UNKNOWN = encode_rewrite(RewriteRecord(-1, []))
+
+
+def _only_prompt(record: bytes) -> bytes:
+    """All branches share a context's prompts."""
+    return encode_rewrite(RewriteRecord(-1, [], prompt=read_rewrite(record).prompt))
 
 
 def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:

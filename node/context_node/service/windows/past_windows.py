@@ -7,7 +7,7 @@ window is rebuilt from the preceding snapshot and the messages appended after it
 partial answer that the full answer has since overwritten.
 """
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from functools import partial
 from itertools import count
 from typing import NamedTuple
@@ -29,7 +29,7 @@ from context_node.state.api.errors import VersionConflict, VersionGone
 from context_node.state.shard.branches import Branch, seqs_in
 from context_node.state.shard.commands import Rules, StoredMessage
 from context_node.state.shard.context import Context, ContextMeta
-from context_node.state.shard.erasures import erased_seqs
+from context_node.state.shard.erasures import erased_seqs, omitted
 from context_node.state.shard.hiding import Hidden, may_reveal, spans, without_derived
 from context_node.state.shard.past_windows import (
     PastWindow,
@@ -133,8 +133,9 @@ class PastWindows:
         self._last_rewrite = partial(replica.store.last_rewrite, context.ordinal)
         self._rewrites = partial(replica.store.rewrites, context.ordinal)
 
-    async def at_version(self, version: int) -> PastWindow:
-        """Reconstruct the window as it was when the context had this version number.
+    async def at_version(self, version: int, left_out: Collection[int] | None = None) -> PastWindow:
+        """Reconstruct the window as it was when the context had this version number. With
+        `left_out`, those messages are missing, and others that have changed appear as they are now.
 
         Raises:
             VersionConflict: The context has not reached that version.
@@ -181,6 +182,10 @@ class PastWindows:
         if same_context(self._replica, context) is None:
             raise not_found(context.id)  # It was purged during the read.
         held, later = ([opened.get(row.seq, row) for row in rows] for rows in (held, later))
+        if left_out:
+            held, later = (
+                [omitted(at) if at.seq in left_out else at for at in rows] for rows in (held, later)
+            )
 
         def build() -> PastWindow:
             return past_window(
@@ -189,6 +194,7 @@ class PastWindows:
                 extents,
                 {row.seq: (row.body, info_decoder.decode(row.info)) for row in held},
                 ((row.seq, row.body, info_decoder.decode(row.info)) for row in later),
+                is_strict=left_out is None,
             )
 
         # In a thread, because a large window takes up to 0.2 s.

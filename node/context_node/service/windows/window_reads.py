@@ -32,8 +32,10 @@ from context_node.service.lookups import (
 from context_node.service.preparation import MessagePreparer, count_preamble, defaults_for
 from context_node.service.routing import On, Operations, read
 from context_node.service.tool_rules import may_run_now
+from context_node.service.windows.kept_prompts import read_prompt
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.rendering import MayRun, RenderedWindow, Variant
+from context_node.service.windows.sent_requests import CHANGED, NO_PROMPT, Step, find_step
 from context_node.service.windows.window_cache import (
     Entry,
     Fitted,
@@ -50,6 +52,7 @@ from context_node.state.api.errors import (
     VersionGone,
 )
 from context_node.state.api.requests import ReadWindow
+from context_node.state.api.sent import SentView
 from context_node.state.api.views import Explained, WindowJson, WindowMetadata
 from context_node.state.apply.recounts import recounted_item
 from context_node.state.render import window_metadata
@@ -65,18 +68,23 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.hiding import spans
-from context_node.state.shard.past_windows import RewriteRecord, read_rewrite
+from context_node.state.shard.past_windows import PastWindow, RewriteRecord, read_rewrite
 from context_node.state.shard.policies import followed_config, followed_spec
 from context_node.state.shard.preamble_changes import PreambleInfo
 from context_node.state.window.fitting import Fitting, fit
 from context_windows.compaction.explanations import Explanation
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction
-from context_windows.messages.rewrites import Rewrite, is_overtaken
+from context_windows.messages.rewrites import Rewrite, is_overtaken, with_rewrite
 from context_windows.models.catalog import model_profile
 from context_windows.preparation.tool_hints import with_hints
 from context_windows.window.items import FILE_WEIGHT_DIVISOR, Item, MessageItem
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
-from context_windows.window.synthetic_items import MarkerItem, RecalledItem
+from context_windows.window.synthetic_items import (
+    MarkerItem,
+    RecalledItem,
+    own_body,
+    stored_summary,
+)
 from context_windows.window.window import Window
 
 FITTED_HERE_MAX = 500
@@ -129,6 +137,8 @@ class WindowView(msgspec.Struct):
     """The model that the client wants the window for, with any alias resolved; None if it named no
     model."""
     needs_refill: bool = False
+    warnings: tuple[str, ...] = ()
+    sent: SentView | None = None
 
     def copy(self) -> "WindowView":
         """Return a snapshot that later writes to the context do not affect."""
@@ -139,6 +149,11 @@ class WindowView(msgspec.Struct):
     def metadata(self) -> WindowMetadata:
         """Return the metadata that clients get with this window, such as its version and token
         count."""
+        members = window_members(self.meta, self.plan, self.model, self.needs_refill)
+        if self.warnings:
+            members["warnings"] = [*members.get("warnings", ()), *self.warnings]
+        if self.sent is not None:
+            members["sent"] = self.sent
         return window_metadata(
             _after_adoption(self.meta, self.window),
             self.plan,
@@ -146,7 +161,7 @@ class WindowView(msgspec.Struct):
             last_seq=self.last_seq,
             head_seq=self.head_seq,
             tokenizer=self.meta.config.tokenizer,
-            about_model=window_members(self.meta, self.plan, self.model, self.needs_refill),
+            about_model=members,
             extra_tokens=extra_tokens(self.meta),
             preamble=self.preamble,
             has_segments=self.has_segments,
@@ -176,6 +191,11 @@ class WindowReads(Operations):
     async def read_on(self, replica: Replica, context_id: str, request: ReadWindow) -> WindowJson:
         """Read a window from this replica as it is now. The caller must make sure that the replica
         is sufficiently up to date."""
+        step = None
+        if request.for_seq is not None:
+            context = require_context(replica, context_id)
+            step = await find_step(self.histories, replica, context, request.for_seq)
+            request = step.reading(request)
         entry = self._cache_entry(replica, context_id, request)
         try:
             context = require_context(replica, context_id)
@@ -189,7 +209,7 @@ class WindowReads(Operations):
             async with entry.lock:
                 if size and _needs_items(entry, require_context(replica, context_id), request):
                     await replica.load_window(context_id)
-                version = await self._render(replica, context_id, request, entry)
+                version = await self._render(replica, context_id, request, entry, step)
                 return self._response(entry.rendered, request, version)
         except ContextNotFound:
             self.cache.forget(context_id)
@@ -226,7 +246,12 @@ class WindowReads(Operations):
         return WindowJson(pieces, document.etag, version, rendered.file_keys)
 
     async def _render(
-        self, replica: Replica, context_id: str, request: ReadWindow, entry: Entry
+        self,
+        replica: Replica,
+        context_id: str,
+        request: ReadWindow,
+        entry: Entry,
+        step: Step | None,
     ) -> int:
         """Render the requested window as JSON into a cache entry, and return the window's version.
         Output from earlier reads is reused where possible."""
@@ -245,7 +270,7 @@ class WindowReads(Operations):
             # Clear the stamp first, so that a cancelled read leaves no half-updated cache hit.
             entry.stamp, epoch = None, context.epoch
 
-            view = await self._view(replica, context, request, entry)
+            view = await self._view(replica, context, request, entry, step)
             may_overflow = may_exceed(view, model)
             must_fit = may_overflow and (counts_all or entry.other_count.exceeds(view.epoch))
             if (must_fit or request.explain) and _is_slow_to_copy(view, context):
@@ -259,10 +284,13 @@ class WindowReads(Operations):
                 view = view.copy()
 
             metadata = await _metadata(replica, context, request, view)
+            if request.note:  # It stands for earlier messages, on which later thinking depends.
+                change = Rewrite(min(request.without), view.last_seq, view.version)
+                metadata = replace(metadata, rewrites=with_rewrite(metadata.rewrites or (), change))
             # Take the items now: the view may share the live window, which changes during awaits.
             items = view.window.items_from(entry.rendered.resume(view.epoch, metadata))
             if request.without:
-                items = _without_questions(items, request.without)
+                items = _with_note(_without_messages(items, request.without), request.note)
                 view = replace(view, sealed_count=0)
             may_run = partial(may_run_now, context, replica.machine.policies)
             must_check = may_overflow and not must_fit
@@ -298,7 +326,12 @@ class WindowReads(Operations):
         return True
 
     async def _view(
-        self, replica: Replica, context: Context, request: ReadWindow, entry: Entry
+        self,
+        replica: Replica,
+        context: Context,
+        request: ReadWindow,
+        entry: Entry,
+        step: Step | None,
     ) -> WindowView:
         """Return the window that `request` asks for, before conversion to a provider's format.
 
@@ -308,7 +341,10 @@ class WindowReads(Operations):
         """
         rules, budget_tokens = self.rules, request.budget_tokens
         has_new_default = replica.machine.has_new_default(context)
-        if request.at_version is not None:
+        if step is not None:
+            past = PastWindows(self.histories, replica, context)
+            view = await _sent_view(past, replica, context, rules, step)
+        elif request.at_version is not None:
             past = PastWindows(self.histories, replica, context)
             read_at = partial(_past_view, past, replica, context, rules)
             view = await _nearest_view(read_at, request.at_version, request.nearest)
@@ -441,14 +477,49 @@ async def _past_view(
     instructions and tools if they have changed since.
     """
     view = present_view(replica, context, rules)
-    view.meta = meta = view.meta.copy()
-    view.window, view.last_seq, view.head_seq = await past.at_version(version)
+    view.meta = view.meta.copy()
+    _go_back(view, version, await past.at_version(version))
+    if not _has_same_prompt(view):
+        _set_prompt(view, None)
+    return view
+
+
+async def _sent_view(
+    past: PastWindows, replica: Replica, context: Context, rules: Rules, step: Step
+) -> WindowView:
+    """Return the window that a step of an answer has got, with the settings of that time."""
+    view, sent = present_view(replica, context, rules), step.sent
+    view.meta = view.meta.copy()
+    _go_back(view, sent.version, found := await past.at_version(sent.version, sent.without))
+    step.restore_settings(view.meta)
+    if sent.prompt_version is not None:
+        _set_prompt(view, read_prompt(replica, context, sent.prompt_version))
+    else:
+        _set_prompt(view, view.preamble if _has_same_prompt(view) else None)
+    changed = tuple(sorted({*found.changed} - {*sent.without}))
+    view.warnings += tuple(filter(None, [step.warning, CHANGED * bool(changed)]))
+    view.sent = SentView(step.seq, not view.warnings, sent.format or None, changed)
+    return view
+
+
+def _go_back(view: WindowView, version: int, past: PastWindow) -> None:
+    view.window, view.last_seq, view.head_seq = past.window, past.last_seq, past.head_seq
     view.stored, view.version, view.needs_refill = view.window, version, False
     view.epoch, view.sealed_count = object(), view.window.count
-    if meta.window.preamble.version is None or version < meta.window.preamble.version:
-        view.preamble, meta.window.preamble = NO_PREAMBLE, PreambleInfo()
-        view.plan = dataclasses.replace(view.plan, budget=messages_budget(meta))
-    return view
+
+
+def _has_same_prompt(view: WindowView) -> bool:
+    since = view.meta.window.preamble.version
+    return since is not None and view.version >= since
+
+
+def _set_prompt(view: WindowView, preamble: Preamble | None) -> None:
+    """Give a past view its instructions and tools. None means that they are unknown."""
+    if preamble is None:
+        view.warnings += (NO_PROMPT,)
+    view.preamble = preamble or NO_PREAMBLE
+    view.meta.window.preamble = PreambleInfo(view.preamble.digest(), view.preamble.sizes)
+    view.plan = dataclasses.replace(view.plan, budget=messages_budget(view.meta))
 
 
 async def fitted(
@@ -619,10 +690,24 @@ def _needs_items(entry: Entry, context: Context, request: ReadWindow) -> bool:
     return request.at_version is None and (entry.epoch != context.epoch or request.explain)
 
 
-def _without_questions(items: Sequence[Item], seqs: Collection[int]) -> list[Item]:
-    """Leave out these questions, with what was recalled for them."""
-    own = MessageItem, RecalledItem
+def _without_messages(items: Sequence[Item], seqs: Collection[int]) -> list[Item]:
+    """Leave out these messages, with what was recalled for them."""
+    own = MessageItem, RecalledItem, MarkerItem
     return [item for item in items if not (item.seq in seqs and type(item) in own)]
+
+
+def _with_note(items: list[Item], note: str) -> list[Item]:
+    """Add a system message before the last question and its blocks."""
+    if not note:
+        return items
+    asked = next((item.seq for item in reversed(items) if item.is_question()), 0)
+    position = next((at for at, item in enumerate(items) if item.seq == asked), len(items))
+    body = own_body("system", {"type": "text", "text": note}, {}, 0)
+    return [
+        *items[:position],
+        stored_summary((0, 0), body, "system", 0, (), (0, 0)),
+        *items[position:],
+    ]
 
 
 def _is_slow_to_copy(view: WindowView, context: Context) -> bool:

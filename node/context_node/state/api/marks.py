@@ -9,6 +9,7 @@ from typing import Any, Final, Literal, get_args
 import msgspec
 
 from context_node.state.api.answers import Ending
+from context_windows.messages.audience import WITHDRAWN
 
 TURN: Final = "turn"
 """The id of the first question that a message answers."""
@@ -27,12 +28,18 @@ ERROR: Final = "error"
 """Tells a page's user why an answer has failed."""
 CAUSE: Final = "error_cause"
 """Tells whoever runs the app why an answer has failed. No page gets it."""
+REFUSED: Final = "refused"
+"""The HTTP status with which a provider has refused the request, perhaps for a message in it."""
+KEPT: Final = "kept"
+"""True in the messages that tell the model what a withdrawn answer has done."""
+ESTIMATED: Final = "usage_estimated"
+"""True if the message's `usage` is the node's count, because a stop came before the provider's."""
 
 OF_TURN: Final = TURN, JOINED, REGENERATE
 """The marks that all messages of one answer share."""
 OF_STATE: Final = UNFINISHED, ENDING, LEASE
 """The marks that say how far a message is."""
-MARKS: Final = *OF_TURN, *OF_STATE, OUTCOMES, ERROR, CAUSE
+MARKS: Final = *OF_TURN, *OF_STATE, OUTCOMES, ERROR, CAUSE, REFUSED, KEPT, ESTIMATED, WITHDRAWN
 
 STORED: Final = "stored"
 """The metadata field that tells a page where a message is in the history. It is never stored."""

@@ -116,7 +116,11 @@ class ReadWindow(msgspec.Struct, frozen=True, gc=False):
     has_segments: bool = True
     has_cache_marks: bool = True
     without: tuple[int, ...] = ()
-    """The questions to leave out, because a later turn answers them."""
+    """The messages to leave out, such as the questions that a later turn answers."""
+    note: str = ""
+    """A system message to add before the last question."""
+    for_seq: int | None = None
+    """Read the request that was made for this step of an answer."""
 
 
 class PolicyChoice(msgspec.Struct, frozen=True):

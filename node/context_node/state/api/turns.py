@@ -30,6 +30,35 @@ class Decision(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Why the call is denied. The model reads it."""
 
 
+class Passage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A text that your app has found for one answer. Only that answer's model reads it. With a
+    `title` or a `url`, pages get it as a source, without its text."""
+
+    text: Annotated[str, msgspec.Meta(min_length=1)]
+    id: Annotated[str, msgspec.Meta(min_length=1, max_length=200)] | None = None
+    """The name by which the model can cite it. By default its number, from 1."""
+    title: Annotated[str, msgspec.Meta(min_length=1, max_length=1_000)] | None = None
+    url: Annotated[str, msgspec.Meta(max_length=4_000, pattern="^(https?://|/)")] | None = None
+    metadata: JsonObject | None = None
+    """More for pages, which get it as `providerMetadata.app`. The model does not read it."""
+
+
+class Refusal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The error with which a provider has refused a request. It is neither stored nor logged."""
+
+    status: Annotated[int, msgspec.Meta(ge=400, le=599)]
+    body: Annotated[str, msgspec.Meta(max_length=20_000)] = ""
+    """The beginning of the response's text."""
+
+
+class Withdrawing(msgspec.Struct, frozen=True):
+    """The app's own guard takes an answer back."""
+
+    reason: str
+    with_question: bool | None
+    """Whether its question goes too. If None, it does if the request has named it."""
+
+
 class PageRequest(msgspec.Struct, frozen=True):
     """What a request of the AI SDK's `useChat` says besides its question."""
 
@@ -114,6 +143,8 @@ class Begin(msgspec.Struct, frozen=True):
     """The name under which the question's sender speaks."""
     incarnation: int | None = None
     """With `owner`: the context that the app has checked before."""
+    wants_query: bool = False
+    """Whether the writer has passages to give."""
 
 
 class Write(msgspec.Struct, frozen=True):
@@ -143,6 +174,9 @@ class Write(msgspec.Struct, frozen=True):
     may_need_approval: Sequence[str] = ()
     cause: str | None = None
     """With the ending `failed`: the reason, for whoever runs the app."""
+    passages: Sequence[Passage] | None = None
+    refusal: Refusal | None = None
+    withdrawal: Withdrawing | None = None
 
 
 class Progress(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -205,3 +239,15 @@ class TurnResult(msgspec.Struct, frozen=True):
     is_silent: bool = False
     """Whether the caller may retry once the running turn is abandoned, because its writer has not
     been heard since the caller first asked."""
+    query: str | None = None
+    """For a writer with passages to give, if the answer needs them: the text of its questions."""
+    passages: int | None = None
+    """After a write with passages: how many of them have fitted."""
+    asks_again: bool = False
+    """After a refusal: whether the window has changed, so that the model may take it now."""
+    token_budget: int = 0
+    """The model's new budget, if a refusal has lowered it."""
+    hidden: tuple[int, ...] = ()
+    """The earlier messages that this write has hidden, because they were why it was refused."""
+    withdrawal: str | None = None
+    """For a writer whose answer was withdrawn under it: the reason."""

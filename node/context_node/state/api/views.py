@@ -24,6 +24,7 @@ from context_node.state.api.fields import (
     Version,
 )
 from context_node.state.api.searches import Recall
+from context_node.state.api.sent import SentView
 from context_windows.compaction.explanations import State
 from context_windows.messages.rewrites import Rewrite
 from context_windows.preparation.fields import JsonObject
@@ -313,6 +314,9 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     Present only if you read with `explain`."""
     instructions_tokens: Count | UnsetType = UNSET
     tools_tokens: Count | UnsetType = UNSET
+    passages_tokens: Count | UnsetType = UNSET
+    sent: SentView | UnsetType = UNSET
+    """Present only if you read with `for_seq`."""
     base: str | UnsetType = UNSET
     """Identifies this window. Send it as `base` with your next read to get only what has changed.
 

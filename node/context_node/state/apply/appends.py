@@ -26,6 +26,7 @@ from context_node.state.apply.checks import (
 )
 from context_node.state.apply.files import add_files, check_files, drop_files
 from context_node.state.apply.late_answers import aside_position, later_question, open_question
+from context_node.state.apply.passages import drop_stale_passages
 from context_node.state.apply.pins import with_unit
 from context_node.state.apply.recalls import compact_with_recall, question_position
 from context_node.state.apply.switches import carry_out_switch, check_may_branch, prepare_switch
@@ -58,7 +59,7 @@ from context_node.state.shard.open_messages import OpenMessage
 from context_node.state.shard.policies import first_config
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState, not_found
 from context_node.state.shard.sharing import continues_withheld_turn
-from context_node.state.window.stored_items import encode_info, info_decoder
+from context_node.state.window.stored_items import encode_info, info_decoder, passages_extent
 from context_node.state.window.tombstones import with_revision, without_entries
 from context_windows.compaction import previous_rules
 from context_windows.compaction.compacting import compact
@@ -443,8 +444,11 @@ def _carry_out_append(
     has_left_scope = meta.sharing.received_in is not None and state.leave_scope(context)
     items_before, earlier_ms = window.count, meta.last_message_at_ms if meta.last_seq else 0
     had_labels = window.has_labels
+    passages = passages_extent(context.window_extents()) if meta.had_passages else None
     meta.version += 1
     items = _add_messages(state, context, command, former, late, is_draft=is_draft)
+    turn = meta.turn if command.turn is None else command.turn.new
+    has_lost_passages = passages is not None and drop_stale_passages(context, passages.seq, turn)
     _mark_changes(state, context, former, late)
     if command.extra_tokens is not None:
         context.calibrate(command.extra_tokens)
@@ -457,6 +461,7 @@ def _carry_out_append(
     is_rewritten = outcome.changed or bool(late) or (former is not None and former.is_rewritten)
     # The context's policy may have changed its instructions, its tools or its scope.
     is_rewritten |= meta.window.preamble.version is None or has_left_scope
+    is_rewritten |= has_lost_passages
     has_new_labels = window.has_labels != had_labels
     is_rewritten |= has_new_labels
     is_inside = former is not None and not former.is_at_end
@@ -565,7 +570,10 @@ def _add_messages(
             _charge(state, context, command.payer or Payer(), message, replaced)
         if replaced is None and _follows_greeting(context, message, revision):
             meta.history.prompt_seq = meta.head_seq
-        item = _record_message(state, context, message, replaced, precedes, revision)
+        sent = (
+            b"" if replaced is None else (command.turn and command.turn.sent) or replaced.info.sent
+        )
+        item = _record_message(state, context, message, replaced, precedes, revision, sent)
         if replaced is not None and replaced.shortened is not None:
             item = with_earlier_edits(item, replaced.shortened, replaced.info.parts)
         is_shown = not message.hidden if replaced is None else replaced.is_in_window
@@ -740,6 +748,7 @@ def _record_message(
     former: FormerRevision | None,
     precedes: int,
     revision_of_rules: int,
+    sent: bytes,
 ) -> MessageItem:
     """Store a message in the chat's history, and return its entry for the window.
 
@@ -780,6 +789,7 @@ def _record_message(
         message.files,
         opened_version,
         precedes,
+        sent,
     )
     withheld_seq = meta.sharing.withheld_seq
     if withheld_seq and continues_withheld_turn(withheld_seq, meta.tree, seq, info):

@@ -9,7 +9,7 @@ and right after it. See docs/design/erasure.md.
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from itertools import groupby
+from itertools import filterfalse, groupby
 from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
@@ -46,6 +46,7 @@ from context_windows.window.extents import (
     Extent,
     Listed,
     Marker,
+    Recalled,
     Summary,
     Unchanged,
     held_ranges,
@@ -87,16 +88,18 @@ class ErasureScope(NamedTuple):
     """The sorted seqs of the answers whose embedded summaries must be erased along with a message.
     Some model providers put a summary of the chat into an answer, and it could repeat the erased
     text."""
+    asked_seq: int = 0
+    """As in `EraseMessage`."""
 
     @classmethod
-    def of(cls, context: Context, seq: int) -> "ErasureScope":
+    def of(cls, context: Context, seq: int, asked_seq: int = 0) -> "ErasureScope":
         meta = context.meta
         later = [
             at
             for at in meta.history.provider_summaries
             if at >= seq and seq in meta.tree.branch(at)
         ]
-        return cls(seq, tuple(later))
+        return cls(seq, tuple(later), asked_seq)
 
     @property
     def seqs(self) -> tuple[int, ...]:
@@ -115,9 +118,14 @@ class ErasureScope(NamedTuple):
         """
         if self.seq not in branch:
             return None
-        return ErasureScope(
-            self.seq, tuple(seq for seq in self.provider_summaries if seq in branch)
-        )
+        summaries = tuple(seq for seq in self.provider_summaries if seq in branch)
+        return self._replace(provider_summaries=summaries)
+
+    def takes_passages(self, extent: Extent) -> bool:
+        """Whether this extent has the passages of the answer that the message is a step of."""
+        if type(extent) is not Recalled or not extent.is_passages:
+            return False
+        return 0 < self.asked_seq <= extent.seq < self.seq
 
     def reaches(self, derived: Derived) -> bool:
         """Return whether a summary, quote or similar text was made from a message that is being
@@ -166,6 +174,8 @@ def _without_derived(
             case Listed():
                 kept += extent.with_entries(lambda entry: not scope.reaches(entry))
             case Summary(tokens=0) if is_discounted:
+                pass
+            case Recalled() if scope.takes_passages(extent):
                 pass
             case _ if not scope.reaches(extent):  # A new kind of extent must be `Derived`.
                 kept.append(extent)
@@ -400,7 +410,7 @@ def erase(state: ShardState, command: EraseMessage, found: Found) -> CommandOutc
     if command.seq in erased_seqs(meta.history.erasures):
         return Rewritten(meta.version), None
     assert rows is not None
-    scope = ErasureScope.of(context, command.seq)
+    scope = ErasureScope.of(context, command.seq, command.asked_seq or 0)
     # A context with many past windows takes several commands. Only the last erases the message
     # itself.
     if command.last_version is not None:
@@ -467,8 +477,13 @@ def _erase_past(
     """
     versions: set[int] = set()  # of the rewrites that gave an erased summary
     records = past_records(context, rows, command.first_version, command.last_version)
+    earlier = context.meta.tree.branch(scope.seq)
     for version, head, old in records:
         if (lost := scope.on(context.meta.tree.branch(head))) is None:
+            # An answer's passages are stored before its later steps.
+            if head in earlier and any(map(scope.takes_passages, old.extents)):
+                new = replace(old, extents=[*filterfalse(scope.takes_passages, old.extents)])
+                state.changes.add_rewrite(context, version, encode_rewrite(new))
             continue
         versions.update(each.origin[0] for each in own_summaries(old) if lost.reaches(each))
         extents = redacted_extents(old.extents, lost)
@@ -524,6 +539,8 @@ def _rewrite_window(
         items = redacted_window(context, lost, plan, rows, archived)
         window.replace_items(_counted(context, items, command.recounts))
         window.is_discount_due = True  # an earlier summary of a provider may count again
+    elif meta.head_seq in meta.tree.branch(scope.seq) and scope.asked_seq:
+        window.replace_items([item for item in window.items if not item.is_passages()])
     # Advance the version even if the window is unchanged. That cancels any work that has read the
     # message, such as a summary in progress.
     meta.version += 1

@@ -233,6 +233,7 @@ def _finish_restored(
     meta, event = context.meta, None
     for opened in meta.opened:
         opened.is_recorded = True
+    meta.prompts = ()  # They were in the past windows.
     state.changes.add_rewrite(context, 0, restored_record(context))
     state.changes.add_rewrite(context, meta.version, rewrite_record(context, state.limits(context)))
     # The context would look idle, although no client could write to it.

@@ -9,7 +9,7 @@ window.
 """
 
 import dataclasses
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import count
 from typing import NamedTuple
 
@@ -33,6 +33,7 @@ from context_node.state.window.stored_items import recent_info
 from context_windows.compaction.compacting import compact
 from context_windows.compaction.plan import Outcome
 from context_windows.compaction.speaker_changes import review_speakers
+from context_windows.window.blocks import has_message, passages_block, with_block
 from context_windows.window.extents import (
     BodyWithInfo,
     Edited,
@@ -113,6 +114,8 @@ def head_window(
         items = with_shared_blocks(
             items, context.window.items, meta.visible(head.seq, head.prompt_seq).ranges
         )
+    if context.meta.had_passages and head.seq == context.meta.head_seq:
+        items = _with_passages(items, context.window.items)
     window.set_speakers(head.speakers, items)
     return window
 
@@ -220,6 +223,13 @@ def told_ranges(items: Iterable[Item]) -> list[Range]:
     return merged(
         (item.seq, item.to_seq) for item in items if type(item) in (MessageItem, SummaryItem)
     )
+
+
+def _with_passages(items: list[Item], before: Sequence[Item]) -> list[Item]:
+    """Keep an answer's passages when its window is rebuilt from an older one, as for a larger
+    budget."""
+    block, items = passages_block(before), [item for item in items if not item.is_passages()]
+    return with_block(items, block) if block and has_message(items, block.seq) else items
 
 
 def _kept_items(context: Context, head: NewHead, extents: list[Extent]) -> list[Item] | None:

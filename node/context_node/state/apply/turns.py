@@ -7,13 +7,16 @@ from context_node.state.api.results import Appended
 from context_node.state.apply.appends import append, append_draft
 from context_node.state.apply.checks import check_active
 from context_node.state.apply.files import check_files
+from context_node.state.apply.passages import add_passages
 from context_node.state.apply.switches import check_may_branch
 from context_node.state.shard.changes import Found
 from context_node.state.shard.commands import AppendMessages
 from context_node.state.shard.context import ACTIVE, Context, ContextMeta
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.message_ids import known_rows
-from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState
+from context_node.state.shard.past_windows import encode_rewrite, read_rewrite
+from context_node.state.shard.prompts import PromptChange
+from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState, compaction_event
 from context_node.state.shard.turns import TurnChange
 from context_windows.preparation.prepared_messages import PreparedMessage
 
@@ -39,10 +42,15 @@ def append_to_turn(
     if change.draft is not None:
         event = _joined(event, append_draft(state, context, command, change.draft)[1])
     context.meta.turn = change.new
+    if change.passages is not None:
+        add_passages(state, context, change.passages, command.rules)
+        event = compaction_event(context)
+    if change.prompt is not None:
+        _keep_prompt(state, context, change.prompt, change.version)
     context.meta.approvals = change.approvals or context.meta.approvals
     # The leader may have checked the question just before it was hidden or erased.
     stop_withdrawn_turn(context.meta)
-    if event is None:
+    if event is None or change.passages is not None:
         state.touch(context)
     return result, event or Event("turn", context.id)
 
@@ -79,6 +87,20 @@ def stop_withdrawn_turn(meta: ContextMeta, erased_seq: int = 0) -> None:
         turn = turn.after("stop")
     is_closed = turn.state != "running" and meta.open_message(turn.draft_seq) is None
     meta.turn = replace(turn, waiting=waiting, draft_seq=0 if is_closed else turn.draft_seq)
+
+
+def _keep_prompt(state: ShardState, context: Context, change: PromptChange, before: int) -> None:
+    """Store a prompt in the record of the window that a command has left. `before` is the version
+    that the command has found."""
+    meta, pending = context.meta, state.changes.rewrites
+    meta.version = max(meta.version, before + 1)
+    meta.prompts = change.kept
+    if not pending or pending[-1][:2] != (context.ordinal, meta.version):
+        state.record_window(context)
+    record = read_rewrite(pending.pop()[2])
+    meta.history.size_bytes += len(change.prompt.data)
+    encoded = encode_rewrite(replace(record, prompt=change.prompt))
+    state.changes.add_rewrite(context, meta.version, encoded)
 
 
 def _check_change(

@@ -345,6 +345,16 @@ class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     before revision 6 know no guessed budget, so it has no effect under them."""
 
 
+class LearnedLimit(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """The largest budget for a model, since its provider has refused a window as too large."""
+
+    model: str
+    """The name by which the app calls it."""
+    token_budget: int
+    until_ms: int
+    """When the next question may try the whole budget again, in Unix milliseconds."""
+
+
 class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     """A Raft command that creates a context or changes its settings. A field that is None leaves
     its setting unchanged.
@@ -386,6 +396,7 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     """Whether the command changes a window setting, such as the token budget. Such a change also
     ends any temporary override of the context's settings."""
     approvals: Approvals | None = None
+    learned: tuple[LearnedLimit, ...] | None = None
 
 
 class PatchMetadataCommand(ContextWrite, frozen=True, tag="patch/1"):
@@ -466,6 +477,8 @@ class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     set, the command only cleans the snapshots up to this version number. The final command has
     None, and erases the message itself.
     """
+    asked_seq: int | None = None
+    """For a step of an answer: the first question whose passages go with it."""
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):
@@ -810,7 +823,12 @@ They omit those fields when they are unused, so that a command has the bytes tha
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
-_ADDED_FIELDS: Final[Mapping[type, int]] = {AppendMessages: 2, PutConfig: 1, DeletePolicyCommand: 1}
+_ADDED_FIELDS: Final[Mapping[type, int]] = {
+    AppendMessages: 2,
+    PutConfig: 2,
+    DeletePolicyCommand: 1,
+    EraseMessage: 1,
+}
 """How many last fields each command has got since its release. Their default is None or False."""
 
 _encode_rules = lru_cache(maxsize=16)(record_encoder(Rules))

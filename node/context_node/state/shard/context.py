@@ -21,7 +21,7 @@ from context_node.state.api.usage import Sums
 from context_node.state.records import record_encoder
 from context_node.state.shard.approvals import Approvals
 from context_node.state.shard.branches import Branch, Tree
-from context_node.state.shard.commands import PolicySpec
+from context_node.state.shard.commands import LearnedLimit, PolicySpec
 from context_node.state.shard.compactor_runs import Run, rewritten
 from context_node.state.shard.derived import DerivedMessages
 from context_node.state.shard.erasures import Erasure
@@ -35,6 +35,7 @@ from context_node.state.shard.open_messages import (
     OpenMessage,
 )
 from context_node.state.shard.preamble_changes import PreambleInfo
+from context_node.state.shard.prompts import KeptPrompt
 from context_node.state.shard.sharing import NOT_SHARING, Sharing
 from context_node.state.shard.turns import Turn
 from context_node.state.window.limits import Limits
@@ -92,6 +93,7 @@ class Sources(msgspec.Struct, frozen=True, array_like=True):
     default_target: float | None
     token_limit: int
     """The maximum input tokens that the context's model accepts, or 0 if unknown."""
+    learned: tuple[LearnedLimit, ...] = ()
 
 
 class Config(msgspec.Struct, frozen=True, array_like=True):
@@ -134,6 +136,10 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
         """Whether the context has chosen no policy, and so uses whichever policy is currently the
         default."""
         return self.sources is not None and not self.sources.names_policy
+
+    @property
+    def learned(self) -> tuple[LearnedLimit, ...]:
+        return () if self.sources is None else self.sources.learned
 
     @property
     def own_budget(self) -> int | None:
@@ -349,6 +355,9 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
     turn: Turn | None = None
     approvals: Approvals = Approvals()
+    prompts: tuple[KeptPrompt, ...] = ()
+    """The newest instructions and tools of its turns, and those that a takeover may need."""
+    had_passages: bool = False
 
     def copy(self) -> "ContextMeta":
         """Return a copy that shares no mutable state with the original."""

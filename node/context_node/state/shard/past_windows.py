@@ -14,6 +14,7 @@ from context_node.state.api.errors import VersionGone
 from context_node.state.records import record_encoder
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.context import Context
+from context_node.state.shard.prompts import Prompt
 from context_node.state.window.limits import Limits
 from context_node.state.window.stored_items import info_decoder, without_shared
 from context_node.state.window.tombstones import without_tombstones
@@ -74,6 +75,7 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     is_trimmed: bool = False
     """Whether compaction had removed anything from the window by the time of this snapshot."""
     speakers: int = UNNAMED
+    prompt: Prompt | None = None
 
     @property
     def head_seq(self) -> int:
@@ -211,6 +213,8 @@ class PastWindow(NamedTuple):
     head_seq: int
     """The seq at which the conversation ended when this window was current. That is usually the
     newest message of the time, unless the user had gone back to an earlier answer."""
+    changed: tuple[int, ...] = ()
+    """The seqs of its messages that are erased, or have other content now."""
 
 
 def past_window(
@@ -219,6 +223,8 @@ def past_window(
     extents: Sequence[Extent],
     messages: Mapping[int, BodyWithInfo],
     later: Iterable[LaterMessage],
+    *,
+    is_strict: bool = True,
 ) -> PastWindow:
     """Reconstruct an earlier version of a context's window. Starts from a saved snapshot of the
     window, and adds the messages that were appended up to `version`.
@@ -228,14 +234,23 @@ def past_window(
         extents: The snapshot's contents: seq ranges and summaries.
         messages: The messages in those ranges, by seq.
         later: The messages appended after the snapshot, read only as far as needed.
+        is_strict: If False, a message that has changed since appears as it is now.
 
     Raises:
         VersionGone: A message has changed, and its old content is no longer stored.
     """
     window = Window(speakers=rewrite.speakers if rewrite else UNNAMED)
     newest = head = 0
-    for _, info in messages.values():
-        _check_revision(info, version)
+    changed = list[int]()
+
+    def check(seq: int, info: Info) -> None:
+        if is_strict:
+            _check_revision(info, version)
+        if info.version > version or not info.parts:
+            changed.append(seq)
+
+    for seq, (_, info) in messages.items():
+        check(seq, info)
     if rewrite is not None:
         newest, head = rewrite.last_seq, rewrite.head_seq
         window.replace_items(without_tombstones(restore_items(extents, messages)))
@@ -247,7 +262,7 @@ def past_window(
     for seq, body, info in later:
         if info.first_version > version:
             break
-        _check_revision(info, version)
+        check(seq, info)
         if seq == 1:
             first_version = info.version
         window.join(live_item(seq, body, info))
@@ -255,7 +270,7 @@ def past_window(
         if info.version == first_version:  # the first append begins the stable part
             window.mark_stable(newest)
     window.settle()
-    return PastWindow(window, newest, head)
+    return PastWindow(window, newest, head, tuple(changed))
 
 
 def are_alone(infos: Iterable[Info]) -> bool:

@@ -257,6 +257,9 @@ def with_policy(config: Config, policies: dict[str, Policy]) -> Config:
     if budget is None and record is not None and record.token_budget is not None:
         # One policy serves many models, so its budget may exceed what this model accepts.
         budget = min(record.token_budget, sources.token_limit or record.token_budget)
+    for limit in sources.learned:
+        if limit.model == (config.alias or config.model):
+            budget = min(limit.token_budget, budget or sources.default_budget)
     derived = derived_trigger(strategy_for(config.policy, policies))
     trigger, target = _ratios(sources, record, derived)
     if target is not None and target >= (trigger or derived):
@@ -441,6 +444,7 @@ def _changed_sources(old: Config, command: PutConfig, *, sets_model: bool) -> So
         return _first_sources(command, names_policy=names_policy)
     if sources is None:
         return None
+    has_new_budget = command.token_budget is not None and not command.is_override
     return replace(
         sources,
         token_budget=_first(command.token_budget, sources.token_budget),
@@ -449,6 +453,7 @@ def _changed_sources(old: Config, command: PutConfig, *, sets_model: bool) -> So
         names_policy=names_policy,
         default_budget=defaults.token_budget if sets_model else sources.default_budget,
         token_limit=defaults.token_limit if sets_model else sources.token_limit,
+        learned=() if has_new_budget else _first(command.learned, sources.learned),
     )
 
 

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from context_node.state.api.errors import TurnEnded
 from context_node.state.api.views import TurnState, TurnView
 from context_node.state.shard.approvals import Approvals
+from context_node.state.shard.prompts import PromptChange
 from context_windows.preparation.prepared_messages import PreparedMessage
 
 Action = Literal["write", "pause", "resume", "complete", "cut", "limit", "fail", "stop", "abandon"]
@@ -82,9 +83,26 @@ class Caller(msgspec.Struct, frozen=True, gc=False, array_like=True):
     seq: int = 0
     """While it waits: its question."""
     digest: bytes = b""
-    """Names its instructions and tools, which the context has as long as they are in force."""
+    """Names its instructions and tools among the context's `prompts`."""
     preamble: tuple[bytes, bytes] | None = None
-    """A copy of those, made when another request replaces them."""
+    """A copy of those. Only release 0.5 has written it."""
+
+
+class Trial(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """Earlier messages that a turn leaves out, to see whether they are why it was refused."""
+
+    seqs: tuple[int, ...]
+    note: str
+    """Tells the model what is missing."""
+
+
+class Passages(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """An app's passages for one answer, as the window's block has them."""
+
+    question_seq: int
+    body: bytes
+    """Empty if none of them fits."""
+    tokens: int
 
 
 class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -137,6 +155,9 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The requests of the turns after the next."""
     judged: tuple[str, ...] = ()
     """The context's conditional tools whose calls its writer judges itself."""
+    refusals: int = 0
+    """How often its model was asked again after a refusal."""
+    trial: Trial | None = None
 
     def after(self, action: Action) -> "Turn":
         """Return the turn in its next state. Raises `TurnEnded` if the table forbids the action."""
@@ -248,6 +269,10 @@ class TurnChange(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """An empty answer to append last. It keeps the place for the model's next output."""
     approvals: Approvals | None = None
     """The context's, if the request has changed them."""
+    sent: bytes = b""
+    """The encoded `Sent` of the message `replaces_seq`, if its model has got a window."""
+    prompt: PromptChange | None = None
+    passages: Passages | None = None
 
 
 def turn_ended(state: TurnState) -> TurnEnded:

@@ -59,6 +59,7 @@ NAME_CHARS_MAX = 64
 characters."""
 
 _METADATA = b'"metadata":{"recalled":{"question_seq":'
+_PASSAGES_METADATA = b'"metadata":{"passages":{"question_seq":'
 
 
 class Quote(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -129,7 +130,11 @@ def _name(text: str) -> str:
 
 
 def _escaped(text: str) -> str:
-    return _TEMPLATE_TOKEN.sub("&#91;", _MARKUP.sub("&lt;", text))
+    return without_template_tokens(_MARKUP.sub("&lt;", text))
+
+
+def without_template_tokens(text: str) -> str:
+    return _TEMPLATE_TOKEN.sub("&#91;", text)
 
 
 def block_item(
@@ -178,7 +183,7 @@ def block_item(
 def is_copy_of_block(fields: bytes) -> bool:
     """Return whether a message from a client is really one that recall generated. This happens when
     a client reads a window and sends its messages back. `fields` is the message's JSON."""
-    return _METADATA in fields
+    return _METADATA in fields or _PASSAGES_METADATA in fields
 
 
 def with_shared_blocks(
@@ -196,7 +201,7 @@ def with_shared_blocks(
         visible: The seq ranges of this chat that may still be quoted to the model.
     """
     new, asked = list(items), {item.seq for item in items if type(item) is MessageItem}
-    asked -= {item.seq for item in items if type(item) is RecalledItem}
+    asked -= {at.seq for at in items if type(at) is RecalledItem and not at.is_passages()}
     for block in [item for item in before if type(item) is RecalledItem and item.sources]:
         if block.is_profile() or (block.seq in asked and not without(block.quoted, visible)):
             new = with_block(new, block)
@@ -217,6 +222,7 @@ def without_stale_blocks(items: Sequence[Item]) -> list[Item]:
         and following.is_message(item.seq)
         and live.isdisjoint(quoted_seqs(item))
     }
+    valid.update([item for item in items if item.is_passages() and item.seq in live])
     # The remembered facts about the user stay, unless only system messages remain.
     if any(
         type(item) in (MessageItem, SummaryItem) and item.role not in SYSTEM_ROLES for item in items

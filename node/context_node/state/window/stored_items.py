@@ -77,6 +77,12 @@ def shared_blocks(extents: Iterable[Extent]) -> list[Recalled]:
     return [each for each in extents if type(each) is Recalled and each.sources]
 
 
+def passages_extent(extents: Sequence[Extent]) -> Recalled | None:
+    """Return the entry of a stored window that has an app's passages, if any."""
+    blocks = (each for each in reversed(extents) if type(each) is Recalled)
+    return next((each for each in blocks if each.is_passages), None)
+
+
 def without_shared(extents: Sequence[Extent], count: int) -> tuple[list[Extent], int]:
     """Filter a window's entries (`extents`), dropping any text recalled from other chats.
 
