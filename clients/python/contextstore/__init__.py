@@ -20,6 +20,7 @@ from contextstore.core.errors import (
     InvalidRequest,
     NotFound,
     RateLimited,
+    Rejected,
     ServerError,
     Stopped,
     StorageLimitExceeded,
@@ -28,6 +29,7 @@ from contextstore.core.errors import (
     TurnTaken,
     Unavailable,
     WindowNotRead,
+    Withdrawn,
 )
 from contextstore.core.history_tools import history_tools
 from contextstore.core.items import Data, Reasoning, Usage
@@ -43,6 +45,7 @@ from contextstore.core.responses import (
     File,
     KeyInfo,
     Page,
+    Passage,
     PolicyPreview,
     ToolCall,
     TurnInfo,
@@ -83,12 +86,14 @@ __all__ = [
     "Message",
     "NotFound",
     "Page",
+    "Passage",
     "Policy",
     "PolicyPreview",
     "ProfileEntry",
     "RateLimited",
     "Reasoning",
     "Receipt",
+    "Rejected",
     "Reply",
     "SearchResult",
     "SearchResults",
@@ -109,5 +114,6 @@ __all__ = [
     "Window",
     "WindowCache",
     "WindowNotRead",
+    "Withdrawn",
     "history_tools",
 ]

@@ -21,7 +21,7 @@ from urllib.parse import urlencode
 import anyio
 
 from contextstore.core import history_tools, lists, searches, takeovers
-from contextstore.core.answering import Job
+from contextstore.core.answering import Job, Passages
 from contextstore.core.background import AsyncBackground
 from contextstore.core.contexts import (
     ContextCalls,
@@ -787,6 +787,7 @@ class AsyncContext:
         budget: int | None = None,
         if_version: int | None = None,
         at_version: int | None = None,
+        for_seq: int | None = None,
         explain: bool = False,
         segments: bool = True,
         cache_marks: bool = True,
@@ -807,6 +808,8 @@ class AsyncContext:
             budget: A smaller budget in tokens, for this window only.
             if_version: The version that the window must have.
             at_version: Gives the window as it was at this version.
+            for_seq: Gives the request that was made for this step of an answer, with the
+                instructions, tools, passages and budget of that time.
             explain: Adds `explanation`: what became of each message, and why.
             segments: With False, the window does not list the gaps in the history, in `segments`
                 and `omitted`. That is faster in a chat with many edits or hidden messages.
@@ -817,7 +820,8 @@ class AsyncContext:
             Conflict: The window does not have `if_version`.
         """
         read = WindowRead(format, model, model_family, budget, segments, cache_marks)
-        return await self._store._run(self._calls.window(read, if_version, at_version, explain))
+        steps = self._calls.window(read, if_version, at_version, explain, for_seq)
+        return await self._store._run(steps)
 
     @overload
     async def step(
@@ -951,6 +955,7 @@ class AsyncContext:
         owner: UserId | EllipsisType | None = ...,
         name: str | None = None,
         format: Format = "openai",
+        passages: Passages | Callable[[str], Any] | None = None,
         run_tool: Callable[[ToolCall], Any] | None = None,
         needs_approval: Collection[str] | Callable[[ToolCall], bool] = (),
         safe_tools: Collection[str] = (),
@@ -976,7 +981,8 @@ class AsyncContext:
 
         A stop cancels `ask` once its running calls have returned, or after 30 seconds. If it
         raises, the error is logged, and the answer is `failed`. Sending the question again then
-        goes on after the last finished step.
+        goes on after the last finished step. If the provider has refused the window, `ask` may be
+        called again with another one, unless it has yielded something or run a tool.
 
         `run_tool` never gets a call twice. If its worker dies, the model reads that the outcome is
         unknown, and may then make a new call for the same thing.
@@ -990,6 +996,8 @@ class AsyncContext:
                 request as the question. So a member may ask too.
             name: The name under which that user speaks. The model and pages see it.
             format: The format of the window that `ask` gets.
+            passages: Texts for this answer only, the best first: strings, or each a `Passage`. Or
+                a function that gets the question's text once it is stored, and returns them.
             run_tool: Runs one of the model's tool calls, and returns its output as text or JSON.
                 Calls run one after the other, and those of tools that are `read_only` together. If
                 it raises, the model reads that the call has failed, or the text of a `ToolError`.
@@ -1022,7 +1030,7 @@ class AsyncContext:
         if app := self._store._app:
             safe = [*safe_tools]
             fields["recovery"] = takeovers.recovery_of(app, calls, question, data, safe)
-        job = Job(turn, question, fields, read, ask, run_tool, needs_approval, steps_max)
+        job = Job(turn, question, fields, read, ask, run_tool, needs_approval, steps_max, passages)
         reply = await self._store._responder.start(
             self._store._run, job, lambda: self._relayed(ChunkRelay(calls, turn.position))
         )
@@ -1087,6 +1095,19 @@ class AsyncContext:
             The number of turns that were stopped.
         """
         return await self._store._run(self._calls.stop(turn))
+
+    async def withdraw(self, message: MessageName, reason: str) -> list[int]:
+        """Take an answer back, or reject a question with its answer (`POST
+        /contexts/{id}/withdraw`). No model reads them again, but calls that ran stay in the window.
+
+        Args:
+            message: The seq or id of the question, or of a message of the answer.
+            reason: What pages show in place of the answer.
+
+        Returns:
+            The seqs of the messages. They stay in the history, marked `withdrawn`.
+        """
+        return await self._store._run(self._calls.withdraw(message, reason))
 
     async def history(
         self,

@@ -27,12 +27,21 @@ from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from functools import cache
 from typing import Any, Protocol, TypeVar
 
-from contextstore.core.answering import Answer, AskModel, Job, Returned, RunTools, Work, take_steps
+from contextstore.core.answering import (
+    Answer,
+    AskModel,
+    FindPassages,
+    Job,
+    Returned,
+    RunTools,
+    Work,
+    take_steps,
+)
 from contextstore.core.background import Background
 from contextstore.core.cancelling import cancel_run
 from contextstore.core.chunks import STREAM_ADVICE
 from contextstore.core.contexts import current_answer
-from contextstore.core.errors import Stopped
+from contextstore.core.errors import Stopped, Withdrawn
 from contextstore.core.exchange import Steps, logger
 from contextstore.core.failures import Stalled
 from contextstore.core.leases import current_lease, when_parent_stops
@@ -218,6 +227,8 @@ class AsyncResponder:
         match work:
             case AskModel():
                 return await self._ask_until_stopped(run, job, work)
+            case FindPassages(find, query):
+                return await _called(find, query)
             case RunTools([call]):
                 return [await _run_async(job, call)]
             case RunTools(calls):
@@ -396,6 +407,8 @@ class Responder:
         match work:
             case AskModel():
                 return contextvars.copy_context().run(self._ask, run, job, work)
+            case FindPassages(find, query):
+                return _plain(find(query))
             case RunTools(calls):
                 return _run_together(job, calls)
             case _:
@@ -456,6 +469,8 @@ def _stalled(job: Job) -> TimeoutError:
 
 def _cause(job: Job, error: Exception) -> Exception:
     """Return why an answer has ended. Ending the model's call from outside makes its SDK raise."""
+    if isinstance(error, Withdrawn):
+        return error
     try:
         job.turn.lease.check_running()
     except Exception as cause:
@@ -482,14 +497,18 @@ async def _logged(work: Callable[[], Awaitable[None]]) -> None:
 
 
 async def _run_async(job: Job, call: ToolCall) -> Returned:
-    """A plain function gets a thread, as in FastAPI, because it would block all other answers."""
     assert job.run_tool is not None
     try:
-        if inspect.iscoroutinefunction(job.run_tool):
-            return Returned(await job.run_tool(call))
-        return Returned(await _awaited(await asyncio.to_thread(job.run_tool, call)))
+        return Returned(await _called(job.run_tool, call))
     except Exception as error:
         return Returned(error=error)
+
+
+async def _called(function: Callable[[T], Any], argument: T) -> Any:
+    """A plain function gets a thread, as in FastAPI, because it would block all other answers."""
+    if inspect.iscoroutinefunction(function):
+        return await function(argument)
+    return await _awaited(await asyncio.to_thread(function, argument))
 
 
 def _run_together(job: Job, calls: Sequence[ToolCall]) -> list[Returned]:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from urllib.parse import urlencode
 
 from contextstore.core import history_tools, lists, searches, takeovers
-from contextstore.core.answering import Job
+from contextstore.core.answering import Job, Passages
 from contextstore.core.background import Background
 from contextstore.core.contexts import (
     ContextCalls,
@@ -776,6 +776,7 @@ class Context:
         budget: int | None = None,
         if_version: int | None = None,
         at_version: int | None = None,
+        for_seq: int | None = None,
         explain: bool = False,
         segments: bool = True,
         cache_marks: bool = True,
@@ -796,6 +797,8 @@ class Context:
             budget: A smaller budget in tokens, for this window only.
             if_version: The version that the window must have.
             at_version: Gives the window as it was at this version.
+            for_seq: Gives the request that was made for this step of an answer, with the
+                instructions, tools, passages and budget of that time.
             explain: Adds `explanation`: what became of each message, and why.
             segments: With False, the window does not list the gaps in the history, in `segments`
                 and `omitted`. That is faster in a chat with many edits or hidden messages.
@@ -806,7 +809,8 @@ class Context:
             Conflict: The window does not have `if_version`.
         """
         read = WindowRead(format, model, model_family, budget, segments, cache_marks)
-        return self._store._run(self._calls.window(read, if_version, at_version, explain))
+        steps = self._calls.window(read, if_version, at_version, explain, for_seq)
+        return self._store._run(steps)
 
     @overload
     def step(
@@ -940,6 +944,7 @@ class Context:
         owner: UserId | EllipsisType | None = ...,
         name: str | None = None,
         format: Format = "openai",
+        passages: Passages | Callable[[str], Any] | None = None,
         run_tool: Callable[[ToolCall], Any] | None = None,
         needs_approval: Collection[str] | Callable[[ToolCall], bool] = (),
         safe_tools: Collection[str] = (),
@@ -965,7 +970,8 @@ class Context:
 
         A stop cancels `ask` once its running calls have returned, or after 30 seconds. If it
         raises, the error is logged, and the answer is `failed`. Sending the question again then
-        goes on after the last finished step.
+        goes on after the last finished step. If the provider has refused the window, `ask` may be
+        called again with another one, unless it has yielded something or run a tool.
 
         `run_tool` never gets a call twice. If its worker dies, the model reads that the outcome is
         unknown, and may then make a new call for the same thing.
@@ -979,6 +985,8 @@ class Context:
                 request as the question. So a member may ask too.
             name: The name under which that user speaks. The model and pages see it.
             format: The format of the window that `ask` gets.
+            passages: Texts for this answer only, the best first: strings, or each a `Passage`. Or
+                a function that gets the question's text once it is stored, and returns them.
             run_tool: Runs one of the model's tool calls, and returns its output as text or JSON.
                 Calls run one after the other, and those of tools that are `read_only` together. If
                 it raises, the model reads that the call has failed, or the text of a `ToolError`.
@@ -1011,7 +1019,7 @@ class Context:
         if app := self._store._app:
             safe = [*safe_tools]
             fields["recovery"] = takeovers.recovery_of(app, calls, question, data, safe)
-        job = Job(turn, question, fields, read, ask, run_tool, needs_approval, steps_max)
+        job = Job(turn, question, fields, read, ask, run_tool, needs_approval, steps_max, passages)
         reply = self._store._responder.start(
             self._store._run, job, lambda: self._relayed(ChunkRelay(calls, turn.position))
         )
@@ -1076,6 +1084,19 @@ class Context:
             The number of turns that were stopped.
         """
         return self._store._run(self._calls.stop(turn))
+
+    def withdraw(self, message: MessageName, reason: str) -> list[int]:
+        """Take an answer back, or reject a question with its answer (`POST
+        /contexts/{id}/withdraw`). No model reads them again, but calls that ran stay in the window.
+
+        Args:
+            message: The seq or id of the question, or of a message of the answer.
+            reason: What pages show in place of the answer.
+
+        Returns:
+            The seqs of the messages. They stay in the history, marked `withdrawn`.
+        """
+        return self._store._run(self._calls.withdraw(message, reason))
 
     def history(
         self,

@@ -108,6 +108,9 @@ export interface components {
             cache_breakpoints?: string;
             instructions_tokens?: number;
             tools_tokens?: number;
+            passages_tokens?: number;
+            /** @description Present only if you read with `for_seq`. */
+            sent?: components["schemas"]["SentView"];
             /** @description Identifies this window. Send it as `base` with your next read to get only what has changed. Present only if the request has the `base` parameter, so start with `base=none`. */
             base?: string;
             /** @description If you asked only for the changes since your last read, this says how to rebuild each field of the window. For example, `{"messages": 8, "tools": true}` means: keep your first 8 messages, append those in this response, and reuse your `tools` unchanged. */
@@ -194,6 +197,18 @@ export interface components {
             saved_tokens?: number;
         };
         /**
+         * SentView
+         * @description Describes the step of an answer whose request a window is.
+         */
+        SentView: {
+            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            seq: number;
+            exact: boolean;
+            format?: string | null;
+            /** @default [] */
+            changed: number[];
+        };
+        /**
          * Omission
          * @description Describes content that was left out of the window or changed, such as a file that the
          *         requested format does not support.
@@ -266,6 +281,9 @@ export interface components {
             cache_breakpoints?: string;
             instructions_tokens?: number;
             tools_tokens?: number;
+            passages_tokens?: number;
+            /** @description Present only if you read with `for_seq`. */
+            sent?: components["schemas"]["SentView"];
             /** @description Identifies this window. Send it as `base` with your next read to get only what has changed. Present only if the request has the `base` parameter, so start with `base=none`. */
             base?: string;
             /** @description If you asked only for the changes since your last read, this says how to rebuild each field of the window. For example, `{"messages": 8, "tools": true}` means: keep your first 8 messages, append those in this response, and reuse your `tools` unchanged. */
@@ -706,6 +724,18 @@ export interface components {
             };
         };
         /**
+         * Passage
+         * @description A text that your app has found for one answer. Only that answer's model reads it. With a
+         *         `title` or a `url`, pages get it as a source, without its text.
+         */
+        Passage: {
+            text: string;
+            id?: string | null;
+            title?: string | null;
+            url?: string | null;
+            metadata?: Record<string, unknown> | null;
+        };
+        /**
          * Profile
          * @description The facts that are remembered about a user across chats, oldest first. `context_id` names the
          *         context in which they are stored.
@@ -744,6 +774,15 @@ export interface components {
             context_id: string;
             /** @description Position in the history: 1, 2, 3, … without gaps. */
             seq: number;
+        };
+        /**
+         * Refusal
+         * @description The error with which a provider has refused a request. It is neither stored nor logged.
+         */
+        Refusal: {
+            status: number;
+            /** @default  */
+            body: string;
         };
         /**
          * PolicyPreviewResponse
@@ -975,6 +1014,20 @@ export interface components {
             answer?: string;
             /** @description The size of the messages that were written. */
             token_estimate?: number;
+            /** @description After a begin with `passages`: the text of the questions. It is absent if the answer goes on with the passages that it has. */
+            query?: string;
+            /** @description After a write with `passages`: how many of the first ones have fitted the budget. */
+            passages?: number;
+            /** @description Their parts for pages. Begin your answer with them. */
+            sources?: Record<string, unknown>[];
+            /** @description After a write with `refusal`: the window has changed, so call the model again. */
+            ask_again?: boolean;
+            /** @description The context's lower budget for this model, after a refusal of the window's size. */
+            token_budget?: number;
+            /** @description The earlier messages that are hidden now, because the model has answered without them. */
+            hidden?: number[];
+            /** @description The reason, if the answer was withdrawn while you wrote it. Send its text to nobody. The error `turn_ended` has the same in its `details`. */
+            withdrawn?: string;
             repaired?: boolean;
             /** @description The input of the model's next call, if you have asked for it and have the token. */
             window?: components["schemas"]["FormattedWindow"] | components["schemas"]["WindowResponse"];
@@ -1091,6 +1144,7 @@ export type FormattedWindow = components['schemas']['FormattedWindow'];
 export type Segment = components['schemas']['Segment'];
 export type Rewrite = components['schemas']['Rewrite'];
 export type Explained = components['schemas']['Explained'];
+export type SentView = components['schemas']['SentView'];
 export type Omission = components['schemas']['Omission'];
 export type WaitingCall = components['schemas']['WaitingCall'];
 export type WindowResponse = components['schemas']['WindowResponse'];
@@ -1112,9 +1166,11 @@ export type ErasureResponse = components['schemas']['ErasureResponse'];
 export type Message = components['schemas']['Message'];
 export type MessageMetadataResponse = components['schemas']['MessageMetadataResponse'];
 export type MessagesResponse = components['schemas']['MessagesResponse'];
+export type Passage = components['schemas']['Passage'];
 export type Profile = components['schemas']['Profile'];
 export type ProfileEntry = components['schemas']['ProfileEntry'];
 export type Source = components['schemas']['Source'];
+export type Refusal = components['schemas']['Refusal'];
 export type PolicyPreviewResponse = components['schemas']['PolicyPreviewResponse'];
 export type PolicyTrialResponse = components['schemas']['PolicyTrialResponse'];
 export type KeyResponse = components['schemas']['KeyResponse'];

@@ -90,7 +90,7 @@ export interface BranchOptions {
 }
 
 /** The options of `append`, plus the options for the window that `step` returns. */
-export type StepOptions = AppendOptions & Omit<WindowOptions, "ifVersion" | "atVersion">;
+export type StepOptions = AppendOptions & Omit<WindowOptions, "ifVersion" | "atVersion" | "forSeq">;
 
 /** The options that `step` shares with `window`. */
 const READ_OPTIONS = [
@@ -299,16 +299,17 @@ export class Context {
    * @throws `Conflict` if the window does not have `ifVersion`.
    */
   async window<F extends Format>(format: F, options: WindowOptions = {}): Promise<Window<F>> {
-    checkOptions(options, [...READ_OPTIONS, "ifVersion", "atVersion"]);
+    checkOptions(options, [...READ_OPTIONS, "ifVersion", "atVersion", "forSeq"]);
     const { fields, key, held } = this.prepareRead(format, options);
     const query = {
       ...fields,
       if_version: options.ifVersion,
       at_version: options.atVersion,
+      for_seq: options.forSeq,
       explain: options.explain ? "true" : undefined,
       base: held?.base,
     };
-    const response = await (options.atVersion === undefined
+    const response = await ((options.atVersion ?? options.forSeq) === undefined
       ? this.postWithSettings("/context", { query }, true)
       : this.send("GET", "/context", { query }));
     const patch = read(response);
@@ -384,7 +385,10 @@ export class Context {
     };
     // Windows of different budgets share one cache entry.
     const key = this.id + buildQuery({ ...fields, budget_tokens: options.budget && 1 });
-    const held = options.atVersion === undefined ? this.shared.windows.get(key) : undefined;
+    const held =
+      (options.atVersion ?? options.forSeq) === undefined
+        ? this.shared.windows.get(key)
+        : undefined;
     return { fields, key, held };
   }
 
@@ -473,6 +477,19 @@ export class Context {
     const { stopped } = read<StopResponse>(await this.send("POST", "/stop", { body: options }));
     this.shared.live.tick(true); // If this process is the writer, it learns of the stop at once.
     return stopped;
+  }
+
+  /**
+   * Take an answer back, or reject a question with its answer (`POST /contexts/{id}/withdraw`). No
+   * model reads them again, but calls that ran stay in the window.
+   *
+   * @param message - The seq or id of the question, or of a message of the answer.
+   * @param reason - What pages show in place of the answer.
+   * @returns The seqs of the messages. They stay in the history, marked `withdrawn`.
+   */
+  async withdraw(message: number | string, reason: string): Promise<number[]> {
+    const response = await this.send("POST", "/withdraw", { body: { message, reason } });
+    return read<{ seqs: number[] }>(response).seqs;
   }
 
   /**

@@ -1,8 +1,10 @@
 /** Says why an answer has failed. An exception's own text may have secrets, so it is only logged. */
 
+import type { Refusal } from "./api.js";
 import { BrokenStream, ContextStoreError } from "./errors.js";
 
 const CHARS_MAX = 2_000;
+const BODY_CHARS_MAX = 10_000;
 /** How many texts of the newest marked errors are remembered. */
 const MARKED_MAX = 1_000;
 /** The function and the line of a stack frame, as V8 writes it. */
@@ -34,6 +36,19 @@ export class AnswerError extends Marked {
 }
 
 /**
+ * Throw this in the callback of `respond` or in its stream if your own guard objects to the answer.
+ * Pages show the text in its place, and no model reads the answer again. Its tool calls stay.
+ */
+export class Withdrawn extends AnswerError {
+  override name = "Withdrawn";
+}
+
+/** The same for a question, which is then withdrawn together with any answer. */
+export class Rejected extends Withdrawn {
+  override name = "Rejected";
+}
+
+/**
  * Throw this in a tool to tell the model why its call has failed. The model reads the text, and
  * pages may show it. The text of any other exception is only logged.
  */
@@ -59,6 +74,8 @@ export interface Failure {
   error?: string;
   cause: string;
   [ERROR_TYPE]?: string;
+  refusal?: Refusal;
+  withdraw?: "answer" | "question";
 }
 
 /**
@@ -70,11 +87,23 @@ export function wasMarked(text: string): boolean {
 }
 
 export function failureOf(error: unknown, reason = reasonForUser(error)): Failure {
-  return {
+  const failure = {
     error: reason?.slice(0, CHARS_MAX) || undefined,
     cause: causeOf(error).slice(0, CHARS_MAX),
     [ERROR_TYPE]: error instanceof Error ? error.name : undefined,
   };
+  if (!(error instanceof Withdrawn)) return { ...failure, refusal: refusalIn(error) };
+  const withdraw = error instanceof Rejected ? "question" : "answer";
+  return { ...failure, error: failure.error ?? "This answer was withdrawn.", withdraw };
+}
+
+/** Return the status and the body with which a provider has refused a request, if it has. */
+export function refusalIn(error: any): Refusal | undefined {
+  const refused = [error?.lastError, error, error?.cause].find((each) => statusOf(each));
+  const status = statusOf(refused) ?? 0;
+  if (status < 400 || status >= 500) return undefined;
+  const body = refused.responseBody ?? JSON.stringify(refused.error) ?? `${refused.message}`;
+  return { status, body: body.slice(0, BODY_CHARS_MAX) };
 }
 
 /** Return what a page may show of an error, if anything. */

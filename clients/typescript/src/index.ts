@@ -34,7 +34,7 @@ export type {
 export type { Change, Delta } from "./deltas.js";
 export type { Ending } from "./endings.js";
 export * from "./errors.js";
-export { AnswerError, ToolError } from "./failures.js";
+export { AnswerError, Rejected, ToolError, Withdrawn } from "./failures.js";
 export type { Hiding } from "./following.js";
 export * from "./history-tools.js";
 export type * from "./policies.js";

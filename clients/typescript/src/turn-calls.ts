@@ -58,6 +58,10 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   errorType: string | undefined;
   /** Aborted when the model must not go on: after a stop, a `failure`, or the loss of the turn. */
   readonly stopping = new AbortController();
+  /** The reason, if somebody else has withdrawn the answer that this worker was writing. */
+  withdrawal: string | undefined;
+  /** What refusals have led to, as in `Answer`. */
+  readonly remedies: { tokenBudget?: number; hidden?: number[] } = {};
   /** Called after each heartbeat. */
   onReport = () => {};
 
@@ -125,6 +129,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
       );
     } catch (error: any) {
       if (error.code === "turn_ended") this.interrupt(error.details.state);
+      this.withdrawal ??= error.details?.withdrawn;
       throw error;
     } finally {
       if (this.role === "writing") this.role = "streaming";
@@ -184,6 +189,8 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
     if (step.state === "stopped" || this.state === "stopped") this.interrupt("stopped");
     else if (step.state === "abandoned" && path !== "/turns") this.interrupt("abandoned");
     else this.noteStep(step);
+    this.noteRemedies(step);
+    this.withdrawal ??= step.withdrawn;
     this.keepAlive();
     return step;
   }
@@ -193,6 +200,14 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
     this.seq = seq ?? 0;
     if (token) this.role = "streaming";
     else if (this.isOwn) this.leave();
+  }
+
+  private noteRemedies({ token_budget, hidden }: Step): void {
+    if (token_budget) this.remedies.tokenBudget = token_budget;
+    if (hidden) this.remedies.hidden = hidden;
+    const remedy = hidden ? `Messages ${hidden} are hidden` : `The budget is now ${token_budget}`;
+    if (token_budget || hidden)
+      console.warn(`contextstore: A window of ${this.context.path} was refused. ${remedy}.`);
   }
 
   private get isOwn(): boolean {

@@ -29,6 +29,11 @@ export interface WindowOptions {
   ifVersion?: number;
   /** Gives the window as it was at this version. */
   atVersion?: number;
+  /**
+   * Gives the request that was made for this step of an answer, with the instructions, tools,
+   * passages and budget of that time.
+   */
+  forSeq?: number;
   /** Adds `explanation`: what became of each message, and why. */
   explain?: boolean;
   /**

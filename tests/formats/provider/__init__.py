@@ -14,7 +14,7 @@ To run it alone, as for an example app:
     PYTHONPATH=tests python -m formats.provider --port 4100
 """
 
-from formats.provider.answers import Answer, Answerer, Call, Request, Usage, tool_loop
+from formats.provider.answers import Answer, Answerer, Call, Rejection, Request, Usage, tool_loop
 from formats.provider.billing import Meter
 from formats.provider.server import Provider, running
 
@@ -24,6 +24,7 @@ __all__ = [
     "Call",
     "Meter",
     "Provider",
+    "Rejection",
     "Request",
     "Usage",
     "running",

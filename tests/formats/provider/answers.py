@@ -51,6 +51,13 @@ class Request(NamedTuple):
     """The schema of each tool's input by its name."""
 
 
+class Rejection(Exception):
+    """An answerer raises this to respond with an error, although the request is well-formed."""
+
+    def __init__(self, status: int, message: str, **fields: str) -> None:
+        self.status, self.message, self.fields = status, message, fields
+
+
 Answerer = Callable[[Request], Answer]
 
 

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, contextmanager
 
 from aiohttp import web
 
-from formats.provider.answers import Answerer, Request, tool_loop
+from formats.provider.answers import Answerer, Rejection, Request, tool_loop
 from formats.provider.apis import Api, Body, Event, Refused
 from formats.provider.apis.anthropic import ANTHROPIC
 from formats.provider.apis.bedrock import BEDROCK
@@ -35,6 +35,8 @@ class Provider:
         self.answered: list[Request] = []
         self.refused: list[tuple[Body, list[str]]] = []
         """Bodies with the reasons for their rejection."""
+        self.rejected: list[Request] = []
+        """Those for which `answer` has raised `Rejection`."""
         self.answer = answer
         self._validate = validate
 
@@ -84,7 +86,13 @@ class Provider:
             steps = list(READERS[api.format](window))
             request = Request(api.format, model, body, window, steps, api.tools(body))
             self.answered.append(request)
-            response = api.response(request, self.answer(request))
+            try:
+                response = api.response(request, self.answer(request))
+            except Rejection as rejection:
+                self.rejected.append(self.answered.pop())
+                sent = api.error(rejection.message)
+                sent = {**sent, "error": {**sent["error"], **rejection.fields}}
+                return web.json_response(sent, status=rejection.status)
             if not is_streamed:
                 return web.json_response(response)
             return await streamed(http, api.events(response))

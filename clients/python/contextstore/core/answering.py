@@ -4,18 +4,19 @@
 """
 
 import inspect
-from collections.abc import Callable, Collection, Generator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from itertools import takewhile
 from typing import Any
 
 from contextstore.core.contexts import WindowRead
 from contextstore.core.endings import Ending
-from contextstore.core.errors import TOOL_FAILED, Stopped, ToolError, TurnTaken
+from contextstore.core.errors import TOOL_FAILED, Stopped, ToolError, TurnTaken, Withdrawn
 from contextstore.core.exchange import Steps, logger
 from contextstore.core.messages import JsonObject
 from contextstore.core.outputs import Output
-from contextstore.core.responses import ToolCall, Window
+from contextstore.core.refusals import follows_tools, refusal_in
+from contextstore.core.responses import Passage, ToolCall, Window
 from contextstore.core.results import error_message, result_message
 from contextstore.core.turns import TurnCalls
 
@@ -43,6 +44,13 @@ class Answer:
     """Why the answer has failed in this call. It is logged too."""
     undecided: tuple[ToolCall, ...] = ()
     """If the turn is paused: the tool calls that wait for a `Decision`."""
+    token_budget: int | None = None
+    """The chat's lower budget for this model, if its provider has refused a window as too large."""
+    hidden: tuple[int, ...] = ()
+    """The seqs of earlier messages that are hidden now, because the provider refuses them."""
+
+
+Passages = Iterable[Passage | Mapping[str, Any] | str]
 
 
 @dataclass(frozen=True)
@@ -57,6 +65,7 @@ class Job:
     run_tool: Callable[[ToolCall], Any] | None
     needs_approval: Collection[str] | Callable[[ToolCall], bool]
     steps_max: int
+    passages: Passages | Callable[[str], Any] | None = None
 
     def __post_init__(self) -> None:
         # A string is a collection too, and a coroutine is always true.
@@ -64,13 +73,16 @@ class Job:
             raise TypeError("needs_approval takes a list of tool names, or a plain function.")
         if self.needs_approval and self.run_tool is None:
             raise TypeError(UNGUARDED)
+        if isinstance(self.passages, str | Mapping):
+            raise TypeError("passages takes a list, or a function that returns one.")
 
     @property
     def begin_fields(self) -> JsonObject:
         """The options of the request that begins the turn."""
+        fields = {**self.options, "passages": None if self.passages is None else True}
         if callable(self.needs_approval):
-            return {**self.options, "may_need_approval": True}
-        return {**self.options, "needs_approval": [*self.needs_approval] or None}
+            return {**fields, "may_need_approval": True}
+        return {**fields, "needs_approval": [*self.needs_approval] or None}
 
     def lacks_approval(self, call: ToolCall) -> bool:
         """Whether a person has to decide about a call that the node has handed out."""
@@ -92,8 +104,15 @@ class Job:
 
     def answer(self, is_new: bool, error: BaseException | None) -> Answer:
         """Describe the answer once its turn was left. `error` has interrupted it, or is None."""
+        self.turn.span.end(error)
+        answer = self._answer(is_new, error)
+        return replace(answer, token_budget=self.turn.token_budget, hidden=self.turn.hidden)
+
+    def _answer(self, is_new: bool, error: BaseException | None) -> Answer:
         turn = self.turn
-        turn.span.end(error)
+        error = error if turn.withdrawal is None else Withdrawn(turn.withdrawal)
+        if isinstance(error, Withdrawn):
+            return Answer("", "failed", is_new, error)
         if turn.is_handed_over:  # The worker that finishes it has the new answer.
             return Answer(turn.text, "abandoned", False)
         if isinstance(error, TurnTaken):  # The same, after this worker was frozen or partitioned.
@@ -116,6 +135,14 @@ class AskModel:
 
 
 @dataclass(frozen=True)
+class FindPassages:
+    """Call the app's function with the question's text, and send back what it returns."""
+
+    find: Callable[[str], Any]
+    query: str
+
+
+@dataclass(frozen=True)
 class RunTools:
     """Run calls together. Send back the output or the exception of each, as `Returned`."""
 
@@ -128,13 +155,15 @@ class Returned:
     error: Exception | None = None
 
 
-Work = AskModel | RunTools | Steps[Any]
+Work = AskModel | FindPassages | RunTools | Steps[Any]
 """The next thing to do. For `Steps`, make their requests to the store, and send back the result."""
 
 
 def take_steps(job: Job) -> Generator[Work, Any, None]:
     """Answer until the turn has ended or is paused."""
     turn, asked = job.turn, 0
+    if passages := (yield from _find_passages(job)):
+        yield turn.give_passages(passages, job.read)
     while turn.state == "running":
         if job.run_tool is None and turn.open_calls and asked:
             yield turn.pause(turn.open_calls)  # The framework has left them without results.
@@ -147,10 +176,30 @@ def take_steps(job: Job) -> Generator[Work, Any, None]:
         else:
             turn.check_not_leaving()
             asked += 1
-            yield from _ask_model(job)
+            while not (yield from _ask_model(job)):
+                if passages and turn.token_budget:  # Fewer of them may fit now.
+                    yield turn.give_passages(passages, job.read, is_repeat=True)
 
 
-def _ask_model(job: Job) -> Generator[Work, Any, None]:
+def _find_passages(job: Job) -> Generator[Work, Any, list[JsonObject]]:
+    found, query = job.passages, job.turn.query
+    if found is None or query is None or job.turn.state != "running":
+        return []
+    given: Passages = (yield FindPassages(found, query)) if callable(found) else found
+    if isinstance(given, str | Mapping):
+        raise TypeError("The function given as passages must return a list.")
+    return [each for each in map(_passage, given or ()) if each.get("text") != ""]
+
+
+def _passage(given: Passage | Mapping[str, Any] | str) -> JsonObject:
+    if isinstance(given, str):
+        return {"text": given}
+    fields = dict(given if isinstance(given, Mapping) else vars(given))
+    return fields | ({"id": str(fields["id"])} if fields.get("id") is not None else {})
+
+
+def _ask_model(job: Job) -> Generator[Work, Any, bool]:
+    """Returns False if the provider has refused the window, and the node has another one."""
     turn, runs_tools = job.turn, job.run_tool is not None
     window = yield turn.window(job.read)
     if turn.guarded and not runs_tools and window.body.keys() & {"tools", "toolConfig"}:
@@ -159,9 +208,15 @@ def _ask_model(job: Job) -> Generator[Work, Any, None]:
     try:
         whole = yield AskModel(window, output)
         yield output.finish(whole)
-    except Exception:
+    except Exception as error:
         yield output.hand_in_results()
+        refusal = None if output.has_begun or turn.state != "running" else refusal_in(error)
+        if refusal is None or (follows_tools(error) and not runs_tools):
+            raise
+        if (yield turn.report_refusal(refusal, job.read)):
+            return False
         raise
+    return True
 
 
 def _run_or_pause(job: Job) -> Generator[Work, Any, None]:

@@ -323,19 +323,21 @@ class ContextCalls:
         if_version: int | None = None,
         at_version: int | None = None,
         explain: bool = False,
+        for_seq: int | None = None,
     ) -> Steps[Window]:
-        read = self._for_model(read)
-        held = self._windows.get(read.key(self.path)) if at_version is None else None
+        read, is_present = self._for_model(read), at_version is None and for_seq is None
+        held = self._windows.get(read.key(self.path)) if is_present else None
         query = {
             **read._asdict(),
             "segments": str(read.segments).lower(),
             "cache_marks": str(read.cache_marks).lower(),
             "if_version": if_version,
             "at_version": at_version,
+            "for_seq": for_seq,
             "explain": "true" if explain else None,
             "base": held and held.base,
         }
-        if at_version is None:
+        if is_present:
             send = partial(self.send, "POST", "/context", query=query)
             response = yield from self._with_settings(send, {}, is_needed=True)
         else:
@@ -572,6 +574,10 @@ class ContextCalls:
     def stop(self, turn: str | None) -> Steps[int]:
         response = yield from self.send("POST", "/stop", body=_given({"turn": turn}))
         return int(response.json()["stopped"])
+
+    def withdraw(self, message: MessageName, reason: str) -> Steps[list[int]]:
+        body = {"message": message, "reason": reason}
+        return list((yield from self.send("POST", "/withdraw", body=body)).json()["seqs"])
 
     def _merge(self, metadata: Mapping[str, Any]) -> Steps[Response]:
         body = {"metadata": metadata}

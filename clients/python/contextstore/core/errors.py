@@ -106,6 +106,16 @@ class AnswerError(_Marked):
     of any other exception is only logged."""
 
 
+class Withdrawn(AnswerError):
+    """Raise this in `ask` if your own guard objects to the answer. Pages show the text in its
+    place, and no model reads the answer again. Its tool calls stay in the window."""
+
+
+class Rejected(Withdrawn):
+    """The same for a question, which is then withdrawn together with any answer. You can also raise
+    it in the function that finds the passages."""
+
+
 class ToolError(_Marked):
     """Raise this in a tool to tell the model why its call has failed. The model reads the text, and
     pages may show it. The text of any other exception is only logged."""

@@ -5,9 +5,17 @@ from pathlib import PurePath
 from typing import Any
 
 from contextstore.core.chunks import BrokenStream
-from contextstore.core.errors import TOOL_FAILED, AnswerError, ContextStoreError, was_marked
+from contextstore.core.errors import (
+    TOOL_FAILED,
+    AnswerError,
+    ContextStoreError,
+    Rejected,
+    Withdrawn,
+    was_marked,
+)
 from contextstore.core.exchange import logger
 from contextstore.core.messages import JsonObject
+from contextstore.core.refusals import refusal_in
 
 CHARS_MAX = 2_000
 
@@ -45,10 +53,14 @@ def _masked(result: Any) -> Any:
     return {**result, "content": TOOL_FAILED}
 
 
-def failure_fields(error: object) -> dict[str, str]:
+def failure_fields(error: object) -> JsonObject:
     """Return the reason for the user as `error`, and that for whoever runs the app as `cause`."""
-    fields = {"error": _reason_for_user(error), "cause": _cause(error)}
-    return {name: text[:CHARS_MAX] for name, text in fields.items() if text}
+    texts = {"error": _reason_for_user(error), "cause": _cause(error)}
+    fields: JsonObject = {name: text[:CHARS_MAX] for name, text in texts.items() if text}
+    if isinstance(error, Withdrawn):
+        scope = "question" if isinstance(error, Rejected) else "answer"
+        return {"error": "This answer was withdrawn.", **fields, "withdraw": scope}
+    return fields | ({"refusal": refusal} if (refusal := refusal_in(error)) else {})
 
 
 def _reason_for_user(error: object) -> str | None:

@@ -69,6 +69,11 @@ class Output:
         """Whether the turn is stopped, while `ask` may be running a tool."""
         return bool(self._running or self._stopped_calls(self._turn.calls))
 
+    @property
+    def has_begun(self) -> bool:
+        """Whether the model has said anything, or `ask` was given calls to run."""
+        return self._is_resuming or not self._is_empty
+
     def add(self, item: Any) -> Steps[None]:
         """Raises `TypeError` for an item of an unknown kind. After a stop it raises `Stopped`, once
         the running calls have returned."""

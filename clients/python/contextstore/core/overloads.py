@@ -24,6 +24,7 @@ class WindowOptions(ReadOptions, total=False):
 
     if_version: int | None
     at_version: int | None
+    for_seq: int | None
     explain: bool
     segments: bool
 

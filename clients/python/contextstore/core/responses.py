@@ -174,6 +174,20 @@ class ToolCall:
 
 
 @dataclass(frozen=True)
+class Passage:
+    """A text that your app has found for one answer. Only that answer's model reads it. With a
+    `title` or a `url`, pages get it as a source, without its text."""
+
+    text: str
+    id: str | None = None
+    """The name by which the model can cite it. By default its number, from 1."""
+    title: str | None = None
+    url: str | None = None
+    metadata: Mapping[str, Any] | None = None
+    """More for pages, as `providerMetadata.app` of the source. The model does not read it."""
+
+
+@dataclass(frozen=True)
 class Decision:
     """A person's decision about a tool call at which a turn is paused. Pass it to `respond` or
     `turn` in place of a question."""

@@ -21,6 +21,7 @@ from contextstore.core.errors import (
     NotFound,
     Stopped,
     Unavailable,
+    Withdrawn,
 )
 from contextstore.core.exchange import Pause, Response, Steps, logger
 from contextstore.core.failures import failure_fields
@@ -49,7 +50,7 @@ WAITING_TURN_BYTES = 64 << 10
 
 T = TypeVar("T")
 
-_POLL_FIELDS = "token", "regenerate", "hold_calls", "may_need_approval", "recovery"
+_POLL_FIELDS = "token", "regenerate", "hold_calls", "may_need_approval", "recovery", "passages"
 
 
 class HandOver(BaseException):
@@ -78,6 +79,13 @@ class TurnCalls:
         self.guarded: list[str] = []
         """The tools of which the node hands out no call undecided."""
         self.question_seq = 0
+        self.query: str | None = None
+        """The text of the questions, if the answer needs the passages that this worker has."""
+        self.withdrawal: str | None = None
+        """The reason, if somebody else has withdrawn the answer that this worker was writing."""
+        self.token_budget: int | None = None
+        self.hidden: tuple[int, ...] = ()
+        """What refusals have led to, as in `Answer`."""
         self.draft = Draft()
         self.position: JsonObject = {}
         """Says which answer a page is to get as chunks, and what it has of it."""
@@ -153,6 +161,7 @@ class TurnCalls:
         self._note(response)
         self.question_seq = response["question_seq"]
         self.guarded = response.get("needs_approval", [])
+        self.query = response.get("query")
         self._is_writer_silent = "silent" in response
         if (checked := self._context.checked) and "incarnation" in response:
             self._context.checked = checked._replace(incarnation=response["incarnation"])
@@ -272,6 +281,24 @@ class TurnCalls:
                 body["window_version"] = seen.version
         return (yield from self._write(body, read))
 
+    def give_passages(
+        self, passages: list[JsonObject], read: WindowRead, *, is_repeat: bool = False
+    ) -> Steps[None]:
+        """Put passages into the window, and begin the draft with their sources."""
+        response, window = yield from self._exchange({"passages": passages}, read)
+        self._window = (read, window) if window else None
+        if (count := response.get("passages", 0)) < len(passages):
+            text = "Only %d of %d passages fit the budget of %s."
+            logger.warning(text, count, len(passages), self.path)
+        if not is_repeat:
+            self.draft.parts += response.get("sources", ())
+
+    def report_refusal(self, refusal: JsonObject, read: WindowRead) -> Steps[bool]:
+        """Tell the node why the model's call has failed. Returns whether to call it again."""
+        response, window = yield from self._exchange({"refusal": refusal}, read)
+        self._window = (read, window) if window else None
+        return "ask_again" in response
+
     def start(self, calls: Sequence[ToolCall]) -> Steps[bool]:
         """Get the right to run calls. Returns False if one has come to need an approval since it
         was listed. This raises if the turn has ended."""
@@ -304,6 +331,15 @@ class TurnCalls:
         draft: Draft | None = None,
         timeout_s: float | None = None,
     ) -> Steps[Window | None]:
+        return (yield from self._exchange(body, read, draft, timeout_s))[1]
+
+    def _exchange(
+        self,
+        body: JsonObject,
+        read: WindowRead | None,
+        draft: Draft | None = None,
+        timeout_s: float | None = None,
+    ) -> Steps[tuple[JsonObject, Window | None]]:
         """Send one write. After its messages, the draft is a new one, or else `draft`."""
         if self.state == "paused":
             raise Conflict("The turn is paused at a tool call. Begin it with a Decision to go on.")
@@ -335,7 +371,7 @@ class TurnCalls:
         self.lease.take_role("streaming")
         if self.state in ("stopped", "abandoned"):  # A tool's late result was kept, and no more.
             self.lease.check_running()
-        return window
+        return response, window
 
     def _patiently(self, send: Callable[[], Steps[T]], body: JsonObject) -> Steps[T]:
         """Repeat a request until the store is back, as long as memory allows."""
@@ -388,12 +424,13 @@ class TurnCalls:
             self._note((yield from self._send_last(body, timeout_s)).json())
         except Conflict as refusal:
             self.lease.state = refusal.details.get("state", self.state)
+            self.withdrawal = refusal.details.get("withdrawn")
         except ContextStoreError as failure:
             logger.warning("The end of an answer was not stored: %s", failure.message)
         if self.state == "stopped" and role == "waiting":  # The node says so of any unknown token.
             self.lease.state = "abandoned"
         if self.state == "stopped":
-            self.answer = self.text
+            self.answer = "" if self.withdrawal else self.text
         elif self.state in ("failed", "abandoned"):
             self.answer = None
 
@@ -431,6 +468,8 @@ class TurnCalls:
         return self.leave(GeneratorExit())
 
     def _ending_after(self, error: object) -> Ending | None:
+        if isinstance(error, Withdrawn):  # A stop that came first has left the text.
+            return "failed"
         if self.state == "stopped" or isinstance(error, Stopped):
             return "stopped"
         if error is not None:  # A cancellation is no decision of the user, so a retry may answer.
@@ -448,6 +487,14 @@ class TurnCalls:
         if self.state == "paused":  # The node pauses by itself at a call that lacks its approval.
             self.lease.role = "left"
         self.answer = response.get("answer", "") if self.ending else None
+        self.withdrawal = response.get("withdrawn")
+        if budget := response.get("token_budget"):
+            self.token_budget = budget
+            text = "The provider has refused a window as too large. The budget of %s is now %d."
+            logger.warning(text, self.path, budget)
+        if hidden := response.get("hidden"):
+            self.hidden += tuple(hidden)
+            logger.warning("The provider refuses the messages %s of %s.", hidden, self.path)
 
 
 def _to_send_again(stored: JsonObject) -> JsonObject:

@@ -38,6 +38,7 @@ import { KEEP_ALIVE_MS } from "./follow.js";
 import { approvedIds, markOf, storable, without } from "./forms.js";
 import { ENDING, MARKS, OUTCOMES } from "./marks.js";
 import { toModelMessages, withOutputsOnce } from "./model-outputs.js";
+import { findPassages, type Passages } from "./passages.js";
 import { HANDED_OVER, type Position, relayChunks } from "./relay.js";
 import { type ChatRequest, pageRequest, recoveryOf } from "./requests.js";
 import { definitionsOf, type Step, type StepInput } from "./steps.js";
@@ -49,6 +50,7 @@ export { follow, type FollowRouteOptions, resume } from "./follow.js";
 export type { ChatPage, LoadOptions, Stored, Tree } from "./history.js";
 export { load, loadInfo, loadPage, loadTree } from "./history.js";
 export { openChat } from "./owners.js";
+export type { Passage } from "./passages.js";
 export type { ChatRequest } from "./requests.js";
 export { type WindowHooks, withWindow } from "./steps.js";
 export type { Answer } from "./writer.js";
@@ -70,6 +72,11 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   name?: string | undefined;
   /** The metadata to store with a question. What the page has posted as metadata is dropped. */
   metadata?: Record<string, unknown>;
+  /**
+   * Texts for this answer only, the best first. Or a function that gets the question's text once it
+   * is stored, and returns them.
+   */
+  passages?: Passages;
   /**
    * Whether a tool's exception is only logged, and kept from the page and the model. By default it
    * is, unless you give `onError`, or it is a `ToolError`.
@@ -118,6 +125,7 @@ const OWN_OPTIONS = [
   "owner",
   "name",
   "metadata",
+  "passages",
   "tools",
   "branches",
   "ifBusy",
@@ -235,6 +243,7 @@ async function start<TOOLS extends ToolSet>(
     follow: true,
     hold_calls: true,
     may_need_approval: judgedNames(tools),
+    passages: options.passages && true,
     recovery: recoveryOf(context, takeover, options),
   };
   const named = takeover
@@ -305,19 +314,21 @@ async function callModel<TOOLS extends ToolSet>(
   const hooks = { start, write: own.writer.write, signal: writer.signal };
   const masksErrors = options.redactToolErrors ?? !options.onError;
   const chunks = own.read(approvedIds(answer));
-  try {
-    approvals.checkWindow((window.request as { tools?: object }).tools, tools);
+  const guarded = tools && { tools: runs.guarded(tools, hooks, masksErrors) };
+
+  /** Call `ask`. It resolves when the model's stream is merged. */
+  const askWith = async (window: Begun["window"], isFirst: boolean) => {
     const stored = withoutUsedApprovals(window.messages);
     const messages = await toModelMessages(turn.context, window, tools, stored);
     const changes = new AppChanges(messages);
     const input: ModelInput<TOOLS> = {
       messages,
-      ...(tools && { tools: runs.guarded(tools, hooks, masksErrors) }),
+      ...guarded,
       allowSystemInMessages: true,
       abortSignal: runs.unguarded.signal,
       prepareStep: (step) => writer.stepInput(step, changes),
     };
-    await writer.calls.startApproved();
+    if (isFirst) await writer.calls.startApproved();
     // A callback that has merged a stream may go on, for example to wait for a title.
     await new Promise<void>((started, failed) => {
       if (writer.signal.aborted) return started(own.close());
@@ -333,8 +344,28 @@ async function callModel<TOOLS extends ToolSet>(
         started();
       });
       asking.catch(failed);
-      own.close(asking);
+      if (isFirst) own.close(asking);
+      else own.keepOpen(asking);
     });
+  };
+  try {
+    approvals.checkWindow((window.request as { tools?: object }).tools, tools);
+    const passages = await findPassages(options.passages, begun.query);
+    const given = passages.length ? await writer.givePassages(passages) : undefined;
+    for (const source of given?.sources ?? []) own.writer.write(source as UIMessageChunk);
+    own.onFailure = async (errorText) => {
+      const refusal = masks.refusalOf(errorText);
+      if (!refusal || !writer.mayAskAgain(own.stepCount)) return false;
+      let step = await writer.changeWindow({ refusal });
+      if (!step?.ask_again) return false;
+      // Fewer of them may fit now.
+      if (step.token_budget && passages.length) step = await writer.changeWindow({ passages });
+      if (!step?.window) return false;
+      writer.noteAskedAgain();
+      await askWith(step.window, false);
+      return true;
+    };
+    await askWith(given ? await windowOf(turn, given) : window, true);
   } catch (error) {
     await writer.finish("failed", failureOf(error)); // So the next try need not wait for this one.
     if (!(error instanceof AnswerError)) throw error;
@@ -349,7 +380,8 @@ async function callModel<TOOLS extends ToolSet>(
   const written = writer
     .write(chunks, (chunk) => writer.hasPage && page.enqueue(chunk))
     .finally(() => writer.hasPage && page.close());
-  const tell = async () => void (writer.answer && (await options.onAnswer?.(writer.answer)));
+  const tell = async () =>
+    void (writer.answer && (await options.onAnswer?.({ ...writer.answer, ...turn.remedies })));
   const stored = written.then(async () => {
     const told = tell().catch((error) =>
       console.error("contextstore: onAnswer has failed.", error),
@@ -423,7 +455,7 @@ async function begunAt(
   const draftId = step.draft ? step.draft.id : sent && id;
   const hadEnding = Boolean(shown && markOf(shown, ENDING));
   const approvals = new Approvals(turn.context, step.needs_approval);
-  return { answer, draftId, window, usage, earlier, hadEnding, approvals };
+  return { answer, draftId, window, usage, earlier, hadEnding, approvals, query: step.query };
 }
 
 /** Return the window of a turn that this request has begun. If that fails, so does the turn. */

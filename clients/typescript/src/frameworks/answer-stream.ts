@@ -28,6 +28,11 @@ export class AnswerStream {
   /** The app's writer. A stream that it merges while a call is running is that call's own. */
   readonly writer: Writer;
 
+  /** Gets an `error` chunk's text. Resolves to true if another stream goes on with the answer. */
+  onFailure: (errorText: string) => Promise<boolean> = async () => false;
+  /** How many steps the answer's own streams have finished. */
+  stepCount = 0;
+
   private readonly joined: ReturnType<typeof openStream>;
   /** The chunks that have come from the stream of a call. */
   private readonly inner = new WeakSet<UIMessageChunk>();
@@ -95,7 +100,13 @@ export class AnswerStream {
   private async copyOwn(stream: Chunks): Promise<void> {
     this.ownCount++;
     try {
-      for await (const chunk of stream) this.writer.write(chunk);
+      let isReplaced = false;
+      for await (const chunk of stream) {
+        isReplaced ||= chunk.type === "error" && (await this.onFailure(chunk.errorText));
+        if (isReplaced) continue;
+        if (chunk.type === "finish-step") this.stepCount++;
+        this.writer.write(chunk);
+      }
     } finally {
       this.ownCount--;
     }
@@ -117,7 +128,7 @@ export class AnswerStream {
   }
 
   /** Keep the answer open during `work`, whose error becomes a chunk as for a merged stream. */
-  private keepOpen(work: Promise<void>): void {
+  keepOpen(work: Promise<void>): void {
     const start = (stream: ReadableStreamDefaultController) => work.then(() => stream.close());
     this.joined.writer.merge(new ReadableStream({ start }));
   }

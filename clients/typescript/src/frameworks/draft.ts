@@ -83,6 +83,14 @@ export class Draft {
     return this.enqueue(() => this.saveNewest(fields, read));
   }
 
+  /** Make a write without messages between two snapshots. Never throws. */
+  between(write: () => Promise<Step>): Promise<Step | undefined> {
+    return this.enqueue(async () => {
+      await this.saveNewest();
+      return write();
+    });
+  }
+
   /** Return the part of `form` that is not stored for good, as a message for the draft's place. */
   rest(form: UIMessage): UIMessage {
     return this.steps.rest(form);

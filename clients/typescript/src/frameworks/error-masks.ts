@@ -1,7 +1,14 @@
 /** Lets only those words of an error reach a page that the app has marked for its user. */
 
 import type { UIMessageChunk } from "ai";
-import { type Failure, failureOf, FrameworkError, reasonForUser, wasMarked } from "../failures.js";
+import {
+  type Failure,
+  failureOf,
+  FrameworkError,
+  reasonForUser,
+  refusalIn,
+  wasMarked,
+} from "../failures.js";
 
 export const ANSWER_FAILED = "The answer has failed. Try again.";
 /** What the model and the page read if a tool throws. */
@@ -48,6 +55,11 @@ export class ErrorMasks {
     const isKnown = this.errors.has(errorText);
     const text = isKnown ? errorText : this.onError(new FrameworkError(errorText));
     return failureOf(this.errors.get(text), text);
+  }
+
+  /** Return the provider's refusal behind the text of an `error` chunk, if there is one. */
+  refusalOf(errorText: string): Failure["refusal"] {
+    return refusalIn(this.errors.get(errorText));
   }
 
   private wordsFor(error: unknown): string {

@@ -1,5 +1,5 @@
 // `make generate` writes this file from the node's state/api/marks.py.
-export const MARKS = ["turn", "joined", "regenerate", "unfinished", "ending", "lease", "outcomes", "error", "error_cause"];
+export const MARKS = ["turn", "joined", "regenerate", "unfinished", "ending", "lease", "outcomes", "error", "error_cause", "refused", "kept", "usage_estimated", "withdrawn"];
 export const UNFINISHED = "unfinished";
 export const ENDING = "ending";
 export const OUTCOMES = "outcomes";

@@ -14,7 +14,7 @@ import type { Ending } from "../endings.js";
 import { Conflict, Unavailable } from "../errors.js";
 import { ERROR_TYPE, type Failure, failureOf } from "../failures.js";
 import { warnOnce } from "../settings.js";
-import type { TurnCalls, WindowRead } from "../turn-calls.js";
+import type { Step as TurnStep, TurnCalls, WindowRead } from "../turn-calls.js";
 import type { Window } from "../window.js";
 import { AnswerReader } from "./answer-reader.js";
 import type { Approvals } from "./approvals.js";
@@ -23,8 +23,8 @@ import { CallStarts } from "./call-starts.js";
 import { withCall } from "./calls.js";
 import { Draft } from "./draft.js";
 import type { ErrorMasks } from "./error-masks.js";
-import { isWaiting, lastCalls, undecidedCalls } from "./forms.js";
-import { forward, lastChunk, type Outcome, type Send } from "./forwarding.js";
+import { approvedIds, isWaiting, lastCalls, undecidedCalls } from "./forms.js";
+import { forward, lastChunk, type Outcome, type Send, withdrawnChunks } from "./forwarding.js";
 import { withInnerFitted } from "./inner-parts.js";
 import { ENDING } from "./marks.js";
 import { toModelMessages, withModelOutput, withModelOutputs } from "./model-outputs.js";
@@ -43,6 +43,10 @@ export interface Answer {
   /** The text after the last tool call. */
   text: string;
   ending: Ending;
+  /** The chat's lower budget for this model, if its provider has refused a window as too large. */
+  tokenBudget?: number;
+  /** The seqs of earlier messages that are hidden now, because the provider refuses them. */
+  hidden?: number[];
 }
 
 /** A started answer: its first form is the draft of a turn that this request holds. */
@@ -58,6 +62,8 @@ export interface Begun {
   /** Whether the browser's copy already has an `ending`, which must then be overwritten. */
   hadEnding?: boolean;
   approvals: Approvals;
+  /** The text for which to find passages, if the answer needs them. */
+  query?: string;
 }
 
 type ApprovalRequest = Extract<UIMessageChunk, { type: "tool-approval-request" }>;
@@ -76,6 +82,10 @@ export class AnswerWriter {
   private readonly streamed: FinishedStep[] = [];
   /** The SDK's list of finished steps, used if the app returns only a stream of UI messages. */
   private listed: readonly FinishedStep[] = [];
+  /** The steps from before the app's callback was called again. */
+  private earlier: readonly FinishedStep[] = [];
+  /** How many steps had finished when the model got its last window from the store. */
+  private askedAt: number | undefined;
   /** How many steps have their usage in a finished message, and the usage that the draft came with. */
   private billed: { steps: number; usage?: MessageUsage };
   /** The window that the model has read last. */
@@ -101,6 +111,7 @@ export class AnswerWriter {
     const { answer, usage, window } = begun;
     const { worker } = turn.context.shared;
     this.window = window;
+    this.askedAt = approvedIds(answer).length ? undefined : 0;
     this.billed = { steps: 0, usage };
     const messages = new StepMessages(begun.draftId);
     this.draft = new Draft(turn, answer, messages, (messages, fields, read) =>
@@ -145,6 +156,39 @@ export class AnswerWriter {
     return this.reader.newest;
   }
 
+  /** Put passages into the window, before the model is called. */
+  async givePassages(passages: object[]): Promise<TurnStep | undefined> {
+    const step = await this.turn.write({ passages }, undefined, WINDOW).catch((error) => {
+      if (!this.signal.aborted) throw error;
+    });
+    if (!step) return undefined;
+    if (step.passages! < passages.length)
+      console.warn(`contextstore: Only ${step.passages} of ${passages.length} passages fit.`);
+    this.window = step.window ?? this.window;
+    return step;
+  }
+
+  /** Make a write that changes the window between two saves. Returns undefined if it fails. */
+  async changeWindow(body: object): Promise<TurnStep | undefined> {
+    const step = await this.draft.between(() => this.turn.write(body, undefined, WINDOW));
+    this.window = step?.window ?? this.window;
+    return step;
+  }
+
+  /**
+   * Whether the app's callback may be called again after `stepCount` steps. The store must have
+   * given the failed step its window, so that no framework does its finished steps twice.
+   */
+  mayAskAgain(stepCount: number): boolean {
+    const { endedCount, isRunning } = this.runs.unguarded;
+    return this.askedAt === stepCount && !(endedCount || isRunning || this.signal.aborted);
+  }
+
+  /** Note that the app's callback is called again, and counts its steps from zero. */
+  noteAskedAgain(): void {
+    this.earlier = this.listed;
+  }
+
   /** Pass the model's stream through, recording each step's token usage for the next save. */
   counted(stream: ReadableStream<TextStreamPart<ToolSet>>): typeof stream {
     return stream.pipeThrough(
@@ -187,6 +231,11 @@ export class AnswerWriter {
     } catch (error) {
       console.error("contextstore: an answer was not stored.", error);
       [ending, failure] = ["failed", failureOf(error, "The answer was not stored.")];
+    }
+    const withdrawal = failure?.withdraw ? failure.error : this.turn.withdrawal;
+    if (withdrawal) {
+      this.answer = { text: "", ending: "failed" };
+      return withdrawnChunks(withdrawal).forEach((each) => show(each));
     }
     // Another worker of the app goes on, also if this one was frozen and has lost the turn.
     const { app } = this.turn.context.shared.worker;
@@ -369,7 +418,7 @@ export class AnswerWriter {
     // Before the first step, the SDK runs the tools that were approved.
     const lacksResults = () => !stepNumber && responseMessages.some(hasResultNotIn(this.newest));
     const hasRead = await this.reader.until(
-      () => this.reader.stepCount >= stepNumber && !lacksResults(),
+      () => this.reader.stepCount >= this.earlier.length + stepNumber && !lacksResults(),
     );
     if (!hasRead && !this.signal.aborted) {
       warnOnce("A step gets no window, because respond does not get the model's stream.");
@@ -380,7 +429,7 @@ export class AnswerWriter {
   /** Save the answer so far, and return the window as the input of the next step. */
   async stepInput(step: Step, changes: AppChanges): Promise<StepInput> {
     const { stepNumber, initialInstructions: instructions, responseMessages } = step;
-    this.listed = step.steps;
+    this.listed = [...this.earlier, ...step.steps];
     const hasNews = stepNumber || instructions || responseMessages.length;
     if (!hasNews) return {};
     const hasRead = await this.hasRead(step);
@@ -404,6 +453,7 @@ export class AnswerWriter {
 
     const window: Window<"ai-sdk"> = saved.window ?? (await chat.window("ai-sdk"));
     this.window = window;
+    this.askedAt = this.listed.length;
     const messages = withoutNewSteering(window.messages);
     const earlier = await toModelMessages(chat, window, this.tools, messages);
     return {

@@ -1,0 +1,61 @@
+"""Finds a provider's refusal in an SDK's exception. The node decides what it means."""
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+
+from contextstore.core.errors import ContextStoreError
+from contextstore.core.messages import JsonObject
+
+BODY_CHARS_MAX = 10_000
+CAUSES_MAX = 5
+
+_TOOL_RESULT = re.compile(
+    r'"role": "tool"|"type": "(tool_result|\w+_call_output)"|"(functionResponse|toolResult)":'
+)
+
+
+def refusal_in(error: object) -> JsonObject | None:
+    """Return the status and the body with which a request was refused, if it was."""
+    for each in _causes(error):
+        if isinstance(status := _status(each), int) and 400 <= status < 500:
+            return {"status": status, "body": _body(each)[:BODY_CHARS_MAX]}
+    return None
+
+
+def follows_tools(error: object) -> bool:
+    """Whether the refused request ends with a tool's result. An `ask` that yields nothing until its
+    end may have run tools of its own, and only that request tells."""
+    for each in _causes(error):
+        with suppress(AttributeError, LookupError, RuntimeError, TypeError, ValueError):
+            sent = json.loads(each.response.request.content)
+            items = sent.get("messages") or sent.get("input") or sent["contents"]
+            return bool(_TOOL_RESULT.search(json.dumps(items[-1])))
+    return False
+
+
+def _status(error: Any) -> object:
+    response = getattr(error, "response", None)
+    if isinstance(response, dict):  # Boto
+        return response.get("ResponseMetadata", {}).get("HTTPStatusCode")
+    status = getattr(error, "status_code", None) or getattr(response, "status_code", None)
+    return status or getattr(error, "code", None)  # Google's SDK calls it so.
+
+
+def _body(error: Any) -> str:
+    if body := getattr(error, "body", None) or getattr(error, "details", None):
+        return body if isinstance(body, str) else json.dumps(body, default=str)
+    with suppress(AttributeError, RuntimeError):  # The body of a stream may be unread.
+        return str(error.response.text or error)
+    return str(error)
+
+
+def _causes(error: object) -> Iterator[Any]:
+    """Frameworks wrap their SDK's exceptions."""
+    for _ in range(CAUSES_MAX):
+        if not isinstance(error, Exception) or isinstance(error, ContextStoreError):
+            return
+        yield error
+        error = error.__cause__

@@ -1,0 +1,67 @@
+// The app of apps.py in TypeScript: `node app.mjs STORE_URL`. It reads and writes lines of JSON.
+
+import { createInterface } from "node:readline";
+
+const client = new URL("../../../clients/typescript", import.meta.url);
+const { Rejected, Store, Withdrawn } = await import(`${client}/dist/esm/index.js`);
+const { respond } = await import(`${client}/dist/esm/frameworks/ai-sdk.js`);
+const ai = await import(`${client}/node_modules/ai/dist/index.js`);
+const { openai } = await import(`${client}/node_modules/@ai-sdk/openai/dist/index.js`);
+
+const store = new Store({ baseUrl: process.argv[2] });
+
+/** Objects to an answer when its words have begun to reach the page. */
+function guard() {
+  let said = "";
+  return new TransformStream({
+    transform(part, stream) {
+      stream.enqueue(part);
+      if (part.type === "text-delta") said += part.text;
+      if (said.includes("nsa")) throw new Withdrawn("This answer was not fit to show.");
+    },
+  });
+}
+
+async function answer(asked) {
+  const { model, instructions, budget, replaces, regenerate } = asked;
+  const seen = { paid: 0, token_budget: null, hidden: [], text: "", ending: "failed" };
+  const parts = [{ type: "text", text: asked.text }];
+  if (asked.image) parts.push({ type: "file", mediaType: "image/png", url: asked.image });
+  const message = { id: replaces ?? asked.id, role: "user", parts };
+  const body = { message, messageId: replaces, trigger: regenerate && "regenerate-message" };
+  const execute = () => (seen.paid++, `Receipt for ${asked.text}`);
+  const inputSchema = ai.jsonSchema({ type: "object" });
+  const passages = (query) => {
+    seen.query = query;
+    if (asked.guard === "question") throw new Rejected("We cannot help with that.");
+    return asked.passages ?? [];
+  };
+  const ask = (window) =>
+    ai.streamText({
+      model: openai.chat(model),
+      instructions,
+      maxRetries: 0,
+      stopWhen: ai.isStepCount(9),
+      onError() {},
+      experimental_transform: asked.guard === "answer" ? guard : [],
+      ...window,
+    });
+  const onAnswer = ({ text, ending, tokenBudget = null, hidden = [] }) =>
+    Object.assign(seen, { text, ending, token_budget: tokenBudget, hidden });
+  let stored;
+  const response = await respond(store.context(asked.chat, { model, budget }), body, ask, {
+    tools: { pay: { description: "Pays.", inputSchema, execute } },
+    passages,
+    onAnswer,
+    waitUntil: (promise) => (stored = promise),
+  });
+  const transport = new ai.DefaultChatTransport({ fetch: async () => response });
+  const stream = await transport.reconnectToStream({ chatId: asked.chat });
+  const onError = (error) => (seen.error = error.message);
+  for await (seen.shown of ai.readUIMessageStream({ stream, onError }));
+  await stored;
+  return seen;
+}
+
+for await (const line of createInterface({ input: process.stdin }))
+  console.log(JSON.stringify(await answer(JSON.parse(line))));

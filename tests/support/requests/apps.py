@@ -1,0 +1,57 @@
+"""The manual's chat with retrieval, on the providers' real SDKs, in both languages.
+
+An app takes a question as `{"chat": …, "id": …, "text": …}`, and returns the fields of its
+`Answer`. A question may also have:
+
+- `instructions`, `budget` and `model`: the settings of this call.
+- `image`: a link.
+- `passages`: what the app's search finds. With `in_ask`, the app adds their texts itself.
+- `replaces` or `regenerate`.
+- `guard`: `question` or `answer`, which the app's own guard then objects to.
+
+The result also has `paid`, the number of its tool's calls, and `query`, which its search got.
+"""
+
+import json
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from formats.provider import Provider
+from support.clients.typescript_client import build_client
+from support.machine.environments import PYTHON_SDKS, ROOT, clean_environment
+from support.machine.missing import skip_outside_ci
+
+Json = dict[str, Any]
+App = Callable[[Json], Json]
+
+MODELS = {"openai": "gpt-4.1", "anthropic": "claude-opus-5-5", "typescript": "gpt-4.1"}
+FORMATS = {"openai": "openai", "anthropic": "anthropic", "typescript": "openai"}
+"""By app, the format in which its provider gets requests."""
+
+
+@contextmanager
+def running_app(name: str, store_url: str, provider: Provider) -> Iterator[App]:
+    here = Path(__file__).parent
+    command = [PYTHON_SDKS.folder / "bin/python", here / "app.py", name, store_url]
+    if name == "typescript":
+        if missing := build_client():
+            skip_outside_ci(missing)
+        command = ["node", here / "app.mjs", store_url]
+    path = ":".join(str(ROOT / folder) for folder in PYTHON_SDKS.sources)
+    environment = clean_environment(PYTHONPATH=path, **provider.environment)
+    pipes: Json = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, env=environment, **pipes) as process:
+
+        def ask(question: Json) -> Json:
+            assert process.stdin is not None
+            assert process.stdout is not None
+            print(json.dumps({"model": MODELS[name], **question}), file=process.stdin, flush=True)
+            return dict(json.loads(process.stdout.readline()))
+
+        try:
+            yield ask
+        finally:
+            process.kill()
