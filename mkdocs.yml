@@ -49,6 +49,7 @@ nav:
   - Reference:
       - For apps:
           - Recipes: using/chat.md
+          - Retrieval, guards and refusals: using/requests.md
           - Test your app: using/testing.md
           - Users, teams and staff: using/users.md
           - Agent frameworks in Python: clients/python-agents.md

@@ -13,7 +13,7 @@ from support.nodes.processes import RunningNode, clean_environment, running_node
 USING = Path(__file__).resolve().parents[2] / "docs/using"
 RECIPES = {
     f"{page}: {section.splitlines()[0]}": "\n".join(blocks)
-    for page in ("chat.md", "memory.md")
+    for page in ("chat.md", "memory.md", "requests.md")
     for section in (USING / page).read_text("utf-8").split("\n## ")
     if (blocks := re.findall(r"```python\n(.*?)```", section, re.DOTALL))
 }
