@@ -20,6 +20,7 @@ _PROMPT = re.compile(
 )
 _ABOVE_RATE = re.compile(r"Request too large.{0,300}?Limit:? (\d{1,9}), Requested:? (\d{1,9})")
 """OpenAI's 429 and Groq's 413 for one request that is larger than a whole minute's allowance."""
+_RATE = re.compile(r"rate.limit|throttl|please wait", re.IGNORECASE)
 _PARAMETER = re.compile(
     r"(?:unsupported|unrecognized|unknown|missing required) (?:request )?"
     r"(?:parameter|value|argument|name|field|model)|extra inputs are not permitted"
@@ -56,7 +57,7 @@ def too_long(status: int, body: Any) -> TooLong | None:
     fields, text = _fields(body), error_text(body)
     if above := _ABOVE_RATE.search(text):
         return TooLong(int(above[1]), int(above[2]))
-    if status == 429:  # Waiting helps, even if it speaks of too many tokens.
+    if status == 429 or _RATE.search(text):  # Waiting helps, even if there are too many tokens.
         return None
     limit, prompt = _LIMIT.search(text), _PROMPT.search(text)
     if not limit and not _TOO_LONG.search(f"{text} {fields.get('code')} {fields.get('type')}"):
@@ -71,7 +72,7 @@ def may_be_about_content(status: int, body: Any) -> bool:
     """Whether a message of the request may be the cause, and not its key, rate or parameters."""
     fields, text = _fields(body), error_text(body)
     if _MODERATED.search(f"{text} {fields.get('code')}"):
-        return status in (400, 403, 422)
+        return status in (200, 400, 403, 422)
     param = fields.get("param")
     if isinstance(param, str) and param and not param.startswith(_CONTENT_FIELDS):
         return False

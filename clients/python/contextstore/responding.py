@@ -13,6 +13,7 @@ import threading
 import time
 import weakref
 from collections.abc import (
+    AsyncGenerator,
     AsyncIterator,
     Awaitable,
     Callable,
@@ -23,7 +24,7 @@ from collections.abc import (
     Sequence,
 )
 from concurrent.futures import Future, InvalidStateError
-from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, aclosing, contextmanager, suppress
 from functools import cache
 from typing import Any, Protocol, TypeVar
 
@@ -46,6 +47,7 @@ from contextstore.core.exchange import Steps, logger
 from contextstore.core.failures import Stalled
 from contextstore.core.leases import current_lease, when_parent_stops
 from contextstore.core.outputs import Output
+from contextstore.core.raw_streams import MoreText, RawEvents, is_untouched
 from contextstore.core.responses import ToolCall
 from contextstore.core.running_calls import RETURN_S
 from contextstore.core.tracing import untraced
@@ -55,6 +57,13 @@ T = TypeVar("T")
 
 LEAVE_S = 2.0
 """How long a client that closes waits for the store to mark the answers that it gives up."""
+
+READ_EVERY_S = 0.08
+"""How often the models' streams are read while only text comes. All are read at the same moments,
+so that their text shares a request."""
+
+BUFFERED_S = 0.002
+"""A chunk that comes within this time had arrived already."""
 
 NOT_TAKEN_OVER = "The function that takes over an answer has raised an error."
 
@@ -266,11 +275,12 @@ class AsyncResponder:
                 stack.push_async_callback(given.aclose)
             if not hasattr(given, "__aiter__"):
                 return _whole(given)
-            items = aiter(given)
+            items = _raw_items(given) if is_untouched(given) else aiter(given)
             with _unless_cut(work.output):
                 async for item in items:
                     try:
-                        await run(work.output.add(item))
+                        if not work.output.add_quickly(item):
+                            await run(work.output.add(item))
                     except BaseException:
                         await cancel_run(items)
                         raise
@@ -428,8 +438,9 @@ class Responder:
             stack.enter_context(job.turn.lease.stopping.calling(lambda: _hang_up(given)))
             job.turn.lease.check_running()
             with _unless_cut(work.output):
-                for item in given:
-                    run(work.output.add(item))
+                for item in _plain_raw_items(given) if is_untouched(given) else given:
+                    if not work.output.add_quickly(item):
+                        run(work.output.add(item))
             return None
 
 
@@ -487,6 +498,26 @@ def _unless_cut(output: Output) -> Iterator[None]:
         if type(error).__name__ != "LengthFinishReasonError":
             raise
         output.cut()
+
+
+async def _raw_items(stream: Any) -> AsyncGenerator[Any, None]:
+    """Let text gather in the socket. Waking for each word costs as much as decoding it."""
+    events, asked_s = RawEvents(), time.monotonic()
+    async with aclosing(stream.response.aiter_bytes()) as pieces:
+        async for piece in pieces:
+            # The response gives one chunk at a time, so only a wait shows that it holds no more.
+            has_waited, item = time.monotonic() - asked_s > BUFFERED_S, None
+            for item in events.feed(piece):
+                yield item
+            if has_waited and type(item) is MoreText:
+                await asyncio.sleep(-time.monotonic() % READ_EVERY_S)
+            asked_s = time.monotonic()
+
+
+def _plain_raw_items(stream: Any) -> Iterator[Any]:
+    events = RawEvents()
+    for piece in stream.response.iter_bytes():
+        yield from events.feed(piece)
 
 
 async def _logged(work: Callable[[], Awaitable[None]]) -> None:

@@ -990,6 +990,8 @@ export interface components {
             messages: components["schemas"]["Message"][];
             /** @description For the writer: the tool calls to run before the model is asked again. */
             calls?: components["schemas"]["ToolCall"][];
+            /** @description After a write with `start_next`: the ids of those that you may run without asking again. */
+            started?: string[];
             /** @description The calls that wait for a person's decision, without the tool parts of a UI message. */
             undecided?: components["schemas"]["ToolCall"][];
             /** @description For the writer, after a begin: the tools of which it gets no call undecided. */

@@ -99,6 +99,9 @@ export function failureOf(error: unknown, reason = reasonForUser(error)): Failur
 
 /** Return the status and the body with which a provider has refused a request, if it has. */
 export function refusalIn(error: any): Refusal | undefined {
+  // The AI SDK passes an error event of the provider's stream on as it is.
+  if (error && Object.getPrototypeOf(error) === Object.prototype && !statusOf(error))
+    return { status: 200, body: JSON.stringify(error).slice(0, BODY_CHARS_MAX) };
   const refused = [error?.lastError, error, error?.cause].find((each) => statusOf(each));
   const status = statusOf(refused) ?? 0;
   if (status < 400 || status >= 500) return undefined;

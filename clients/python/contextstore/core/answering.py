@@ -162,6 +162,7 @@ Work = AskModel | FindPassages | RunTools | Steps[Any]
 def take_steps(job: Job) -> Generator[Work, Any, None]:
     """Answer until the turn has ended or is paused."""
     turn, asked = job.turn, 0
+    turn.may_start_early = job.run_tool is not None and not callable(job.needs_approval)
     if passages := (yield from _find_passages(job)):
         yield turn.give_passages(passages, job.read)
     while turn.state == "running":
@@ -170,7 +171,7 @@ def take_steps(job: Job) -> Generator[Work, Any, None]:
         elif job.run_tool is None and any(map(job.lacks_approval, turn.open_calls)):
             yield turn.pause([*filter(job.lacks_approval, turn.open_calls)])
         elif job.run_tool is not None and turn.open_calls:
-            yield from _run_or_pause(job)
+            yield from _run_or_pause(job, job.read if asked < job.steps_max else None)
         elif asked == job.steps_max:
             yield turn.end([], [], "step_limit")
         else:
@@ -219,21 +220,25 @@ def _ask_model(job: Job) -> Generator[Work, Any, bool]:
     return True
 
 
-def _run_or_pause(job: Job) -> Generator[Work, Any, None]:
+def _run_or_pause(job: Job, read: WindowRead | None) -> Generator[Work, Any, None]:
+    """`read` is the window that the model gets next, if it is to be asked again."""
     turn = job.turn
-    if not (calls := turn.calls and job.next_calls()):
-        own = [*filter(job.lacks_approval, turn.calls)]
-        yield turn.pause([*own, *turn.undecided], judged=[call.name for call in own])
-        return
-    turn.check_not_leaving()
-    # The node stores that the calls have started, and so never hands them out again.
-    if not (yield turn.start(calls)):
-        return
+    # Calls that have started run even during a shutdown, or their outcome would be unknown.
+    if not (calls := [call for call in turn.calls if call.id in turn.started]):
+        if not (calls := turn.calls and job.next_calls()):
+            own = [*filter(job.lacks_approval, turn.calls)]
+            yield turn.pause([*own, *turn.undecided], judged=[call.name for call in own])
+            return
+        turn.check_not_leaving()
+        # The node stores that the calls have started, and so never hands them out again.
+        if not (yield turn.start(calls)):
+            return
     returned = yield RunTools(calls)
     results = [*map(_message, calls, returned)]
     try:
         while results:
-            yield turn.append([results.pop(0)])
+            result = results.pop(0)
+            yield turn.append([result]) if results else turn.add_result(result, read)
     except Stopped:
         for result in results:
             yield turn.hand_in(result)

@@ -16,6 +16,7 @@ from typing import Any
 
 from contextstore.core.endings import reasons_in
 from contextstore.core.messages import JsonObject, json_value
+from contextstore.core.raw_streams import MoreText, with_text
 
 STREAM_ADVICE = "Yield the text of each chunk instead, and then the whole response, once."
 
@@ -64,14 +65,28 @@ class Chunks:
         self._begun: Counter[str] = Counter()
         """How many items of each type that API has announced."""
         self._whole: Any = None
+        self._last: Any = None
+        self._more: list[str] = []
+        """The last chunk, and the texts of those that have differed from it only in their text."""
 
     def add(self, chunk: Any) -> str:
         """Take a chunk, a string or the whole response, and return the text that it adds for the
         user. Raises `TypeError` for anything else, and `BrokenStream`."""
+        if type(chunk) is MoreText:
+            self._more.append(chunk)
+            return chunk
+        self._add_more()
+        self._last = chunk
         self._is_only_text &= isinstance(chunk, str)
         text = chunk if isinstance(chunk, str) else self._add_object(chunk)
         self._texts.append(text)
         return text
+
+    def _add_more(self) -> None:
+        """Add the pieces of text that have come alone, as one chunk."""
+        if self._more:
+            more, self._more = "".join(self._more), []
+            self._texts.append(self._add_object(with_text(self._last, more)))
 
     def cut(self) -> None:
         """Note that the model has reached its limit on output."""
@@ -81,6 +96,7 @@ class Chunks:
     def response(self) -> Any:
         """Return the response as the SDK would have given it without streaming. Raises
         `BrokenStream` if the last chunk is missing, or if the response lacks streamed text."""
+        self._add_more()
         text = "".join(self._texts)
         if self._texts and self._is_only_text:
             return {"role": "assistant", "content": text}

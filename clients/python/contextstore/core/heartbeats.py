@@ -58,6 +58,15 @@ class Heartbeat:
         if self._lease.is_held:
             yield from self._live.add(self)
 
+    def note_alive(self) -> bool:
+        """Note progress without any request. Returns False if that takes `keep_alive`, or if the
+        model must not go on."""
+        lease, now = self._lease, self._clock()
+        if now > self._active_at + TIMEOUT_S or self.has_stalled:  # Reports may have ended.
+            return False
+        self._active_at = now
+        return lease.state == "running" and lease.role == "streaming" and lease.error is None
+
     def note_written(self) -> None:
         """A write counts as progress when it ends, because it may have waited for the store."""
         self._active_at = self._clock()

@@ -25,6 +25,7 @@ from contextstore.core.items import (
     ui_chunks_in,
 )
 from contextstore.core.messages import JsonObject, extract_messages, json_value
+from contextstore.core.raw_streams import MoreText
 from contextstore.core.refused_results import size_of
 from contextstore.core.responses import ToolCall
 from contextstore.core.running_calls import RunningCalls, running_ids
@@ -72,7 +73,21 @@ class Output:
     @property
     def has_begun(self) -> bool:
         """Whether the model has said anything, or `ask` was given calls to run."""
-        return self._is_resuming or not self._is_empty
+        has_words = any(part.get("text") for part in self._turn.draft.parts)
+        return self._is_resuming or self._has_stored or self._ui is not None or has_words
+
+    def add_quickly(self, item: Any) -> bool:
+        """Add more of the text that goes with the heartbeats, which takes no request. Returns False
+        for any other item, which `add` takes."""
+        turn, parts = self._turn, self._turn.draft.parts
+        is_text = type(item) is MoreText or (type(item) is str and not item.startswith("data:"))
+        if not is_text or self._chunks is None or self._has_news or self._running is not None:
+            return False
+        is_live = turn.draft.live == len(parts) - 1 and parts[-1]["type"] == "text"
+        if not (is_live and turn.lease.seq and turn.heartbeat.note_alive()):
+            return False
+        parts[-1]["text"] += self._chunks.add(item)
+        return True
 
     def add(self, item: Any) -> Steps[None]:
         """Raises `TypeError` for an item of an unknown kind. After a stop it raises `Stopped`, once
@@ -108,7 +123,9 @@ class Output:
         if item is None:
             return
         self._is_empty &= isinstance(item, Data | Usage)
-        if isinstance(item, Usage):
+        if type(item) is MoreText:
+            yield from self._add_chunk(item)
+        elif isinstance(item, Usage):
             self._turn.unreported.add(dataclasses.asdict(item))
         elif isinstance(item, Data):
             part = {"type": f"data-{item.name}", "data": json_value(item.data)}

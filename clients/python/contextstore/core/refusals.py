@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
+from contextstore.core.chunks import BrokenStream
 from contextstore.core.errors import ContextStoreError
 from contextstore.core.messages import JsonObject
 
@@ -20,7 +21,7 @@ _TOOL_RESULT = re.compile(
 def refusal_in(error: object) -> JsonObject | None:
     """Return the status and the body with which a request was refused, if it was."""
     for each in _causes(error):
-        if isinstance(status := _status(each), int) and 400 <= status < 500:
+        if isinstance(status := _status(each), int) and (400 <= status < 500 or status == 200):
             return {"status": status, "body": _body(each)[:BODY_CHARS_MAX]}
     return None
 
@@ -37,6 +38,8 @@ def follows_tools(error: object) -> bool:
 
 
 def _status(error: Any) -> object:
+    if isinstance(error, BrokenStream) or type(error).__name__ == "APIError":  # OpenAI's
+        return 200 if _details(error) else None  # It was an event of the stream.
     response = getattr(error, "response", None)
     if isinstance(response, dict):  # Boto
         return response.get("ResponseMetadata", {}).get("HTTPStatusCode")
@@ -45,11 +48,17 @@ def _status(error: Any) -> object:
 
 
 def _body(error: Any) -> str:
-    if body := getattr(error, "body", None) or getattr(error, "details", None):
+    if body := _details(error):
         return body if isinstance(body, str) else json.dumps(body, default=str)
     with suppress(AttributeError, RuntimeError):  # The body of a stream may be unread.
         return str(error.response.text or error)
     return str(error)
+
+
+def _details(error: Any) -> object:
+    if isinstance(error, BrokenStream):
+        return next(iter(error.args[1:]), None)
+    return getattr(error, "body", None) or getattr(error, "details", None)
 
 
 def _causes(error: object) -> Iterator[Any]:

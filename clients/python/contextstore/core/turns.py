@@ -76,6 +76,10 @@ class TurnCalls:
         self.calls: list[ToolCall] = []
         self.undecided: tuple[ToolCall, ...] = ()
         """The calls that wait for a person's decision."""
+        self.started: list[str] = []
+        """The ids of the `calls` that the last write has started."""
+        self.may_start_early = False
+        """Whether a write may start the next calls, because only the node judges them."""
         self.guarded: list[str] = []
         """The tools of which the node hands out no call undecided."""
         self.question_seq = 0
@@ -237,7 +241,21 @@ class TurnCalls:
         """Store the answer's last messages, if it has any more. Without `ending`, the node decides
         by the last one."""
         body = {"messages": messages or None, "finish_reason": reasons or None, "ending": ending}
-        yield from self._write(body, None)
+        yield from self._write(body | self._starting(), None)
+
+    def add_result(self, result: JsonObject, read: WindowRead | None) -> Steps[None]:
+        """Store the result of the last call that runs. The same request starts the next calls, or
+        else reads the window."""
+        body = {"messages": [*self.draft.held, result]}
+        if len(self.open_calls) > 1:
+            yield from self._write(body | self._starting(), None)
+            return
+        read = None if self._is_leaving else read
+        window = yield from self._write(body, read)
+        self._window = (read, window) if read and window else None
+
+    def _starting(self) -> JsonObject:
+        return {"start_next": True} if self.may_start_early and not self._is_leaving else {}
 
     def pause_at(self, messages: list[JsonObject], reasons: list[str]) -> Steps[None]:
         """Store a UI message whose calls lack results, and leave the turn."""
@@ -483,6 +501,7 @@ class TurnCalls:
         self.lease.state, self.lease.seq = response["state"], response.get("seq", 0)
         self.messages += response["messages"]
         self.calls = [parse_response(ToolCall, each) for each in response.get("calls", ())]
+        self.started = response.get("started", [])
         self.undecided = tuple(parse_response(ToolCall, at) for at in response.get("undecided", ()))
         if self.state == "paused":  # The node pauses by itself at a call that lacks its approval.
             self.lease.role = "left"

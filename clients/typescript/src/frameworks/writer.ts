@@ -26,6 +26,7 @@ import type { ErrorMasks } from "./error-masks.js";
 import { approvedIds, isWaiting, lastCalls, undecidedCalls } from "./forms.js";
 import { forward, lastChunk, type Outcome, type Send, withdrawnChunks } from "./forwarding.js";
 import { withInnerFitted } from "./inner-parts.js";
+import { withJoinedText } from "./joined-text.js";
 import { ENDING } from "./marks.js";
 import { toModelMessages, withModelOutput, withModelOutputs } from "./model-outputs.js";
 import type { ToolRuns } from "./tool-runs.js";
@@ -191,15 +192,10 @@ export class AnswerWriter {
 
   /** Pass the model's stream through, recording each step's token usage for the next save. */
   counted(stream: ReadableStream<TextStreamPart<ToolSet>>): typeof stream {
-    return stream.pipeThrough(
-      new TransformStream({
-        transform: (part, controller) => {
-          if (part.type === "finish-step") this.streamed.push(part);
-          const own = this.runs.withOwnId(part);
-          if (own) controller.enqueue(own);
-        },
-      }),
-    );
+    return withJoinedText(stream, (part) => {
+      if (part.type === "finish-step") this.streamed.push(part);
+      return this.runs.withOwnId(part);
+    });
   }
 
   /**

@@ -305,6 +305,9 @@ class WriteBody(CallBody, frozen=True):
     start: CallIds = []
     """With `hold_calls`: the ids of the calls that you are about to run. Run them only if this
     request succeeds, and the turn is still `running`."""
+    start_next: bool = False
+    """With `hold_calls` and `messages`: also start the call that is next, or all those next that
+    only read. The response lists them as `started`. Run them, even if you are shutting down."""
     running: CallIds = []
     """The ids of the calls that a framework or a page runs without asking."""
     ending: Ending | None = None

@@ -126,6 +126,8 @@ class TurnResponse(msgspec.Struct, frozen=True):
     write the new ones. Empty without the scope `read`."""
     calls: list[ToolCall] | UnsetType = UNSET
     """For the writer: the tool calls to run before the model is asked again."""
+    started: list[str] | UnsetType = UNSET
+    """After a write with `start_next`: the ids of those that you may run without asking again."""
     undecided: list[ToolCall] | UnsetType = UNSET
     """The calls that wait for a person's decision, without the tool parts of a UI message."""
     needs_approval: tuple[str, ...] | UnsetType = UNSET

@@ -17,6 +17,9 @@ from context_node.state.shard.turns import Turn
 from context_windows.formats.rules.request_rules import tool_name
 from context_windows.preparation.new_messages import NewMessage, Part
 
+TOGETHER_MAX = 16
+"""How many calls of tools that only read may start at once."""
+
 
 def lacks_approval(call: ToolCall, turn: Turn) -> bool:
     """A call that had started before its tool got the need is past any decision."""
@@ -40,6 +43,17 @@ def ready(calls: Sequence[ToolCall], turn: Turn, read_only: Collection[str]) -> 
     """Return the calls before the first that lacks its approval. A later one may rely on that."""
     first = takewhile(lambda call: not lacks_approval(call, turn), calls)
     return [replace(at, read_only=True) if is_among(at.name, read_only) else at for at in first]
+
+
+def next_ids(calls: Sequence[ToolCall], turn: Turn, read_only: Collection[str]) -> list[str]:
+    """Return the calls to start now: the first, or the leading ones that only read. There are none
+    while another is running, or if the writer judges the first itself."""
+    if turn.started is None or any(call.id in turn.started for call in calls):
+        return []
+    handed = ready(calls[:TOGETHER_MAX], turn, read_only)
+    free = [*takewhile(lambda call: not is_among(call.name, turn.judged), handed)]
+    reading = [*takewhile(lambda call: call.read_only is True, free)]
+    return [call.id for call in reading or free[:1]]
 
 
 def must_pause(calls: Sequence[ToolCall], turn: Turn) -> bool:

@@ -176,6 +176,8 @@ class Store(msgspec.Struct, frozen=True):
     output: Output
     has_more: bool = False
     """Whether the answer may go on after these messages, even if the last looks final."""
+    starts_next: bool = False
+    """Whether to hand out the calls that are next."""
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -241,4 +243,6 @@ def read_write(request: Write) -> Writing:
         return GivePassages(request.passages)
     if request.pause:
         return Pause(output, request.undecided, request.may_need_approval)
-    return Store(output, request.has_more) if output.messages else Start(output)
+    return (
+        Store(output, request.has_more, request.starts_next) if output.messages else Start(output)
+    )

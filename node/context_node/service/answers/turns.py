@@ -326,7 +326,10 @@ class Turns(Operations):
 
     async def _calls_to_guard(self, ref: ContextRef) -> list[ToolCall]:
         """Return the turn's open calls if it has guarded tools. Other turns need no such read."""
-        if not (ref.turn.guarded and ref.turn.calls):
+        return await self._open_calls(ref) if ref.turn.guarded else []
+
+    async def _open_calls(self, ref: ContextRef) -> list[ToolCall]:
+        if not ref.turn.calls:
             return []
         with ref.unchanged():
             return await StoredAnswers(self.histories, ref).calls(ref.turn)
@@ -434,6 +437,8 @@ class Turns(Operations):
         if not has_more:  # Otherwise the response may have more calls.
             await self._pause_if_due(ref, token)
         result = await self._written(ref, token, appended, has_more)
+        if isinstance(writing, Store) and writing.starts_next and result.is_own:
+            result = replace(result, started=ref.turn.started or ())
         if isinstance(writing, GivePassages) and result.is_own:
             result = replace(result, passages=passages.count_in_window(ref))
         # A framework that does not ask has all its calls already.
@@ -464,6 +469,9 @@ class Turns(Operations):
         output = writing.output
         needs_calls = output.start or isinstance(writing, Pause)
         open_calls = await self._calls_to_guard(ref) if needs_calls else []
+        read_only: Collection[str] = ()
+        if isinstance(writing, Store) and writing.starts_next:
+            open_calls, read_only = await self._open_calls(ref), ref.tool_rules().read_only
         with ref.unchanged():
             joining = await StoredAnswers(self.histories, ref).joining() if reads_window else 0
         if isinstance(writing, Start):
@@ -480,7 +488,7 @@ class Turns(Operations):
         if (save := self._save_of_results(ref, output.messages)) is not None:
             writing = replace(writing, output=replace(output, messages=[save]))
         draft = None if output.messages else self.log.draft_so_far(ref)
-        messages, change = meaning_of(writing, ref.turn, draft, open_calls, joining)
+        messages, change = meaning_of(writing, ref.turn, draft, open_calls, joining, read_only)
         if isinstance(writing, Pause) and writing.judged_tools:
             ref.approvals = ref.tool_rules().adding((), writing.judged_tools).approvals
         return await self.log.write(ref, replace(append, messages=messages), change)

@@ -1,11 +1,12 @@
 """Works out what a write of the running turn means, by its kind. This module is pure."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
 
 from context_node.service.answers import calls, handouts
 from context_node.service.answers.intents import End, Pause, Store
+from context_node.service.answers.messages import stays_open
 from context_node.service.answers.remedies import is_about_content
 from context_node.service.answers.responses import Verdict, judge, stored_ids
 from context_node.service.answers.steps import Change
@@ -20,14 +21,16 @@ def meaning_of(
     draft: NewMessage | None,
     open_calls: Sequence[ToolCall],
     joining: int = 0,
+    read_only: Collection[str] = (),
 ) -> tuple[Sequence[NewMessage], Change]:
     """Return the messages to store, and what else the write does. Raises `Unprocessable` if it
     would start a call that lacks its approval.
 
     Args:
         draft: The text so far, which stays if the write has no messages.
-        open_calls: The turn's, if it has guarded tools.
+        open_calls: The turn's, if it has guarded tools or starts the next.
         joining: As in `Change`.
+        read_only: The tools whose calls may start together.
     """
     if type(writing) is Pause:
         writing = _asking(writing, turn)
@@ -44,6 +47,10 @@ def meaning_of(
     else:
         verdict = Verdict([], given)
     ending = verdict.ending
+    if type(writing) is Store and writing.starts_next and not (ending or start or writing.has_more):
+        calls_after = _calls_after(open_calls, verdict.messages)
+        is_final = not (verdict.messages and stays_open(verdict.messages[-1]))
+        start = handouts.next_ids(calls_after, turn, read_only) if is_final else ()
     if turn.guarded and ending is None:
         calls_after = _calls_after(open_calls, verdict.messages)
         last_parts = verdict.messages[-1].parts if verdict.messages else ()

@@ -46,7 +46,8 @@ class Passage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class Refusal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The error with which a provider has refused a request. It is neither stored nor logged."""
 
-    status: Annotated[int, msgspec.Meta(ge=400, le=599)]
+    status: Annotated[int, msgspec.Meta(ge=200, le=599)]
+    """200 if the error was an event of the stream."""
     body: Annotated[str, msgspec.Meta(max_length=20_000)] = ""
     """The beginning of the response's text."""
 
@@ -177,6 +178,7 @@ class Write(msgspec.Struct, frozen=True):
     passages: Sequence[Passage] | None = None
     refusal: Refusal | None = None
     withdrawal: Withdrawing | None = None
+    starts_next: bool = False
 
 
 class Progress(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -249,5 +251,7 @@ class TurnResult(msgspec.Struct, frozen=True):
     """The model's new budget, if a refusal has lowered it."""
     hidden: tuple[int, ...] = ()
     """The earlier messages that this write has hidden, because they were why it was refused."""
+    started: tuple[str, ...] = ()
+    """After a write that starts the next calls: those that are handed out, without a result."""
     withdrawal: str | None = None
     """For a writer whose answer was withdrawn under it: the reason."""

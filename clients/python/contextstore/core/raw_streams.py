@@ -1,0 +1,120 @@
+"""Reads the bytes under a stream of OpenAI's or Anthropic's SDK. This module does no I/O.
+
+An SDK builds a tree of objects for each chunk, which takes more CPU than all else in a turn. Most
+chunks have only a few more letters. So this gives `Chunks` plain dictionaries, and of a chunk that
+differs from the one before only in its text, just that text.
+
+Source: https://html.spec.whatwg.org/multipage/server-sent-events.html#event-stream-interpretation
+"""
+
+import json
+import sys
+from collections.abc import Iterator
+from types import AsyncGeneratorType, FunctionType, GeneratorType
+from typing import Any
+
+from contextstore.core.messages import JsonObject
+
+_SDKS = "openai", "anthropic"
+_PATHS = "/chat/completions", "/responses", "/messages"
+_READERS = "__iter__", "__next__", "__aiter__", "__anext__", "__stream__"
+_COUNTERS = "created", "obfuscation", "sequence_number"
+"""Fields that differ from chunk to chunk, and that no message keeps."""
+
+
+class MoreText(str):
+    """The text of a chunk that is otherwise the same as the last whole one."""
+
+
+def is_untouched(stream: Any) -> bool:
+    """Whether this is the SDK's own stream of events, which nobody has begun to read. A tracer that
+    has wrapped, patched or subclassed it must see each chunk."""
+    kind = type(stream)
+    sdk = kind.__module__.partition(".")[0]
+    if sdk not in _SDKS or kind.__name__ not in ("Stream", "AsyncStream"):
+        return False
+    own = [each for each in vars(stream).values() if _code_of(each) is not None]
+    readers = [getattr(kind, name) for name in _READERS if hasattr(kind, name)]
+    file = getattr(sys.modules.get(f"{sdk}._streaming"), "__file__", None)
+    if not all((code := _code_of(each)) and code.co_filename == file for each in (*own, *readers)):
+        return False
+    iterator, response = vars(stream).get("_iterator"), stream.response
+    return (
+        (iterator is None or _code_of(iterator) is not None)
+        and getattr(stream, "_observer", None) is None  # Anthropic's own tracing
+        and not response.is_stream_consumed
+        and response.url.path.endswith(_PATHS)
+        and response.headers.get("content-type", "").startswith("text/event-stream")
+    )
+
+
+class RawEvents:
+    """Turns the bytes of one response into chunks and `MoreText`."""
+
+    def __init__(self) -> None:
+        self._rest = bytearray()
+        self._data: list[bytes] = []
+        self._is_after_cr = self._is_done = False
+        self._frame: JsonObject | None = None
+        """The last chunk without its text, if it had nothing else to say."""
+
+    def feed(self, piece: bytes) -> Iterator[JsonObject | MoreText]:
+        """Raises `ValueError` for an event that is no JSON."""
+        if not piece:
+            return
+        self._rest += piece.removeprefix(b"\n") if self._is_after_cr else piece
+        self._is_after_cr = piece.endswith(b"\r")
+        if b"\n" not in piece and b"\r" not in piece:
+            return
+        lines, rest = self._rest.splitlines(), bytearray()
+        if lines and not self._rest.endswith((b"\n", b"\r")):
+            rest = lines.pop()
+        self._rest = rest
+        for line in lines:
+            if line.startswith(b"data:"):
+                self._data.append(bytes(line[5:]))
+            elif self._data and not line:
+                data, self._data = b"\n".join(self._data).strip(), []
+                self._is_done |= data.startswith(b"[DONE]")
+                if data and not self._is_done:
+                    yield self._item(json.loads(data))
+
+    def _item(self, chunk: JsonObject) -> JsonObject | MoreText:
+        last, self._frame = self._frame, None
+        if not (text := _only_text(chunk)):
+            return chunk
+        self._frame = with_text(chunk, "")
+        for name in _COUNTERS:
+            self._frame.pop(name, None)
+        return MoreText(text) if self._frame == last else chunk
+
+
+def with_text(chunk: JsonObject, text: str) -> JsonObject:
+    """Return a copy of a chunk that has only text, with other text."""
+    if "choices" in chunk:
+        (choice,) = chunk["choices"]
+        return {**chunk, "choices": [{**choice, "delta": {**choice["delta"], "content": text}}]}
+    is_anthropic = chunk["type"] == "content_block_delta"
+    return {**chunk, "delta": {**chunk["delta"], "text": text} if is_anthropic else text}
+
+
+def _only_text(chunk: JsonObject) -> str:
+    """Return a chunk's text, or "" if it has anything else that adds up."""
+    match chunk:
+        case {"choices": [{"delta": {"content": str(text)} as delta} as choice]}:
+            others = any(value for name, value in delta.items() if name not in ("content", "role"))
+            return "" if others or choice.get("index") or choice.get("finish_reason") else text
+        case {"type": "response.output_text.delta", "delta": str(text)}:
+            return text
+        case {"type": "content_block_delta", "delta": {"type": "text_delta", "text": str(text)}}:
+            return text
+    return ""
+
+
+def _code_of(value: object) -> Any:
+    """A proxy passes for what it wraps, so only the exact type tells."""
+    if type(value) is FunctionType:
+        return value.__code__
+    if type(value) is GeneratorType:
+        return value.gi_code
+    return value.ag_code if type(value) is AsyncGeneratorType else None

@@ -1,0 +1,57 @@
+/**
+ * Joins the text deltas of a model's stream. Each chunk passes many web streams on its way to the
+ * page and the store, which take more CPU than all else in a turn.
+ */
+
+/** All answers pass their text on at the same moments, so that it shares a request. */
+const JOIN_MS = 80;
+
+/**
+ * Return a stream with fewer and longer deltas. The first of each text passes at once.
+ *
+ * @param convert - Gets each part as it comes, and returns undefined for one to leave out.
+ */
+export function withJoinedText<PART>(
+  source: ReadableStream<PART>,
+  convert: (part: PART) => PART | undefined,
+): ReadableStream<PART> {
+  const reader = source.getReader();
+  let held: any;
+  let timer: ReturnType<typeof setTimeout> | undefined;
+  let isCancelled = false;
+  let onRead = () => {};
+
+  const pump = async (out: ReadableStreamDefaultController<PART>) => {
+    const flush = () => {
+      clearTimeout(timer);
+      if (held && !isCancelled) out.enqueue(held);
+      held = undefined;
+    };
+    try {
+      let last: any;
+      for (let next = await reader.read(); !next.done; next = await reader.read()) {
+        const part: any = convert(next.value);
+        if (!part) continue;
+        const isText = part.type === "text-delta" && !part.providerMetadata;
+        if (!(isText && last?.text && last.type === part.type && last.id === part.id)) {
+          flush();
+          out.enqueue(part);
+        } else if (held) held.text += part.text;
+        else [held, timer] = [{ ...part }, setTimeout(flush, JOIN_MS - (Date.now() % JOIN_MS))];
+        last = part;
+      }
+      flush();
+      if (!isCancelled) out.close();
+    } catch (error) {
+      flush();
+      // An error would drop the parts that are not read yet.
+      if (out.desiredSize! < 1) await new Promise<void>((done) => (onRead = done));
+      out.error(error);
+    }
+  };
+  return new ReadableStream({
+    start: (out) => void pump(out),
+    pull: () => onRead(),
+    cancel: (reason) => ((isCancelled = true), reader.cancel(reason)),
+  });
+}
