@@ -2,8 +2,8 @@
 
     make bench NAME=responses DATA="CHECKOUT …"
 
-Each recording answers one question, and the model is then asked again. The stored answer, its
-ending, its tool calls, its sources and that next request are compared with `reading.py`:
+Each recording arrives cut at random bytes, and answers one question. The model is then asked again.
+The stored answer, its ending, calls and sources, and that request are compared with `reading.py`:
 
 - right: nothing differs.
 - loud: the answer has failed with an error, although the model's did not.
@@ -16,6 +16,7 @@ A client's script reads its task as JSON, and prints one line of JSON for each o
 
 import argparse
 import json
+import random
 import re
 import subprocess
 import sys
@@ -114,6 +115,8 @@ def serving(by_id: dict[str, Recording]) -> Iterator[tuple[str, dict[str, Json]]
     next_requests: dict[str, Json] = {}
 
     class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
         def do_POST(self) -> None:
             request = self.rfile.read(int(self.headers["Content-Length"]))
             id = re.findall(rb"recording-\d+", request)[0].decode()
@@ -124,9 +127,11 @@ def serving(by_id: dict[str, Recording]) -> Iterator[tuple[str, dict[str, Json]]
             served.add(id)
             self.send_response(status)
             self.send_header("Content-Type", media_type)
-            self.send_header("Content-Length", str(len(body)))
+            self.send_header("Transfer-Encoding", "chunked")
+            self.send_header("Connection", "close")
             self.end_headers()
-            self.wfile.write(body)
+            pieces = [*cut(body, random.Random(id)), b""]
+            self.wfile.write(b"".join(b"%x\r\n%b\r\n" % (len(each), each) for each in pieces))
 
         def log_message(self, format: str, *arguments: object) -> None:
             pass
@@ -135,6 +140,15 @@ def serving(by_id: dict[str, Recording]) -> Iterator[tuple[str, dict[str, Json]]
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield f"http://127.0.0.1:{server.server_port}", next_requests
         server.shutdown()
+
+
+def cut(body: bytes, chance: random.Random) -> Iterator[bytes]:
+    """Split a body as a network may, also inside a character or a line ending."""
+    start = 0
+    while start < len(body):
+        size = chance.randint(1, chance.choice([3, 100, 2_000]))
+        yield body[start : start + size]
+        start += size
 
 
 def run_client(
