@@ -4,8 +4,10 @@ import base64
 import json
 import os
 import threading
+import tracemalloc
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from hashlib import sha256
 from pathlib import Path
 from queue import Queue
 from typing import Any
@@ -13,6 +15,7 @@ from typing import Any
 import pytest
 
 from contextstore import ChatRequest, Conflict, Context, Decision, InvalidRequest, Store, Window
+from contextstore.core import pages
 from contextstore.core.following import Lines
 from support.nodes.processes import three_nodes
 from support.pages.tabs import URL, Tab, after_event, chunks_in, outline, read_page, rebuilt
@@ -262,6 +265,58 @@ def test_files_come_by_url_and_are_only_revalidated(chat: Context) -> None:
 
     post(chat, question, trigger="regenerate-message")
     assert chat.info().last_seq == 3, "the link counts as the same file"
+
+
+@pytest.mark.slow
+def test_downloads_hold_only_a_piece_of_their_file(chat: Context) -> None:
+    content = os.urandom((20 << 20) + 1)
+    url = "data:video/mp4;base64," + base64.b64encode(content).decode()
+    post(chat, asked("q", "Look", {"type": "file", "mediaType": "video/mp4", "url": url}))
+    link = read_page(chat)["messages"][0]["parts"][1]["url"]
+
+    tracemalloc.start()
+    try:
+        downloads = [(chat.serve(link, {}), sha256()) for _ in range(10)]
+        for pieces in zip(*[served.body for served, _ in downloads], strict=True):
+            for piece, (_, hashed) in zip(pieces, downloads, strict=True):
+                hashed.update(piece)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+    print(f"ten downloads: {peak >> 20} MiB")
+    assert peak < 40 << 20
+    assert {hashed.digest() for _, hashed in downloads} == {sha256(content).digest()}
+    _, status, headers = downloads[0][0]
+    assert (status, headers["Content-Length"]) == (200, str(len(content)))
+    assert "Content-Range" not in headers
+
+
+@pytest.mark.parametrize(
+    ("headers", "status", "wanted"),
+    [
+        ({"Range": "bytes=10-19"}, 206, slice(10, 20)),
+        ({"Range": "bytes=5-"}, 206, slice(5, None)),
+        ({"Range": "bytes=-70000"}, 206, slice(-70_000, None)),
+        ({"Range": "bytes=5-", "If-Range": '"another"'}, 200, slice(None)),
+        ({"Range": "lines=1-2"}, 200, slice(None)),
+        ({"Range": "bytes=100000-"}, 416, slice(0)),
+    ],
+)
+def test_a_range_of_a_file_may_span_pieces(
+    chat: Context, monkeypatch: pytest.MonkeyPatch, headers: Json, status: int, wanted: slice
+) -> None:
+    monkeypatch.setattr(pages, "PIECE_BYTES", 30_000)
+    content = os.urandom(100_000)
+    url = "data:video/mp4;base64," + base64.b64encode(content).decode()
+    post(chat, asked("q", "Look", {"type": "file", "mediaType": "video/mp4", "url": url}))
+
+    served = chat.serve(f"{URL}?file={sha256(content).hexdigest()}", headers)
+
+    assert (served.status, b"".join(served.body)) == (status, content[wanted])
+    assert ("Content-Range" in served.headers) == (status == 206)
+    missing = chat.serve(f"{URL}?file={'0' * 64}", headers)
+    assert (missing.status, b"".join(missing.body)) == (404, b'{"error":"file_not_found"}')
 
 
 def test_an_approval_from_use_chat_runs_the_tool_once(chat: Context) -> None:

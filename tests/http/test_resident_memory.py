@@ -4,12 +4,8 @@ With `-s` the tests print their figures. TEST_EFFORT=1 has the full sizes."""
 
 import asyncio
 import base64
-import io
-import json
-import re
 import tracemalloc
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -17,16 +13,12 @@ from typing import Any
 import aiohttp
 import pytest
 
-from support.api.http_api import JSON
 from support.machine.effort import EFFORT
 from support.media import b64, png
 from support.nodes.in_process import served
-from support.nodes.processes import running_node
+from support.nodes.measured import measured_node, needs_proc
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(not Path("/proc/self/clear_refs").exists(), reason="needs Linux's /proc"),
-]
+pytestmark = [pytest.mark.slow, needs_proc]
 
 MODELS = (
     *("gpt-5.2", "gemini-2.5-pro", "qwen3.5-27b", "qwen3-32b"),
@@ -34,38 +26,6 @@ MODELS = (
 )
 """One for each vocabulary."""
 SSE = {"Accept": "text/event-stream"}
-
-
-class Measured:
-    """A node's process, and a client."""
-
-    def __init__(self, pid: int, session: aiohttp.ClientSession) -> None:
-        self.session = session
-        self._folder = Path(f"/proc/{pid}")
-
-    def mib(self, name: str) -> int:
-        """VmRSS is the resident memory, and VmHWM its peak."""
-        found = re.search(rf"{name}:\s*(\d+)", (self._folder / "status").read_text())
-        assert found
-        return int(found[1]) >> 10
-
-    def reset_peak(self) -> int:
-        (self._folder / "clear_refs").write_text("5")
-        return self.mib("VmRSS")
-
-    async def append(self, context_id: str, content: Any) -> None:
-        body = io.BytesIO(json.dumps({"message": {"role": "user", "content": content}}).encode())
-        url = f"{context_id}/messages?create=true"
-        response = await self.session.post(url, data=body, headers=JSON)
-        assert response.status == 201, await response.text()
-
-
-@asynccontextmanager
-async def measured_node(folder: Path, limit: str) -> AsyncIterator[Measured]:
-    with running_node(folder, "--memory-limit", limit, fresh=True) as node:
-        url, connector = f"{node.url}/v1/contexts/", aiohttp.TCPConnector(limit=0)
-        async with aiohttp.ClientSession(url, connector=connector) as session:
-            yield Measured(node.process.pid, session)
 
 
 def photo(seed: int) -> list[dict[str, Any]]:

@@ -53,7 +53,7 @@ from contextstore.core.live import LiveChannel
 from contextstore.core.messages import Branch, JsonObject, Media, encode, with_bytes
 from contextstore.core.options import shared, timeout_for
 from contextstore.core.overloads import ChatSettings, ReadOptions, StepOptions, WindowOptions
-from contextstore.core.pages import ChunkRelay, Relay, Served, serve
+from contextstore.core.pages import ChunkRelay, Download, Relay, Served, serve
 from contextstore.core.privacy import (
     AuditEvent,
     Export,
@@ -1275,9 +1275,13 @@ class AsyncContext:
         served = await self._store._run(serve(self._calls, str(url), headers, limit, duration_s))
         return Served(self._relayed(served.body), served.status, served.headers)
 
-    async def _relayed(self, relay: Relay | bytes) -> AsyncGenerator[bytes, None]:
+    async def _relayed(self, relay: Relay | Download | bytes) -> AsyncGenerator[bytes, None]:
         if isinstance(relay, bytes):
             yield relay
+            return
+        if isinstance(relay, Download):
+            while piece := await self._store._run(relay.read()):
+                yield piece
             return
         transport, timeout = self._store._transport, self._store._shared.stream_timeout
         while not relay.is_over:

@@ -50,7 +50,7 @@ from contextstore.core.live import LiveChannel
 from contextstore.core.messages import Branch, JsonObject, Media, encode, with_bytes
 from contextstore.core.options import shared, timeout_for
 from contextstore.core.overloads import ChatSettings, ReadOptions, StepOptions, WindowOptions
-from contextstore.core.pages import ChunkRelay, Relay, Served, serve
+from contextstore.core.pages import ChunkRelay, Download, Relay, Served, serve
 from contextstore.core.privacy import (
     AuditEvent,
     Export,
@@ -1263,9 +1263,13 @@ class Context:
         served = self._store._run(serve(self._calls, str(url), headers, limit, duration_s))
         return Served(self._relayed(served.body), served.status, served.headers)
 
-    def _relayed(self, relay: Relay | bytes) -> Generator[bytes, None, None]:
+    def _relayed(self, relay: Relay | Download | bytes) -> Generator[bytes, None, None]:
         if isinstance(relay, bytes):
             yield relay
+            return
+        if isinstance(relay, Download):
+            while piece := self._store._run(relay.read()):
+                yield piece
             return
         transport, timeout = self._store._transport, self._store._shared.stream_timeout
         while not relay.is_over:

@@ -14,6 +14,7 @@ import type {
   VersionResponse,
   WindowResponse,
 } from "./api.js";
+import { download } from "./downloads.js";
 import { Conflict, type ContextStoreError, NotFound, WindowNotRead } from "./errors.js";
 import { newKey, read, type Received, type Request, type RequestOptions } from "./exchange.js";
 import { follow, FOLLOW_OPTIONS, type FollowOptions } from "./following.js";
@@ -776,7 +777,7 @@ export class Context {
   /**
    * A file of a message (`GET /contexts/{id}/files/{sha256}`), as a response that a route can
    * return to a browser. Its headers keep the browser from running it. Throws `NotFound` if no
-   * message of this context has the file.
+   * message of this context has the file. Its body comes from the node as it is read.
    *
    * @param reference - Its SHA-256 in hex, or the path in a page with `media: "reference"`.
    * @param options - `range` is a `Range` header, such as `bytes=0-1023`. `ifNoneMatch` is a
@@ -787,20 +788,8 @@ export class Context {
     options: { range?: string | null; ifNoneMatch?: string | null } = {},
   ): Promise<Response> {
     checkOptions(options, ["range", "ifNoneMatch"]);
-    const { range, ifNoneMatch } = options;
     const sha256 = encodeURIComponent(reference.split("/").pop()!);
-    const { bytes, headers, response } = await this.shared.exchange.send({
-      ...this.request("GET", `/files/${sha256}`, {}),
-      headers: {
-        ...(range && { Range: range }),
-        ...(ifNoneMatch && { "If-None-Match": ifNoneMatch }),
-      },
-      isBinary: true,
-    });
-    const kept = /^(x-)?content-(?!encoding)|^(etag|cache-control|accept-ranges)$/;
-    const safe = new Headers();
-    headers.forEach((value, name) => kept.test(name) && safe.set(name, value));
-    return new Response(bytes, { status: response.status, headers: safe });
+    return download(this.shared.exchange, this.request("GET", `/files/${sha256}`, {}), options);
   }
 
   /** Undo `pin` for the message `seq`. */

@@ -31,6 +31,10 @@ file, and the copies made while encoding it."""
 FREE_PIN_BYTES = 32 * KIB
 """A page may always follow an answer of this size."""
 
+SPARE_BYTES_PER_STREAM = 16 * KIB
+"""For each stream that a node allows beyond `STREAMS_MIN`, its pages may hold this much more of
+running answers. That limit follows the node's memory."""
+
 
 @dataclass(slots=True, eq=False)
 class StreamBudget:
@@ -39,6 +43,8 @@ class StreamBudget:
 
     admission: Admission
     bytes_max: int
+    spare_bytes: int = 0
+    """Memory outside `bytes_max` that the answers in `pinned_bytes` may also take."""
     kept_bytes: int = 0
     """Total size of the data that event streams keep cached while they wait for new messages."""
     pinned_bytes: int = 0
@@ -94,13 +100,15 @@ class StreamMemory:
         return True
 
     def pin(self, size: int) -> bool:
-        """Report that the stream cannot go on without `size` bytes. Returns False if it has to end
-        instead. Waiting would not help, because other streams may wait while they hold theirs."""
-        budget = self._budget
-        budget.pinned_bytes += size - self._pinned_bytes
-        has_grown, self._pinned_bytes = size > self._pinned_bytes, size
-        is_scarce = budget.pinned_bytes > budget.bytes_max // 2
-        return not (is_scarce and has_grown and size > FREE_PIN_BYTES)
+        """Ask to hold an answer of `size` bytes in place of the last one. Returns False if there
+        is no room. Drop the answer then: streams that waited while they hold one could deadlock."""
+        budget, growth = self._budget, size - self._pinned_bytes
+        is_scarce = budget.pinned_bytes + growth > budget.bytes_max // 2 + budget.spare_bytes
+        if is_scarce and growth > 0 and size > FREE_PIN_BYTES:
+            return False
+        budget.pinned_bytes += growth
+        self._pinned_bytes = size
+        return True
 
     async def reserve(self, size: int) -> None:
         """Wait until `size` more bytes of memory are available, and charge them to this stream."""

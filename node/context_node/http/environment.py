@@ -11,8 +11,8 @@ from prometheus_client import CollectorRegistry
 
 from context_node.admission.scheduler import Admission
 from context_node.admission.storage_limits import StorageLimits
-from context_node.admission.streams import StreamBudget, StreamMemory
-from context_node.base.config.settings import HttpLimits
+from context_node.admission.streams import SPARE_BYTES_PER_STREAM, StreamBudget, StreamMemory
+from context_node.base.config.settings import STREAMS_MIN, HttpLimits
 from context_node.base.security.key_format import Identity, Scope
 from context_node.cluster.nodes.admin import ClusterAdmin
 from context_node.cluster.nodes.status.reporter import LocalStatus
@@ -94,7 +94,8 @@ class OpenStreams:
         # By default one key gets three quarters, rounded up, so that other keys always find room.
         self._key_streams_max = limits.key_streams_max or -(-self._streams_max * 3 // 4)
         self._ticket_streams_max = limits.ticket_streams_max
-        self._budget = StreamBudget(admission, limits.admission.in_flight_bytes_max)
+        spare_bytes = max(0, self._streams_max - STREAMS_MIN) * SPARE_BYTES_PER_STREAM
+        self._budget = StreamBudget(admission, limits.admission.in_flight_bytes_max, spare_bytes)
         self._counts: Counter[object] = Counter()
         """The number of open event streams for each API key and each browser access token, used to
         enforce their limits."""

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple, Protocol
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
 from contextstore.core.contexts import ContextCalls
-from contextstore.core.errors import ContextStoreError, InvalidRequest, NotFound
-from contextstore.core.exchange import Lost, Request, Response, RetryBudget, Send, Steps
+from contextstore.core.errors import ContextStoreError, InvalidRequest, NotFound, ServerError
+from contextstore.core.exchange import Exchange, Lost, Request, Response, RetryBudget, Send, Steps
 from contextstore.core.messages import JsonObject, encode
 
 SSE_HEADERS = {
@@ -27,6 +27,9 @@ _FILE_HEADERS = (
     *("Content-Type", "Content-Disposition", "Content-Security-Policy", "Content-Range"),
     *("Accept-Ranges", "ETag", "Cache-Control"),
 )
+PIECE_BYTES = 1 << 20
+"""How much of a file is read from the node at once."""
+
 _JSON_HEADERS = {"Content-Type": "application/json", "Cache-Control": "no-store"}
 
 
@@ -161,10 +164,35 @@ class ChunkRelay(_Stream):
         return super().pause_s(outcome)
 
 
+class Download:
+    """Reads the bytes [start, stop) of a file in pieces, each when the browser is ready for it.
+
+    A piece is a request of its own, so a slow browser holds nothing on the node, and another node
+    goes on after a failure. A file never changes, because its path has its hash.
+    """
+
+    def __init__(self, exchange: Exchange, path: str, start: int, stop: int, first: bytes) -> None:
+        """`first` is a piece from `start` on that has been read already, or is empty."""
+        self._exchange, self._path = exchange, path
+        self._start, self._stop, self._first = start, stop, first
+
+    def read(self) -> Steps[bytes]:
+        """Return the next piece, which is empty at the end. Raises a `ContextStoreError`."""
+        piece, self._first = self._first, b""
+        if not piece and self._start < self._stop:
+            wanted = _range(self._start, min(self._stop, self._start + PIECE_BYTES))
+            response = yield from self._exchange.send(Request("GET", self._path, headers=wanted))
+            if response.status != 206:
+                raise ServerError("A proxy before the node ignores the header Range.")
+            piece = response.body
+        self._start += len(piece)
+        return piece
+
+
 def serve(
     context: ContextCalls, url: str, headers: Mapping[str, str], limit: int, duration_s: float
 ) -> Steps[Served]:
-    """See `Context.serve`. The body is still bytes, or a `Relay`."""
+    """See `Context.serve`. The body is still bytes, a `Download` or a `Relay`."""
     address = urlsplit(url)
     asked = dict(parse_qsl(address.query, keep_blank_values=True))
     given = {name.lower(): value for name, value in headers.items()}
@@ -198,11 +226,40 @@ def _file(context: ContextCalls, sha256: str, given: Mapping[str, str]) -> Steps
     names = "if-none-match", "range", "if-range"
     conditions = {name: given[name] for name in names if name in given and given[name].isascii()}
     path = f"{context.path}/files/{sha256}?{urlencode(context.view)}"
+    # The node says which bytes the browser's range means. Otherwise the first piece comes at once.
+    has_range = "range" in conditions
+    request = Request("HEAD", path, headers=conditions)
+    if not has_range:
+        conditions.pop("if-range", None)
+        request = Request("GET", path, headers=conditions | _range(0, PIECE_BYTES))
     try:
-        response = yield from context.exchange.send(Request("GET", path, headers=conditions))
+        response = yield from context.exchange.send(request)
     except ContextStoreError as error:
+        if has_range and error.status == 404:  # The response to HEAD has no code.
+            raise NotFound("There is no such file.", code="file_not_found", status=404) from None
         if error.status != 416:
             raise
         return Served(b"", error.status, {})
     kept = {name: response.headers[name] for name in _FILE_HEADERS if name in response.headers}
-    return Served(response.body, response.status, kept | {"X-Content-Type-Options": "nosniff"})
+    kept["X-Content-Type-Options"] = "nosniff"
+    if response.status == 304:
+        return Served(b"", 304, kept)
+    status, (start, stop, size) = response.status, _span(response)
+    if not has_range:
+        status, stop = 200, size
+        kept.pop("Content-Range", None)
+    kept["Content-Length"] = str(stop - start)  # A browser then notices a download that breaks off.
+    return Served(Download(context.exchange, path, start, stop, response.body), status, kept)
+
+
+def _range(start: int, stop: int) -> dict[str, str]:
+    return {"range": f"bytes={start}-{stop - 1}"}
+
+
+def _span(response: Response) -> tuple[int, int, int]:
+    """Return which bytes [start, stop) of a file a response is about, and the file's size."""
+    if response.status != 206:
+        size = len(response.body) or int(response.headers["Content-Length"])
+        return 0, size, size
+    first, last, size = map(int, re.findall("[0-9]+", response.headers["Content-Range"]))
+    return first, last + 1, size

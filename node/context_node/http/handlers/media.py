@@ -271,7 +271,7 @@ async def inline_response(
             cannot forge one.
     """
     call.request[STREAMED_BYTES] = sum([len(json) for _, json in pieces])
-    return call.respond(_sent(call, await call.service.files.inline_files(pieces, keys)))
+    return call.respond(sent(call, await call.service.files.inline_files(pieces, keys)))
 
 
 async def exported(
@@ -350,7 +350,8 @@ async def json_for_clients(
     return for_clients(json, keys, references_to)
 
 
-async def _sent(call: Call, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+async def sent(call: Call, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    """Count a streamed body. After an `ApiError`, break the connection so the client notices."""
     try:
         async for piece in body:
             call.environment.metrics.bytes_out += len(piece)
@@ -358,7 +359,7 @@ async def _sent(call: Call, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
                 yield piece
     except ApiError as error:
         logger.warning(
-            "a response ended early, because a file could not be read",
+            "a response ended early, because a file or a message could not be read",
             extra={"event": "file_read_failed", "reason": error.message},
         )
         call.abort()

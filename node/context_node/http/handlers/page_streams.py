@@ -1,15 +1,17 @@
 """Supplies the two streams for web pages: a chat's events, and the chunks of one answer."""
 
+import asyncio
 import math
 import random
 from collections import deque
 from collections.abc import AsyncGenerator, Collection
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
+from context_node.admission.scheduler import LARGE_WORK_BYTES
 from context_node.admission.streams import StreamMemory
 from context_node.http.calls import Call
 from context_node.http.handlers.audiences import page_for
@@ -33,6 +35,9 @@ HAND_IN_S = 2.0
 
 TRIM_S = 2.0
 """After this pause in its events, a page's stream forgets the messages of a finished turn."""
+
+PAUSE_S = 1.0
+"""How often a page for whose answer the node has no memory checks whether it can go on."""
 
 TIMER_STEP_S = 0.001
 """The event loop's timers may fire this much early."""
@@ -75,6 +80,10 @@ def turn_of(view: ContextView | None) -> TurnView | None:
     return None if view is None else view.turn or None
 
 
+def _is_running(turn: TurnView | None) -> bool:
+    return turn is not None and turn.state == "running"
+
+
 def page_response(view: ContextView | None, page: UiPage) -> UiPageResponse:
     turn = turn_of(view)
     return UiPageResponse(page.messages(turn), page.previous, turn, _chat_state(view))
@@ -90,6 +99,13 @@ def frames_of(call: Call, view: ContextView, memory: StreamMemory) -> Source:
     """Return the ordinary stream of a context. It ends if that is purged."""
     bound = StreamQuery(incarnation=view.incarnation)
     return Source(call, view.id, bound, memory)
+
+
+class _Pause(NamedTuple):
+    """A page's stream does not follow its chat, because the node has no memory for the answer."""
+
+    answer_bytes: int
+    was_running: bool
 
 
 class PageSource:
@@ -110,6 +126,7 @@ class PageSource:
         """Names the state of the chat while the browser has exactly that. Otherwise empty."""
         self._is_over = False
         self._needs_trim = False
+        self._pause: _Pause | None = None
 
     async def open(self, last_event_id: str) -> None:
         """Read the page. It is not sent if the browser has it already."""
@@ -129,7 +146,9 @@ class PageSource:
             left_s = self._ends_at - self._call.environment.clock()
             if self._is_over or left_s <= TIMER_STEP_S:
                 raise StreamEnd("connect again")
-            if self._frames is None or self._events is None:
+            if self._pause is not None:
+                await self._wait_for_room(self._pause, left_s)
+            elif self._frames is None or self._events is None:
                 await self._wait_for_chat(left_s)
             else:
                 await self._follow(self._frames, self._events, left_s, send_now)
@@ -184,10 +203,29 @@ class PageSource:
                 self._note_frame(events, frame)
                 self._needs_trim = events.tail.size_bytes > 0
         except Outdated:
-            frames = await self._subscribe()
-            await self._begin(frames, await self._read_view(self._view))
+            await self._begin_again(self._view)
             return
-        _pin(self._memory, events.tail.size_bytes)
+        if not self._memory.pin(events.tail.size_bytes):
+            self._shrink_or_pause(events)
+
+    def _shrink_or_pause(self, events: PageEvents) -> None:
+        """The stream stays open, because its browser would be back at once for the whole page."""
+        events.trim()
+        if not self._memory.pin(size := events.tail.size_bytes):
+            self.close()
+            self._events, self._pause = None, _Pause(size, _is_running(events.turn))
+            self._memory.pin(0)
+
+    async def _wait_for_room(self, pause: _Pause, timeout_s: float) -> None:
+        """Send the page again if its answer has ended, or has room to double."""
+        assert self._view is not None
+        self._memory.hold(0)
+        await asyncio.sleep(min(timeout_s, PAUSE_S))
+        turn = turn_of(await self._read_view(self._view))
+        has_ended = pause.was_running and not _is_running(turn)
+        if has_ended or self._memory.pin(2 * pause.answer_bytes):
+            self._pause = None
+            await self._begin_again(self._view)
 
     def _note_frame(self, events: PageEvents, frame: Frame) -> None:
         """Queue what a frame means for the page. Raises `Outdated`."""
@@ -196,10 +234,9 @@ class PageSource:
 
     def _take_text(self, events: PageEvents, send_now: Take, frame: Frame) -> bool:
         self._note_frame(events, frame)
-        _pin(self._memory, events.tail.size_bytes)
         while self._ready and send_now(self._ready[0]):
             self._ready.popleft()
-        return not self._ready
+        return self._memory.pin(events.tail.size_bytes) and not self._ready
 
     async def _subscribe(self) -> Source:
         """Subscribe before each read, so that no change falls between the two. The read then shows
@@ -209,24 +246,32 @@ class PageSource:
         await self._frames.open(-1)
         return self._frames
 
+    async def _begin_again(self, known: ContextView) -> None:
+        frames = await self._subscribe()
+        await self._begin(frames, await self._read_view(known))
+
     async def _begin(self, frames: Source, view: ContextView, last_event_id: str = "") -> None:
         """Queue the page, and follow the chat from there."""
         if not frames.is_open:
             raise StreamEnd("connect again")  # The chat has appeared since the subscription.
         query, turn = self._query, turn_of(view)
         page_id = f"{view.incarnation}-{view.revision}-{self._call.role == 'visitor':d}"
-        is_idle = turn is None or turn.state != "running"
+        is_idle = not _is_running(turn)
         is_known = is_idle and page_id == last_event_id
         if is_known and (turn is None or turn.state not in ("waiting", "paused")):
             # Each idle tab comes here once a minute, so it reads no message.
             self._events = PageEvents.resumed(view.head_seq, turn, query.files)
         else:
+            self._events = None
+            self._memory.hold(0)
+            await self._memory.reserve(LARGE_WORK_BYTES)  # A larger read reserves more itself.
             with await self._memory.turn():
                 limit = 1 if is_known else query.limit
                 viewer = viewer_of(self._call, query)
                 page = await read_page(self._call.service.reads, view.id, viewer, limit)
                 if not is_known:
                     self._queue(PageEvent("page", page_response(view, page)))
+            self._memory.hold(sum([len(frame.data) for frame in self._ready]))
             # Another user may have taken the id during the read. The error then ends the stream.
             await self._read_view(view)
             self._events = PageEvents(page, turn, query.files)
@@ -294,8 +339,9 @@ class ChunkSource:
             kept, self._kept = self._kept, None
             return kept
         chunks = answer.chunks(frame)
-        if frame.event == "message":
-            _pin(self._memory, answer.tail.size_bytes)
+        if frame.event == "message" and not self._memory.pin(answer.tail.size_bytes):
+            text = "Too many long answers are followed here; connect again."
+            raise Overloaded(text, retry_after_s=1)
         return self._batch(chunks) if chunks else None
 
     def data(self, frame: Frame) -> AsyncGenerator[bytes, None]:
@@ -333,8 +379,3 @@ def _end_time(now_s: float, duration_s: float, streams: int) -> float:
     step_s = 2.0 ** math.floor(math.log2(max(wanted_s, TIMER_STEP_S)))
     ends_at = now_s + duration_s * (1 - EARLY_SHARE * random.random())
     return ends_at - ends_at % step_s
-
-
-def _pin(memory: StreamMemory, size_bytes: int) -> None:
-    if not memory.pin(size_bytes):
-        raise Overloaded("Too many long answers are followed here; connect again.", retry_after_s=1)

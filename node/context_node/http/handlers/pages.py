@@ -3,15 +3,17 @@
 An app's server checks who may read the chat, and passes these responses on unchanged.
 """
 
+from collections.abc import AsyncIterator
 from contextlib import closing
 from typing import Any
 
 import msgspec
 from aiohttp import web
 
-from context_node.admission.scheduler import in_thread, in_thread_if
+from context_node.admission.scheduler import COPIES, in_thread, in_thread_if
 from context_node.http.calls import Call
-from context_node.http.handlers.media import media_response
+from context_node.http.environment import STREAMED_BYTES
+from context_node.http.handlers.media import json_for_clients, media_response, sent
 from context_node.http.handlers.page_streams import (
     RETRY_MS,
     ChunkSource,
@@ -19,7 +21,6 @@ from context_node.http.handlers.page_streams import (
     find_chat,
     frames_of,
     page_response,
-    turn_of,
     viewer_of,
 )
 from context_node.http.handlers.streams import StreamEnd, send_events
@@ -28,8 +29,10 @@ from context_node.http.schema.bodies import ChunksBody
 from context_node.http.schema.queries import UiEventsQuery, UiPageQuery, UiQuery
 from context_node.http.schema.responses import UiNode, UiPageResponse, UiTreeResponse
 from context_node.service.pages.answer_reads import follow_answer
-from context_node.service.pages.page_reads import UiPage, read_page, read_tree
-from context_node.state.api.errors import InvalidRequest, Unavailable
+from context_node.service.pages.page_reads import UiPage, Viewer, read_page
+from context_node.service.pages.tree_reads import Outline, read_batch, read_outline
+from context_node.state.api.errors import ContextNotFound, InvalidRequest, Unavailable
+from context_node.state.api.views import ContextView
 
 routes = Routes("Pages", checks_user=True)
 UI = CONTEXT + "/ui"
@@ -61,12 +64,18 @@ async def get_ui_tree(call: Call, context_id: str, query: UiQuery) -> UiTreeResp
         raise InvalidRequest("A visitor reads only the active branch.", field="visitor")
     if view is None or view.status != "active":
         return UiTreeResponse(None, [])
-    tree = await read_tree(call.service.reads, context_id, viewer_of(call, query), turn_of(view))
+    reads, viewer = call.service.reads, viewer_of(call, query)
+    outline = await read_outline(reads, view, viewer)
+    if len(outline.batches) > 1:
+        size = max(sum([node.size_bytes for node in batch]) for batch in outline.batches)
+        call.request[STREAMED_BYTES] = COPIES * size
+        return call.respond(sent(call, _tree_pieces(call, view, viewer, outline)))
+    batch = await read_batch(reads, view, viewer, outline, outline.batches[0])
     if not await _is_same_chat(call, context_id, view.incarnation):
         return UiTreeResponse(None, [])
-    response = UiTreeResponse(tree.head_id, [UiNode(*each) for each in tree.messages])
+    response = UiTreeResponse(outline.head_id, [UiNode(*each) for each in batch.messages])
     json = await in_thread(msgspec.json.encode, response)
-    return await media_response(call, context_id, json, tree.file_keys)
+    return await media_response(call, context_id, json, batch.file_keys)
 
 
 @routes.add("GET", UI + "/events", READ, PATH, **_STREAM)
@@ -111,6 +120,24 @@ async def stream_ui_chunks(
             source = ChunkSource(call, context_id, frames, answer, slot.memory)
             headers = {"X-Vercel-AI-UI-Message-Stream": "v1"}
             return await send_events(call, slot, source, source.envelope, b":\n\n", headers)
+
+
+async def _tree_pieces(
+    call: Call, view: ContextView, viewer: Viewer, outline: Outline
+) -> AsyncIterator[bytes]:
+    """Yield the JSON of a `UiTreeResponse`. Raises an `ApiError` if the chat goes away."""
+    service = call.service
+    before = b'{"headId":%b,"messages":[' % msgspec.json.encode(outline.head_id)
+    for nodes in outline.batches:
+        messages, keys = await read_batch(service.reads, view, viewer, outline, nodes)
+        if not await _is_same_chat(call, view.id, view.incarnation):
+            raise ContextNotFound("The context was purged during the read.", id=view.id)
+        json = await in_thread(msgspec.json.encode, [UiNode(*each) for each in messages])
+        json = await json_for_clients(before + json[1:-1], keys, view.id, "inline")
+        async for piece in await service.files.inline_files([(view.id, json)], keys):
+            yield piece
+        before = b","
+    yield b"]}"
 
 
 async def _is_same_chat(call: Call, context_id: str, incarnation: str) -> bool:

@@ -4,7 +4,7 @@ That shape is the AI SDK's *UI message*: one message for each question, and one 
 all its steps. An app's server only passes these on. See docs/api/pages.md.
 
 - `rows.py` converts one stored message, and `ui_messages.py` joins those of an answer.
-- `page_reads.py` reads a page of them.
+- `page_reads.py` reads a page of them, and `tree_reads.py` those of all branches.
 - `page_events.py` keeps an open page current.
 - `answer_reads.py`, `answer_chunks.py` and `ui_chunks.py` stream one answer to `useChat`.
 """

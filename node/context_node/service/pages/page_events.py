@@ -12,6 +12,7 @@ from context_node.service.pages.page_reads import PAGE_BYTES_MAX, UiPage, for_pa
 from context_node.service.pages.rows import Part, Row
 from context_node.service.pages.tail import Growth, Tail
 from context_node.service.pages.ui_messages import UiMessage, grouped
+from context_node.state.api.marks import AnswerKey
 from context_node.state.api.views import Frame, TurnView
 
 
@@ -39,11 +40,10 @@ class PageEvents:
     """Follows a chat from the moment at which `page` was read."""
 
     def __init__(self, page: UiPage, turn: TurnView | None, files_url: str | None) -> None:
-        self._turn, self._siblings, self._head_seq = turn, page.siblings, page.head_seq
+        self.turn, self._siblings, self._head_seq = turn, page.siblings, page.head_seq
         self._hidden: list[Any] | None = None
         self._files_url = files_url
-        answers = [group[-1].key for group in page.groups if group[-1].key]
-        self._settled_key = answers[-1] if answers else None
+        self._settled_key: AnswerKey | None = None
         """The newest answer that the page has, but `tail` has not."""
         self._knows_answers = True
         """If False, the page may have answers although `_settled_key` is None."""
@@ -62,7 +62,7 @@ class PageEvents:
 
     def trim(self) -> None:
         """Forget the messages that no running turn will change. An idle page then holds none."""
-        groups, is_running = grouped(self.tail.rows), _needs_worker(self._turn)
+        groups, is_running = grouped(self.tail.rows), _needs_worker(self.turn)
         active = [
             group[0].seq
             for group in groups
@@ -81,7 +81,7 @@ class PageEvents:
 
     @property
     def _turn_seq(self) -> int:
-        return self._turn.seq if self._turn else 0
+        return self.turn.seq if self.turn else 0
 
     def events(self, frame: Frame) -> list[PageEvent]:
         """Return what a frame means for the page. Raises `Outdated`."""
@@ -102,10 +102,10 @@ class PageEvents:
                 raise Outdated
 
     def _note_turn(self, turn: TurnView | None) -> list[PageEvent]:
-        if turn == self._turn:
+        if turn == self.turn:
             return []
-        was_paused = self._turn is not None and self._turn.state == "paused"
-        self._turn = turn
+        was_paused = self.turn is not None and self.turn.state == "paused"
+        self.turn = turn
         if was_paused and not self.tail.rows:
             raise Outdated  # A call no longer waits for its approval.
         return [*self._changes(), PageEvent("turn", {"turn": turn})]
@@ -115,7 +115,7 @@ class PageEvents:
             is_next = row.parent == self._head_seq == row.seq - 1
             if not is_next or self._goes_on(row) or self.tail.size_bytes > 2 * PAGE_BYTES_MAX:
                 raise Outdated
-            if row.is_question and not _needs_worker(self._turn):
+            if row.is_question and not _needs_worker(self.turn):
                 self.trim()
             self._head_seq = row.seq
         self.tail.put(row)
@@ -137,7 +137,7 @@ class PageEvents:
         return []
 
     def _messages(self) -> list[UiMessage]:
-        return [for_page(group, self._turn, self._siblings) for group in grouped(self.tail.rows)]
+        return [for_page(group, self.turn, self._siblings) for group in grouped(self.tail.rows)]
 
     def _changes(self) -> list[PageEvent]:
         old, self._shown = self._shown, self._messages()

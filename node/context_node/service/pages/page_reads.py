@@ -1,11 +1,11 @@
 """Reads a chat's history as UI messages."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 import msgspec
 
-from context_node.admission.scheduler import in_thread, in_thread_if
+from context_node.admission.scheduler import in_thread_if
 from context_node.service.lookups import shown_id
 from context_node.service.pages.rows import Row, read_row
 from context_node.service.pages.ui_messages import (
@@ -16,14 +16,11 @@ from context_node.service.pages.ui_messages import (
     with_calls_closed,
 )
 from context_node.service.reads.reads import Reads
-from context_node.state.api.errors import TooLarge
 from context_node.state.api.views import Page, TurnView
 
 PAGE_BYTES_MAX, PAGE_ROWS_MAX = 4 << 20, 2_000
 """A page ends after so many stored messages, even in the middle of an answer. The answer's earlier
 steps are then a message of the page before."""
-
-TREE_BYTES_MAX = 64 << 20
 
 LOOKED_BACK = 4
 """How many more messages than wanted are read, to learn whether the oldest one is whole."""
@@ -76,7 +73,7 @@ async def read_page(
         start = None if found.previous is None else found.previous - 1
         count = min(PAGE_ROWS_MAX // 2, max(limit + LOOKED_BACK, len(rows)))
         page = viewer.redact(await reads.page(context_id, start, count, descending=True))
-        rows[:0] = (await _rows(page, viewer))[::-1]
+        rows[:0] = (await rows_of(page, viewer))[::-1]
         found.siblings |= page.siblings
         found.head_seq = found.head_seq or page.head_seq
         found.groups, found.previous = grouped(rows), page.previous
@@ -100,65 +97,7 @@ def _cut(groups: Sequence[Group], limit: int) -> int:
     return cut
 
 
-@dataclass(frozen=True, slots=True)
-class UiTree:
-    """The messages of all branches, each with the id of the one before it."""
-
-    messages: list[tuple[str | None, UiMessage]]
-    head_id: str | None
-    file_keys: set[str]
-
-
-async def read_tree(reads: Reads, context_id: str, viewer: Viewer, turn: TurnView | None) -> UiTree:
-    """Return all branches of a chat. Raises `ContextNotFound`, and `TooLarge` for a chat that no
-    page could hold."""
-    rows, siblings, start = list[Row](), dict[int, list[int]](), 1
-    while True:
-        page = viewer.redact(await reads.page(context_id, start, 500, False, branch="all"))
-        rows += await _rows(page, viewer)
-        siblings |= page.siblings
-        if sum([row.size_bytes for row in rows]) > TREE_BYTES_MAX:
-            raise TooLarge("This chat is too large to load whole. Read it in pages.")
-        if page.next is None:
-            return await in_thread(_tree, rows, page.head_seq, turn, siblings)
-        start = page.next + 1
-
-
-def _tree(
-    rows: Sequence[Row], head_seq: int, turn: TurnView | None, siblings: dict[int, list[int]]
-) -> UiTree:
-    """Group the active branch first. Each other branch adds the groups that begin on it, so what a
-    retry has left of an answer is no variant of it."""
-    by_seq = {row.seq: row for row in rows}
-    parents = {row.parent for row in rows}
-    leaves = [row.seq for row in reversed(rows) if row.seq not in parents]
-    messages: dict[int, tuple[str | None, UiMessage]] = {}
-    last_ids: dict[int, str | None] = {0: None}
-    """For each seq that is placed: the newest UI message that has begun up to there."""
-    for leaf in [head_seq, *leaves]:
-        branch = list(_up_to_known(by_seq, leaf, last_ids))[::-1]
-        if not branch:
-            continue
-        last_id, fork = last_ids.get(branch[0].parent), by_seq.get(branch[0].parent)
-        begun = {group[0].seq: group for group in grouped(branch)}
-        for row in branch:
-            is_leftover = fork is not None and row.key is not None and row.key == fork.key
-            if row.seq in begun and not is_leftover:
-                group = begun[row.seq]
-                message = with_calls_closed(ui_message(group, turn, siblings), group, turn)
-                messages[row.seq], last_id = (last_id, message), message["id"]
-            last_ids[row.seq] = last_id
-    ordered = [messages[seq] for seq in sorted(messages)]
-    return UiTree(ordered, last_ids.get(head_seq), {row.file_key for row in rows if row.file_key})
-
-
-def _up_to_known(by_seq: dict[int, Row], seq: int, known: dict[int, str | None]) -> Iterable[Row]:
-    while seq in by_seq and seq not in known:
-        yield by_seq[seq]
-        seq = by_seq[seq].parent
-
-
-async def _rows(page: Page, viewer: Viewer) -> list[Row]:
+async def rows_of(page: Page, viewer: Viewer) -> list[Row]:
     def read(body: bytes) -> Row:
         stored = msgspec.json.decode(body)
         return read_row(stored, len(body), viewer.files_url, stored["seq"] in page.siblings)

@@ -29,7 +29,9 @@ class Tail:
 
     @property
     def size_bytes(self) -> int:
-        return self._newest_bytes + sum([row.size_bytes for row in self.rows])
+        """The size of the messages. The newest counts once, as its row shares its text."""
+        seq = self._newest.get("seq")
+        return self._newest_bytes + sum([row.size_bytes for row in self.rows if row.seq != seq])
 
     @property
     def file_keys(self) -> set[str]:
@@ -40,6 +42,8 @@ class Tail:
         other change, this returns the message's new row, which you may `put`."""
         data = msgspec.json.decode(frame.data)
         if frame.event == "message":
+            if (row := self._find(self._newest.get("seq", 0))) is not None:
+                row.size_bytes = self._newest_bytes  # Its text may have grown.
             self._newest, self._newest_bytes = data, len(frame.data)
         else:
             _apply(self._newest, data["changes"])

@@ -254,12 +254,15 @@ class Subscription:
         """Drop this subscription's cached copy of the last message sent, to save memory.
 
         The copy lets it send only the new text of a growing answer. It is therefore kept while more
-        text may come, as long as it fits the limit in `memory`.
+        text may come, as long as it fits the limit in `memory`. Without it, streamed text still
+        goes out as deltas, but the next save sends the whole message.
         """
         is_needed = self._has_open or self._position < self._head
-        if not is_needed or not memory.keep(2 * self._frames.size_bytes):  # It may be decoded.
+        if not is_needed:
             self._frames.forget()
             memory.hold(0)
+        elif not memory.keep(2 * self._frames.size_bytes):  # It may be decoded.
+            self._frames.drop_copy()
 
     async def wait(self, timeout_s: float, take: Take | None = None) -> bool:
         """Wait until there may be an event for the subscriber, and return True. Returns False if
@@ -544,6 +547,12 @@ class _MessageFrames:
         that message is then sent in full instead of as a diff."""
         self.seq, self._body, self._decoded, self._run = 0, b"", None, None
 
+    def drop_copy(self) -> None:
+        """Like `forget`, but text that simply continues the last piece still becomes a delta."""
+        if self._run is None:
+            self.forget()
+        self._body, self._decoded = b"", None
+
     def frame(self, seq: int, body: bytes) -> Frame:
         """Build the event that sends message `seq` to a subscriber. `body` is the message's stored
         JSON.
@@ -551,14 +560,16 @@ class _MessageFrames:
         An answer that is still streaming is sent repeatedly as it grows. After the first time, the
         event may contain only a diff.
         """
-        old = self._last() if seq == self.seq else None
+        old = self._last() if seq == self.seq and self._body else None
         if old is None or body != self._body:
             self.seq, self._body, self._decoded, self._run = seq, body, None, None
-        self._add_piece(self._piece_of(seq))
-        if old is not None and (delta := self._delta(old)) is not None:
-            return delta
+        has_grown = self._add_piece(piece := self._piece_of(seq))
+        delta = None if old is None else self._delta(old)
         message = self._decoded and self._decoded.message
-        return Frame("message", seq, encode_json(message) if message else body)
+        if piece and message and has_grown and self._format == formats.PARTS:
+            change = {"path": ("parts", piece.part, "text"), "text": ""}
+            self._begin_run(piece, _delta_data(seq, message, [change]), "")
+        return delta or Frame("message", seq, encode_json(message) if message else body)
 
     def live_delta(self) -> Frame | None:
         """Return an event with just the text that a streaming answer has gained since it was last
@@ -569,6 +580,9 @@ class _MessageFrames:
         if piece and self._run and (text := _added_text(self._run[0], piece)):
             self._run = piece, self._run[1]
             return Frame("delta", self.seq, b"%b%b}]}" % (self._run[1], encode_json(text)))
+        if not self._body:
+            self.forget()
+            return None
         old = self._last()
         self._add_piece(piece)
         if (delta := self._delta(old, piece)) is None:
@@ -584,10 +598,17 @@ class _MessageFrames:
             self._add_piece(sent)
         return self._decoded
 
-    def _add_piece(self, piece: Piece | None) -> None:
-        if piece is not None and (message := with_piece(self._last().message, piece)):
-            message["live"] = True
-            self._decoded = _Decoded(message, shown(message, self._format))
+    def _add_piece(self, piece: Piece | None) -> bool:
+        """Returns whether the piece has added text."""
+        if piece is None or not (message := with_piece(self._last().message, piece)):
+            return False
+        message["live"] = True
+        self._decoded = _Decoded(message, shown(message, self._format))
+        return True
+
+    def _begin_run(self, piece: Piece, data: bytes, text: str) -> None:
+        """`data` is a delta whose only change adds `text` to the part of `piece`."""
+        self._run = piece, data.removesuffix(b"%b}]}" % encode_json(text))
 
     def _delta(self, old: "_Decoded", piece: Piece | None = None) -> Frame | None:
         new = self._last().shown
@@ -596,15 +617,17 @@ class _MessageFrames:
         if not old.shown.keys() <= new.keys():
             return None
         changes = _changes(old.shown, new, ())
-        data = encode_json(
-            {"seq": self.seq, "revision": new.get("revision", 0), "changes": changes}
-        )
+        data = _delta_data(self.seq, new, changes)
         # A change that involves a file is sent as a whole message, because only those get the
         # file's contents inserted.
         has_stub = SIGN.encode() in data and may_have_files(self._body)
         if piece is not None and len(changes) == 1 and "text" in changes[0]:
-            self._run = piece, data.removesuffix(b"%b}]}" % encode_json(changes[0]["text"]))
+            self._begin_run(piece, data, changes[0]["text"])
         return None if has_stub else Frame("delta", self.seq, data)
+
+
+def _delta_data(seq: int, message: dict[str, Any], changes: list[dict[str, Any]]) -> bytes:
+    return encode_json({"seq": seq, "revision": message.get("revision", 0), "changes": changes})
 
 
 def _added_text(old: Piece, new: Piece) -> str:
