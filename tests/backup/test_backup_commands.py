@@ -153,3 +153,16 @@ def test_b1_a_backup_survives_the_death_of_a_node_and_of_the_s3_server(
 
     assert result("verify", S3, **minio.environment)["messages"] == 320
     assert result("prune", S3, "--keep-last", "1", **minio.environment)["kept"] == 1
+
+
+@pytest.mark.slow
+@pytest.mark.full
+def test_a_prune_says_if_the_bucket_keeps_old_versions(tmp_path: Path, minio: Minio) -> None:
+    with running_node(tmp_path / "data", "--shards", "1") as node:
+        fill(node, 1, 1)
+        for name in "a", "b", "c":
+            backup("create", S3, "--url", node.url, "--name", name, "--full", **minio.environment)
+
+    assert "versioning" not in backup("prune", S3, "--name", "a", **minio.environment)
+    minio.set_versioning("Enabled")
+    assert result("prune", S3, "--name", "b", **minio.environment)["old_versions_stay"]

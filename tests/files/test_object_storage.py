@@ -1,5 +1,6 @@
 """With `files_url`, contents move to a real MinIO, and leave it with their last message."""
 
+import asyncio
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -8,13 +9,16 @@ import pytest
 
 from context_node.jobs.backup import file_contents
 from context_node.jobs.backup.destination import Destination, open_destination
+from context_node.service.files import bucket as buckets
 from context_node.service.files.upkeep import object_name
 from context_node.state.api.errors import Unavailable
+from contextstore import AsyncStore
 from support.backups.backed_up_nodes import back_up, in_memory
 from support.backups.restored_nodes import restore
 from support.files.stored_files import attach, content, digest, read_file, readable, stored_bytes
 from support.machine.minio import BUCKET, Minio, running_minio
-from support.nodes.in_process import NodeLife, life
+from support.nodes.in_process import NodeLife, life, served
+from support.nodes.processes import run_command
 
 pytestmark = pytest.mark.slow
 
@@ -78,3 +82,38 @@ async def test_the_life_of_files_in_a_bucket(
     minio.start()
     await node.start()
     assert sorted(await settled(node, bucket)) == sorted(others)
+
+
+@pytest.mark.full
+async def test_an_erasure_is_complete_only_if_the_bucket_keeps_no_file(
+    minio: Minio, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bucket = open_destination(f"s3://{BUCKET}/files", os.environ)
+    async with (
+        served(tmp_path / "data", shards=1, bucket=bucket) as one,
+        AsyncStore(one.url) as app,
+    ):
+
+        async def erase() -> tuple[bool, bool]:
+            """Returns whether the erasure is complete, and whether MinIO's disk has the file."""
+            await attach(one.node, "ana:chat", photo := content())
+            assert len(await settled(one.node, bucket)) == 1
+            receipt = await app.erase(prefix="ana:")
+            assert await settled(one.node, bucket) == []
+            assert ("versioning" in receipt.advice) != receipt.complete
+            files = (tmp_path / "minio/data" / BUCKET).rglob("*")
+            stays = any(photo[100:132] in each.read_bytes() for each in files if each.is_file())
+            return receipt.complete, stays
+
+        assert await erase() == (True, False)
+        minio.set_versioning("Enabled")
+        assert await erase() == (False, True)
+        minio.set_versioning("Suspended")  # The old versions stay.
+        words = "erase", "--prefix", "ana:", "--yes", "--url", one.url
+        done = await asyncio.to_thread(run_command, *words)
+        assert done.returncode == 1 and b"Not complete. The bucket of files has" in done.stderr
+
+        minio.kill()
+        monkeypatch.setattr(buckets, "ERASURE_TIMEOUT_S", 0.1)
+        receipt = await app.erase(prefix="ana:")
+        assert not receipt.complete and "Repeat the erasure" in receipt.advice

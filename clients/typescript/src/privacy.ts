@@ -31,6 +31,10 @@ export type Receipt = Pick<ErasureResponse, "dry_run" | "contexts" | "messages" 
    * the answers to them.
    */
   shared: string[];
+  /** False if a profile was kept, or if the bucket of files may keep erased files. */
+  complete: boolean;
+  /** How to finish an erasure that is not complete. Otherwise empty. */
+  advice: string;
 };
 
 /** Filters for the audit trail. An event must match all given fields. */
@@ -73,6 +77,8 @@ export async function erase(
     request_ids,
     kept_profiles: [...kept].sort(),
     shared: part.shared?.map(own) ?? [],
+    complete: part.complete,
+    advice: part.advice ?? "",
   };
 }
 

@@ -116,7 +116,8 @@ function Summary({ receipt }: { receipt: Receipt }) {
       )}
       {advice && (
         <p>
-          <b>Not complete.</b> {advice} kept_profiles: {kept_profiles.join(", ")}
+          <b>Not complete.</b> {advice}
+          {kept_profiles.length > 0 && ` kept_profiles: ${kept_profiles.join(", ")}`}
         </p>
       )}
       <ul class="ids">

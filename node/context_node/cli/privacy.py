@@ -97,10 +97,10 @@ def erase_command(
         click.echo(f"This would erase {receipt}.")
     else:
         click.echo(f"Erased {receipt}.")
-    if receipt.kept_profiles:
-        problem = (
-            f"Not complete. {receipt.advice}\nkept_profiles: {' '.join(receipt.kept_profiles)}"
-        )
+    if not receipt.complete:
+        problem = f"Not complete. {receipt.advice}"
+        if receipt.kept_profiles:
+            problem += f"\nkept_profiles: {' '.join(receipt.kept_profiles)}"
         if not receipt.dry_run:
             raise WorkFailed(problem)
         click.echo(problem, err=True)

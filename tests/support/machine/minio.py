@@ -8,7 +8,9 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
+from hashlib import sha256
 from pathlib import Path
+from typing import Literal
 
 from support.machine.missing import skip_outside_ci
 from support.machine.ports import free_port
@@ -62,6 +64,15 @@ class Minio:
                 stderr=log,
             )
         wait_until(self._is_ready, "MinIO to start", deadline_s=60, every_s=0.05)
+
+    def set_versioning(self, status: Literal["Enabled", "Suspended"]) -> None:
+        body = f"<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>"
+        # curl signs the request. Before version 8.1 it needs the `=`, and the hash as a header.
+        signed = "--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{ACCESS_KEY}:{SECRET_KEY}"
+        hashed = "--header", f"x-amz-content-sha256: {sha256(body.encode()).hexdigest()}"
+        url = f"{self.endpoint}/{BUCKET}?versioning="
+        command = ["curl", "-fsS", "--noproxy", "*", "-XPUT", *signed, *hashed, "-d", body, url]
+        subprocess.run(command, check=True, timeout=30)
 
     def kill(self) -> None:
         if self._process is not None:

@@ -39,6 +39,10 @@ class Receipt:
     shared: list[str]
     """The chats of others in which the user was a member. They have lost that user's messages, and
     the answers to them."""
+    complete: bool
+    """False if a profile was kept, or if the bucket of files may keep erased files."""
+    advice: str
+    """How to finish an erasure that is not complete. Otherwise empty."""
 
 
 @dataclass(frozen=True)
@@ -97,7 +101,10 @@ def erasure(
     kept = {one.removeprefix(store_prefix) for part in parts for one in part["kept_profiles"]}
     shared = [one.removeprefix(store_prefix) for one in parts[-1].get("shared", ())]
     request_ids = [part["request_id"] for part in parts]
-    return Receipt(dry_run, contexts, messages, ids, request_ids, sorted(kept), shared)
+    complete, advice = parts[-1]["complete"], parts[-1].get("advice", "")
+    return Receipt(
+        dry_run, contexts, messages, ids, request_ids, sorted(kept), shared, complete, advice
+    )
 
 
 def audit_page(

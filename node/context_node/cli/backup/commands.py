@@ -451,6 +451,7 @@ async def prune_command(
                 f" all earlier backups. To free them, remove it with --name {entry.name}",
                 err=True,
             )
+    keeps_versions = bool(pruned.freed_bytes) and await destination.may_keep_versions()
     finished = [entry for entry in pruned.kept if entry.is_finished]
     lines = [f"Removed {entry.name} ({_state(entry)})." for entry in pruned.removed]
     lines += [
@@ -459,10 +460,16 @@ async def prune_command(
         if not entry.is_finished
     ]
     lines.append(f"Freed {bytes_text(pruned.freed_bytes)}. Backups that stay: {len(finished)}.")
+    if keeps_versions:
+        lines.append(
+            "The bucket has versioning, so the removed data stays in it, with all that was erased"
+            " since, until you delete the old versions or they expire."
+        )
     result = {
         "removed": [entry.name for entry in pruned.removed if entry.is_finished],
         "kept": len(finished),
         "freed_bytes": pruned.freed_bytes,
+        **({"old_versions_stay": True} if keeps_versions else {}),
     }
     _print_result(result, "\n".join(lines), as_json=as_json)
 

@@ -25,6 +25,7 @@ from context_node.http.schema.responses import (
     ErasureResponse,
     exported_fields,
 )
+from context_node.service.files.bucket import erasure_obstacle
 from context_node.service.privacy.audit import AuditPosition
 from context_node.service.privacy.selections import FIRST_PAGE, PageStart, Selector
 from context_node.state.api.errors import ContextNotFound, InvalidRequest
@@ -83,18 +84,22 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
     shared: list[str] = []
     if page.next is None and metadata.keys() == {OWNER}:
         shared = await _erase_as_member(call, metadata[OWNER], selector.prefix, body.dry_run)
+    obstacles = [_KEPT_PROFILES] if page.kept_profiles or start.has_kept_profiles else []
+    if page.next is None and (bucket := call.service.files.bucket) is not None:
+        # Also if nothing was found: the files of an earlier attempt may be there.
+        obstacles += filter(None, [await erasure_obstacle(bucket)])
     details.count = len(page.contexts)
     call.status = 200 if page.next is None else 202
     return ErasureResponse(
         request_id=call.request[REQUEST_ID],
         dry_run=body.dry_run,
-        complete=not (page.next or page.kept_profiles or start.has_kept_profiles),
+        complete=not (page.next or obstacles),
         contexts=len(page.contexts),
         messages=sum(one.messages for one in page.contexts),
         ids=sorted(one.id for one in page.contexts),
         next_cursor=page.next and _cursor(page.next, check),
         kept_profiles=sorted(page.kept_profiles),
-        advice=_KEPT_PROFILES if page.kept_profiles or start.has_kept_profiles else UNSET,
+        advice=" ".join(obstacles) or UNSET,
         shared=shared or UNSET,
     )
 

@@ -457,7 +457,8 @@ class ErasureResponse(msgspec.Struct, frozen=True):
     that cursor. `complete` is true once everything has been erased.
 
     A user's profile (the facts remembered about them) is kept if other contexts still use it. The
-    response then lists it in `kept_profiles`, and `complete` stays false.
+    response then lists it in `kept_profiles`, and `complete` stays false. It also stays false if
+    the bucket of files may keep erased files, as it does with versioning.
     """
 
     request_id: str
@@ -475,11 +476,7 @@ class ErasureResponse(msgspec.Struct, frozen=True):
     """The contexts of others in which the user was a member. They have lost that user's messages,
     and the answers to them."""
     advice: str | UnsetType = UNSET
-    """Human-readable advice on how to finish an incomplete erasure.
-
-    The store can keep a profile of facts about a user, which that user's chats share. This field is
-    present if a profile was kept because some of those chats remain.
-    """
+    """What keeps the erasure from being complete, and how to finish it."""
 
 
 class UsageRow(UsageSum, frozen=True):

@@ -21,7 +21,7 @@ from obstore.store import LocalStore, from_url
 from context_node.jobs.backup.errors import AccessDenied, BackupError, BackupFailed, BackupRefused
 
 if TYPE_CHECKING:
-    from obstore import ObjectMeta
+    from obstore import GetOptions, ObjectMeta, PutResult
     from obstore.store import ClientConfig, ObjectStore, RetryConfig
 
 RETRY_S: Final = 60.0
@@ -30,6 +30,9 @@ RETRY_S: Final = 60.0
 FIRST_RETRY_S: Final = 3.0
 """How long, in seconds, to retry the first request to a bucket. It is short, so that a wrong
 endpoint or certificate is reported quickly."""
+
+VERSIONS_PROBE: Final = "versioning-probe"
+"""The file that `may_keep_versions` writes and deletes."""
 
 _SCHEMES: Final = ("s3", "gs", "az")
 _MISTYPED: Final = re.compile(r"(?i)(s3|gs|az)(:|//)|\s*$")
@@ -80,27 +83,30 @@ class Destination:
         self.url = url
         self._with_checksums = with_checksums
         self._store = store if first is None else first
-        self._later_store = store
+        self._later_store, self._quick_store = store, self._store
         self._secrets = secrets
 
     def adopt(self, other: "Destination") -> None:
         """Switch to the newer credentials of `other`, which must have the same URL."""
         self._store, self._later_store = other._store, other._later_store
-        self._with_checksums = other._with_checksums
+        self._quick_store, self._with_checksums = other._quick_store, other._with_checksums
         self._secrets = tuple({*self._secrets, *other._secrets})
 
     async def put(self, path: str, data: bytes) -> None:
         """Write a file atomically and durably."""
+        await self._put(path, data)
+
+    async def _put(self, path: str, data: bytes) -> "PutResult":
         with self._errors(f"write {path} to"):
             try:
                 # A multipart upload that is killed would leave parts which no listing shows.
-                await self._store.put_async(path, data, use_multipart=False)
+                return await self._store.put_async(path, data, use_multipart=False)
             except exceptions.BaseError as error:
                 # Object Lock demands this header, and some other S3 servers refuse it.
                 if self._with_checksums is None or "x-amz-checksum-" not in str(error):
                     raise
                 self._store = self._later_store = self._with_checksums
-                await self._store.put_async(path, data, use_multipart=False)
+                return await self._store.put_async(path, data, use_multipart=False)
 
     async def get(self, path: str, stop: int | None = None, start: int = 0) -> bytes | None:
         """Return a file's content, or only `content[start:stop]` if `stop` is given. Returns None
@@ -131,6 +137,27 @@ class Destination:
         """Remove a file, if it exists."""
         with self._errors(f"delete {path} from"), suppress(FileNotFoundError):
             await self._store.delete_async(path)
+
+    async def may_keep_versions(self) -> bool:
+        """Return whether deleted files may stay as old versions, because versioning is on or only
+        suspended. obstore can neither list nor delete versions, and cannot read a bucket's
+        configuration. So this deletes a file, and asks for its version."""
+        version = (await self._put(VERSIONS_PROBE, b"probe"))["version"]
+        await self.delete(VERSIONS_PROBE)
+        with self._errors(f"read {VERSIONS_PROBE} from"), suppress(FileNotFoundError):
+            try:
+                # With suspended versioning, S3 puts a delete marker in place of the version "null".
+                options: GetOptions = {"version": version or "null"}
+                await self._quick_store.get_async(VERSIONS_PROBE, options=options)
+            except exceptions.BaseError as error:
+                if "status code: 405" in str(error):  # That is a delete marker.
+                    return True
+                if re.search("status code: (400|501)", str(error)):  # The server has no versions.
+                    return False
+                if not isinstance(error, exceptions.PermissionDeniedError):
+                    raise
+            return version is not None
+        return False
 
     async def delete_partial_files(self, folder: str) -> None:
         """Delete the temporary files that interrupted writes left in a local folder. Does nothing
@@ -182,6 +209,9 @@ class Folder(Destination):
         await super().put(path, data)
         with self._errors(f"write {path} to"), suppress(FileNotFoundError):  # pruned since
             await asyncio.to_thread(self._sync, Path(path))
+
+    async def may_keep_versions(self) -> bool:
+        return False
 
     async def delete_partial_files(self, folder: str) -> None:
         with self._errors(f"clean {folder} in"):

@@ -18,6 +18,18 @@ PROBE_PATH = "probe"
 """The path that the object storage's health check lists and reads. Nothing is stored there, so the
 check transfers no data."""
 
+ERASURE_TIMEOUT_S = 5.0
+"""How long an erasure waits for the bucket."""
+
+_VERSIONS_STAY = (
+    "The bucket of files has versioning, so erased files stay in it as old versions, which the"
+    " nodes cannot delete. Delete those versions, or move to a bucket that never had versioning."
+)
+_NOT_CHECKED = (
+    "The bucket of files cannot be used now, so erased files may stay in it. Repeat the erasure"
+    " when `contextstore cluster status` shows that it is healthy."
+)
+
 
 def open_bucket(url: str, credentials_dir: Path | None) -> Destination:
     """Open the object storage at `url`, or raise `BackupRefused` if it is misconfigured.
@@ -43,6 +55,15 @@ def open_bucket(url: str, credentials_dir: Path | None) -> Destination:
             " AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, each with one line of ASCII."
         )
     return open_destination(url, os.environ, credentials=credentials)
+
+
+async def erasure_obstacle(bucket: Destination) -> str:
+    """Return why erased files may stay in the bucket and what to do about it, or "" if they go."""
+    try:
+        async with asyncio.timeout(ERASURE_TIMEOUT_S):
+            return _VERSIONS_STAY if await bucket.may_keep_versions() else ""
+    except (BackupError, TimeoutError):
+        return _NOT_CHECKED
 
 
 class BucketWatch:
