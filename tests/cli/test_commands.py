@@ -72,15 +72,52 @@ def test_help_lists_the_commands_and_version_prints_the_versions() -> None:
     assert run("version").output.startswith(f"contextstore {__version__} (Python 3.")
 
 
+PLUGINS = {"context_operator", "context_gateway"}
+NODE = {"context_node.service", "context_node.storage", "apsw", "numpy", "obstore"}
+
+
 @pytest.mark.slow
 @pytest.mark.full
-def test_the_list_of_commands_and_a_node_do_not_load_the_client() -> None:
-    code = (
-        "import sys, context_node.server.process; from context_node.cli import main;"
-        "main(['--help'], standalone_mode=False); main(['serve', '--help'], standalone_mode=False);"
-        "assert not {'contextstore', 'httpx', 'httpx2'} & set(sys.modules)"
-    )
-    subprocess.run([sys.executable, "-c", code], check=True, capture_output=True)
+@pytest.mark.parametrize(
+    ("words", "unused"),
+    [
+        (["--help"], {*PLUGINS, *NODE, "aiohttp", "context_node.base.config", "contextstore"}),
+        (["list", "--help"], {*PLUGINS, *NODE, "context_windows", "httpx2"}),
+        (["audit", "--help"], {*PLUGINS, *NODE, "context_windows", "httpx2"}),
+        (["cluster", "--help"], {*PLUGINS, *NODE, "context_windows", "contextstore"}),
+        (["import", "--help"], {*PLUGINS, *NODE, "httpx2"}),
+    ],
+)
+def test_a_command_loads_only_what_it_uses(words: list[str], unused: set[str]) -> None:
+    code = f"from context_node.cli import main; main({words}, standalone_mode=False)"
+    assert not unused & loaded_by(code)
+
+
+@pytest.mark.slow
+@pytest.mark.full
+def test_a_node_does_not_load_the_client() -> None:
+    code = "import context_node.server.process, context_node.cli.serving"
+    assert not {"contextstore", "httpx", "httpx2"} & loaded_by(code)
+
+
+@pytest.mark.slow
+@pytest.mark.full
+def test_the_client_loads_only_the_http_library_that_it_uses() -> None:
+    assert not {"aiohttp", "httpx2"} & loaded_by("import contextstore")
+    assert "aiohttp" not in loaded_by("import contextstore; contextstore.Store()")
+
+
+@pytest.mark.slow
+@pytest.mark.full
+def test_the_list_of_commands_has_the_own_plugins_as_they_describe_themselves() -> None:
+    for name, summary in commands.OWN_PLUGINS.items():
+        assert commands.added()[name].load().get_short_help_str(80) == summary
+
+
+def loaded_by(code: str) -> set[str]:
+    """Return the modules that a new interpreter has after running `code`."""
+    words = [sys.executable, "-c", f"{code}; import sys; print(*sys.modules, file=sys.stderr)"]
+    return set(subprocess.run(words, check=True, capture_output=True, text=True).stderr.split())
 
 
 def test_a_new_key_is_the_only_output_and_stored_as_a_hash(tmp_path: Path) -> None:

@@ -103,3 +103,11 @@ async def test_s1_an_idle_connection_does_not_hold_its_last_response(tmp_path: P
                 assert sum([len(piece) async for piece in response.content.iter_any()]) > 500_000
 
         assert tracemalloc.get_traced_memory()[0] < 5 * 500_000
+
+
+@pytest.mark.full
+async def test_the_first_write_finds_its_vocabulary_loaded(tmp_path: Path) -> None:
+    async with measured_node(tmp_path, "512MiB") as node:
+        before = node.reset_peak()
+        await node.append("c", "hello")
+        assert node.mib("VmHWM") - before < 16, "loading it takes over 50 MiB"

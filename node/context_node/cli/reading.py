@@ -8,15 +8,12 @@ import json
 import re
 from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
-from itertools import chain
 from typing import Any
 
 import click
 
 from context_node.cli.remote.client import context_path, with_client
 from context_node.cli.remote.options import json_option, limit_option, metadata_query, where_option
-from context_node.state.messages.texts import ALL_KINDS, Passage, passages, waits_for_approval
-from context_windows.messages.parts import CALL, RESULT, TEXT, UNSEEN
 from contextstore import AsyncStore, ContextInfo, Message, NotFound
 from contextstore.events import BranchEvent, ErasedEvent, Event, MessageEvent, TextEvent
 
@@ -326,8 +323,7 @@ def message_text(message: dict[str, Any], is_unfolded: bool, siblings: Sequence[
         return f"{title}  {click.style(f'{details}  erased', dim=True)}"
     if usage := message.get("usage"):
         details += f"  {usage_text(usage['model'], usage)}"
-    lines = (_lines(passage, is_unfolded) for passage in passages(message["parts"], ALL_KINDS))
-    body = "\n".join(chain.from_iterable(lines))
+    body = "\n".join(_lines(message["parts"], is_unfolded))
     return f"{title}  {click.style(details, dim=True)}\n{body}"
 
 
@@ -346,26 +342,29 @@ def _with_shares(text: str, shares: dict[str, int]) -> str:
     return f"{text} ({named})" if named else text
 
 
-def _lines(passage: Passage, is_unfolded: bool) -> Iterator[str]:
-    """Yield the terminal lines for one piece of a message, such as its text or a tool call.
-    Anything other than text is cut to one line, unless `is_unfolded` is set."""
-    kind, text, tool, piece = passage
-    members = {name: value for name, value in piece.part.items() if name != "type"}
+def _lines(parts: list[dict[str, Any]], is_unfolded: bool) -> Iterator[str]:
+    """Yield the terminal lines for a message's parts, such as its text and its tool calls. Anything
+    other than text is cut to one line, unless `is_unfolded` is set."""
+    # These load the whole library, which commands that show no message should not wait for.
+    from context_node.state.messages.texts import ALL_KINDS, passages, waits_for_approval
+    from context_windows.messages.parts import CALL, RESULT, TEXT, UNSEEN
 
     def row(label: str, value: Any) -> str:
         return f"{click.style(safe(label), bold=True)} {value_text(value, is_unfolded)}"
 
-    if kind == TEXT:
-        yield safe(text)
-    elif kind == CALL:
-        yield row(f"→ {tool}", piece.value)
-        if waits_for_approval(piece.part):
-            yield row("?", "waits for an approval")
-    elif kind == RESULT:
-        yield row(f"← {tool or 'result'}", piece.value)
-    elif members or kind != UNSEEN:
-        only = next(iter(members.values())) if len(members) == 1 else members
-        yield row(f"[{piece.part['type']}]", piece.text or only)
+    for kind, text, tool, piece in passages(parts, ALL_KINDS):
+        members = {name: value for name, value in piece.part.items() if name != "type"}
+        if kind == TEXT:
+            yield safe(text)
+        elif kind == CALL:
+            yield row(f"→ {tool}", piece.value)
+            if waits_for_approval(piece.part):
+                yield row("?", "waits for an approval")
+        elif kind == RESULT:
+            yield row(f"← {tool or 'result'}", piece.value)
+        elif members or kind != UNSEEN:
+            only = next(iter(members.values())) if len(members) == 1 else members
+            yield row(f"[{piece.part['type']}]", piece.text or only)
 
 
 def value_text(value: Any, is_unfolded: bool) -> str:

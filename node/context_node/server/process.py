@@ -214,13 +214,10 @@ def now_ms() -> int:
 
 
 async def warm_up(node: Node) -> None:
-    """Preload the table of known models and, in a cluster, the default tokenizer, so that the first
-    requests do not wait for them."""
+    """Preload the table of known models and the default tokenizer, so that the first requests do
+    not wait for them."""
     model_profile("any")  # The first call reads the table of models, for 0.1 s.
-    if node.cluster is not None:
-        # At the first write, loading the vocabulary would slow all other requests, just
-        # when the node has received leaderships. A single node can wait until it is used.
-        await vocabularies.load(node.options.defaults.tokenizer)
+    await vocabularies.load(node.options.defaults.tokenizer)
 
 
 def build_compactors(node: Node, keyring: KeyRing | None) -> Compactors:

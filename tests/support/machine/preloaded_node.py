@@ -9,6 +9,7 @@ from context_windows.tokens.tokenizers import DEFAULT_TOKENIZER, short_counter
 # The commands import these only when they run.
 for module in (
     "context_node.cli.remote.client",
+    "context_node.cli.serving",
     "context_node.server.process",
     "context_gateway.server.process",
     "context_gateway.routes.app",

@@ -47,7 +47,8 @@ async def connected(url: str, key: str | None) -> AsyncIterator[AdminClient]:
     """Open a client for a node's admin API. A failed request raises `WorkFailed`, which prints the
     error and exits with code 1."""
     try:
-        async with AdminClient(url, key or own_key(url), tls=TlsOptions(trusted(url))) as admin:
+        tls = TlsOptions(context) if (context := trusted(url)) else None
+        async with AdminClient(url, key or own_key(url), tls=tls) as admin:
             yield admin
     except AdminError as error:
         raise WorkFailed(str(error)) from error

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from context_node.http.handlers.policies import REDACTED
+from context_node.http.schema.responses import REDACTED
 from context_node.state.api.errors import InvalidPolicy
 from context_windows.compaction.strategies import parse_strategy
 from contextstore import AccessDenied, AsyncStore, NotFound

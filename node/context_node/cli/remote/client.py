@@ -71,7 +71,7 @@ async def connected(url: str, key: str | None) -> AsyncIterator[AsyncStore]:
 async def open_client(url: str, key: str | None) -> AsyncIterator[AsyncStore]:
     """Open a client of the node at `url`. Raises `CannotStart` if no node responds."""
     secret_key = None if key else own_key(url)
-    connector = aiohttp.TCPConnector(limit=0, ssl=trusted(url))
+    connector = aiohttp.TCPConnector(limit=0, ssl=trusted(url) or True)
     async with aiohttp.ClientSession(connector=connector) as http:
         try:
             client = AsyncStore(

@@ -171,16 +171,19 @@ def own_key(url: str) -> str | None:
         raise CannotStart(f"{error}. Or give an API key with --key.") from error
 
 
-def trusted(url: str) -> ssl.SSLContext:
-    """Return the TLS context for connecting to the node at `url`.
+def trusted(url: str) -> ssl.SSLContext | None:
+    """Return the TLS context for connecting to the node at `url`, or None to trust the system's
+    CAs, which aiohttp has loaded already.
 
     For a node on this machine, it trusts the certificate in `CONTEXTSTORE_TLS_CERT_FILE`, if set.
-    Otherwise it trusts the CAs in `CONTEXTSTORE_CA_CERT`, or by default the system's. Raises
-    `CannotStart` if a certificate cannot be loaded.
+    Otherwise it trusts the CAs in `CONTEXTSTORE_CA_CERT`, if set. Raises `CannotStart` if a
+    certificate cannot be loaded.
     """
     authorities = os.environ.get("CONTEXTSTORE_CA_CERT", "").strip()
     try:
-        return own_tls(url) or ssl.create_default_context(cadata=authorities or None)
+        if (own := own_tls(url)) is not None or not authorities:
+            return own
+        return ssl.create_default_context(cadata=authorities)
     except (ssl.SSLError, TypeError) as error:
         raise CannotStart(
             f"CONTEXTSTORE_CA_CERT must be the text of a PEM file, not its path: {error}."

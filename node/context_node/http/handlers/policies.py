@@ -32,7 +32,7 @@ from context_node.http.routing import ADMIN, HANDLER, READ, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import NamedPolicyBody, PolicyPreviewBody
 from context_node.http.schema.queries import PolicyQuery
-from context_node.http.schema.responses import PoliciesResponse
+from context_node.http.schema.responses import REDACTED, PoliciesResponse
 from context_node.state.api.errors import InvalidRequest
 from context_node.state.api.requests import PreviewPolicy, PutContext, PutPolicy
 from context_node.state.api.views import NamedPolicyView, PolicyPreview
@@ -40,7 +40,6 @@ from context_node.state.api.views import NamedPolicyView, PolicyPreview
 routes = Routes("Policies")
 
 POLICY = "/v1/policies/{name}"
-REDACTED = "[redacted]"
 
 _PREVIEW = msgspec.json.Decoder(PolicyPreviewBody)
 

@@ -438,6 +438,10 @@ class FormattedWindow(WindowMetadata, frozen=True, kw_only=True):
     tools: Tools | UnsetType = UNSET
 
 
+REDACTED = "[redacted]"
+"""Stands for a setting of a policy that only a key with the scope `admin` may read."""
+
+
 class PoliciesResponse(msgspec.Struct, frozen=True):
     policies: list[NamedPolicyView]
 
