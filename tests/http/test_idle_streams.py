@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from context_node.admission.streams import StreamMemory
 from context_node.base.config.settings import HttpLimits
 from context_node.http import heartbeats
 from context_node.http.handlers import page_streams, streams
@@ -95,6 +96,24 @@ async def test_the_text_of_an_answer_does_not_wake_a_stream(pulls: list[object],
                     pulls.clear()
                 await show(api, 3 * number, f"<{number}>")
                 await reader.readuntil(b'"<%d>"' % number)
+
+            assert not pulls
+
+
+@pytest.mark.parametrize("line", [EVENTS, PAGE, CHUNKS])
+async def test_a_stream_without_memory_for_its_copy_still_gets_only_the_new_text(
+    pulls: list[object], line: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(StreamMemory, "keep", lambda _memory, _size: False)
+    async with http_api() as api:
+        await begin_answer(api)
+        async with opened(api, line) as reader:
+            await reader.readuntil(b"<0>")
+            for number in range(1, 10):
+                if number == 3:
+                    pulls.clear()
+                await show(api, 3 * number, f"<{number}>")
+                assert b"<0>" not in await reader.readuntil(b'"<%d>"' % number)
 
             assert not pulls
 

@@ -636,7 +636,8 @@ export interface components {
          *         that cursor. `complete` is true once everything has been erased.
          *
          *         A user's profile (the facts remembered about them) is kept if other contexts still use it. The
-         *         response then lists it in `kept_profiles`, and `complete` stays false.
+         *         response then lists it in `kept_profiles`, and `complete` stays false. It also stays false if
+         *         the bucket of files may keep erased files, as it does with versioning.
          */
         ErasureResponse: {
             request_id: string;
@@ -650,7 +651,7 @@ export interface components {
             kept_profiles: string[];
             /** @description The contexts of others in which the user was a member. They have lost that user's messages, and the answers to them. */
             shared?: string[];
-            /** @description Human-readable advice on how to finish an incomplete erasure. The store can keep a profile of facts about a user, which that user's chats share. This field is present if a profile was kept because some of those chats remain. */
+            /** @description What keeps the erasure from being complete, and how to finish it. */
             advice?: string;
         };
         /**

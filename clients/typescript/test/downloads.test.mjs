@@ -32,7 +32,9 @@ test("a large file comes from the node only as it is read", async () => {
   const { id } = newChat();
   const video = randomBytes(20 * MIB + 1);
   const url = `data:video/mp4;base64,${video.toString("base64")}`;
-  await store.context(id).append({ role: "user", content: [{ type: "image_url", image_url: { url } }] });
+  await store
+    .context(id)
+    .append({ role: "user", content: [{ type: "image_url", image_url: { url } }] });
   const sha256 = createHash("sha256").update(video).digest("hex");
   let fetched = 0;
   const counting = new Store({

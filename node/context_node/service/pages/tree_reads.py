@@ -25,7 +25,7 @@ BATCH_BYTES = 512 << 10
 ROWS_PER_READ = 500
 
 _TOO_LARGE: Final = "This chat is too large to load whole. Read it in pages."
-_SHAPE: Final = "type", "toolCallId", "state"
+_SHAPE: Final[tuple[str, ...]] = "type", "toolCallId", "state"
 """The fields of a part by which `grouped` goes."""
 _EMPTY: Final[dict[Any, Any]] = {}
 
