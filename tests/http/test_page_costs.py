@@ -163,8 +163,10 @@ async def test_a_tab_without_memory_for_its_answer_waits_and_then_gets_all_of_it
 @needs_proc
 @pytest.mark.slow
 @pytest.mark.full
-@pytest.mark.parametrize("count", [420, 42_000])
-async def test_the_tree_of_a_large_chat_is_never_held_whole(tmp_path: Path, count: int) -> None:
+@pytest.mark.parametrize(("count", "mib_max"), [(420, 41), (42_000, 82)])
+async def test_the_tree_of_a_large_chat_is_never_held_whole(
+    tmp_path: Path, count: int, mib_max: int
+) -> None:
     text = "word " * (41 * MIB // 5 // count)
     async with measured_node(tmp_path, "512MiB") as node:
         chat, at_once = Chat(node.session, node.url, "c"), count // 420 * 2
@@ -177,7 +179,7 @@ async def test_the_tree_of_a_large_chat_is_never_held_whole(tmp_path: Path, coun
 
     print(f"a tree of {count} messages: from {before} to {peak} MiB")
     assert [each["message"]["parts"][0]["text"] for each in tree["messages"]] == [text] * count
-    assert peak - before < 2 * 41
+    assert peak - before < mib_max
 
 
 async def test_a_tree_is_the_same_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
