@@ -77,6 +77,17 @@ async def test_w21_the_middle_of_a_pasted_page_comes_with_its_ends(
 
 @pytest.mark.slow
 @pytest.mark.full
+async def test_w21_a_quote_that_is_shortened_twice_shows_each_cut_once():
+    rows = [f"Row {at}\t{'walnuts' if at == 40 else 'rice'}\t{at * 7919}\t" for at in range(90)]
+    policy = {**ALWAYS, "recall": {"when": "always", "tokens": 600}}
+    for size in range(1_200, 1_700, 50):
+        table = f"Check this table: {' '.join(rows)[:size]}"
+        block = await recalled(chat(table, "Done."), "Walnuts?", policy)
+        assert "walnuts" in block and "… …" not in block
+
+
+@pytest.mark.slow
+@pytest.mark.full
 async def test_w21_a_short_message_is_recalled_whole():
     text = "Translate this. " + "It is a line of the play. " * 18 + "I am allergic to walnuts."
     assert f"1 user: {text}\n" in await recalled(chat(text, "Done."), "Can I eat walnuts?")

@@ -1,6 +1,7 @@
 """Turns old messages that match a new question into short plain-text quotes for the window, and
 counts their tokens."""
 
+import re
 from collections.abc import Iterable
 from typing import Any
 
@@ -42,6 +43,9 @@ size for quoting, before its tokens are counted exactly."""
 INLINE_BYTES_MAX = 64 << 10
 """Extracting the relevant passages from search results takes CPU time. If the messages total more
 than this many bytes, it is done in a thread instead of on the event loop."""
+
+_CUTS = re.compile("(?: …){2,}")
+"""Matches the signs of cuts that meet when an excerpt is shortened again."""
 
 
 class Said(msgspec.Struct, frozen=True, array_like=True):
@@ -133,7 +137,7 @@ class Quoter:
                 break
             # Aim 10 % below the limit, because tokens are not spread evenly over the text.
             chars = min(chars, len(text)) * self._tokens_max * 9 // (10 * count)
-            text = excerpt(text, self.question, chars)
+            text = _CUTS.sub(" …", excerpt(text, self.question, chars))
         day, is_excerpt = day_line(said.at, is_other=bool(said.source)), text is not said.text
         cost = self._count(day), is_excerpt or said.is_excerpt
         return Quote(said.seq, score, line, count, day, *cost, said.source, said.at)
