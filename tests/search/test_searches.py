@@ -89,7 +89,8 @@ async def test_a_large_pending_message_is_not_split_into_words_on_the_event_loop
         await append(node.service, "chat", "a fox", "a red fox " * 4_000)
 
         assert sorted(await seqs(node.service, "chat", "fox")) == [1, 2]
-        assert on_loop == [False, True]
+        assert await seqs(node.service, "chat", "red") == [2]
+        assert on_loop == [False, True]  # The second search has split nothing.
 
 
 async def test_recall_scores_the_neighbours_on_the_branch_and_search_does_not(

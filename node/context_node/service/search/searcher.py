@@ -30,7 +30,7 @@ from context_node.state.shard.context import (
     rowid,
 )
 from context_node.state.shard.erasures import erased_seqs
-from context_node.storage.databases.prepared_rows import words_of
+from context_node.storage.databases.prepared_rows import Words, words_of
 from context_node.storage.databases.search_index import ROWS_PER_STEP
 from context_windows.window.ranges import Range
 
@@ -61,7 +61,12 @@ class Searched:
     are not included."""
 
     def __init__(
-        self, ordinal: int, meta: ContextMeta, branch: Branch, tail: Sequence[MessageRow]
+        self,
+        ordinal: int,
+        meta: ContextMeta,
+        branch: Branch,
+        tail: Sequence[MessageRow],
+        tail_words: dict[bytes, Words] | None = None,
     ) -> None:
         """Prepare a search of one chat.
 
@@ -69,6 +74,7 @@ class Searched:
             ordinal: The chat's numeric id in the database.
             branch: The seqs of the messages to search.
             tail: The chat's newest messages, which are not in the database yet.
+            tail_words: A cache of their words, which this search adds to.
         """
         self.ordinal = ordinal
         self.branch = branch
@@ -76,6 +82,7 @@ class Searched:
         tail_from = meta.last_seq - len(tail) + 1
         self.pending = [(seq, row[1]) for seq, row in enumerate(tail, tail_from) if seq in branch]
         self._pending_sizes: dict[int, int] = {}
+        self._words = {} if tail_words is None else tail_words
         self.stored: list[Range] = [
             (rowid(ordinal, first), rowid(ordinal, last))
             for first, last in branch.between(1, tail_from - 1)
@@ -85,10 +92,13 @@ class Searched:
 
     async def search_pending(self, found: WordMatches) -> None:
         for seq, body in reversed(self.pending):
-            size, hashes = await in_thread_if(len(body) > INLINE_BYTES_MAX, partial(words_of, body))
+            if body not in self._words:
+                is_large = len(body) > INLINE_BYTES_MAX
+                self._words[body] = await in_thread_if(is_large, partial(words_of, body))
+                await next_slice()
+            size, hashes = self._words[body]
             self._pending_sizes[seq] = size
             found.add([(rowid(self.ordinal, seq), size, hashes)])
-            await next_slice()
 
     async def sizes(self, replica: Replica, seqs: Iterable[int]) -> dict[int, int]:
         """Return the word count of each of the given messages, keyed by seq. Erased messages have
@@ -158,7 +168,7 @@ class Searcher:
             others: Word frequencies from the other chats in the same search, so that
                 scores are comparable across chats.
         """
-        searched = Searched(context.ordinal, context.meta, branch, context.tail)
+        searched = _searched(context, branch)
         terms = query_terms(text)
         own, weights, coverage = await self._own_scores(
             replica, context, searched, text, terms, RECALL_CANDIDATES, wait_s=wait_s, others=others
@@ -174,7 +184,7 @@ class Searcher:
     ) -> Matches:
         """Search one chat for `text`, and return relevance scores for the matching messages. Only
         the messages in `branch` are searched."""
-        searched = Searched(context.ordinal, context.meta, branch, context.tail)
+        searched = _searched(context, branch)
         terms = query_terms(text, is_typed=True)
         own, weights, coverage = await self._own_scores(
             replica, context, searched, text, terms, RESULT_CANDIDATES, ranking.LISTED_CLOSENESS
@@ -186,7 +196,7 @@ class Searcher:
         self, replica: Replica, context: Context, text: str, branch: Branch, count: int
     ) -> list[int]:
         """Return the `count` seqs of `branch` whose messages best match the words of `text`."""
-        searched = [Searched(context.ordinal, context.meta, branch, context.tail)]
+        searched = [_searched(context, branch)]
         found, counts = await match_words(replica, searched, query_terms(text))
         best = await best_matches(found, counts, searched, count, count)
         return [row & SEQ_MASK for row, _, _, _ in best]
@@ -282,6 +292,10 @@ def word_weights(counts: WordCounts) -> dict[str, float]:
         for term, matching in counts.matching.items()
         if matching
     }
+
+
+def _searched(context: Context, branch: Branch) -> Searched:
+    return Searched(context.ordinal, context.meta, branch, context.tail, context.tail_words)
 
 
 def _without_erased(

@@ -716,6 +716,8 @@ class Context:
     fresh_ids: dict[str, IdRow] = field(default_factory=dict)
     fresh_keys: dict[str, KeyRow] = field(default_factory=dict)
     tail: list[MessageRow] = field(default_factory=list)
+    tail_words: dict[bytes, tuple[int, bytes]] = field(default_factory=dict, compare=False)
+    """The word counts and hashes that searches have computed for messages of `tail`, by body."""
     plan: Plan | None = None
     preamble: Preamble = NO_PREAMBLE
     """The system instructions and tool definitions that were set on this context itself, as opposed
@@ -791,6 +793,7 @@ class Context:
         flushed to the database."""
         self.fresh_ids.clear()
         self.fresh_keys.clear()
+        self.tail_words = {}  # A running search may still add to the old one.
         # The rows from the first open message on stay, because its next save reads them.
         del self.tail[: len(self.tail) - (self.meta.last_seq - self.meta.sealed_seq)]
         self.window.stored_count = self.window.closed_count
