@@ -46,6 +46,22 @@ def test_w1_a_guessed_budget_cuts_no_question(store: Store, settings: Json):
 
 @pytest.mark.slow
 @pytest.mark.full
+def test_w1_a_question_in_several_parts_stays_whole_for_claude(store: Store):
+    texts = ["借主は毎月家賃を支払う。" * 900, "Der Vermieter heizt. " * 1_200, "Ist das fair?"]
+    chat = store.context(uuid4().hex)
+    chat.append({"role": "user", "content": [{"type": "text", "text": each} for each in texts]})
+    first = chat.window("anthropic")
+
+    chat.append(response("claude-sonnet-4-5"))
+    later = chat.step("anthropic", {"role": "user", "content": "Warum?"})
+
+    assert first.over_budget and later.token_budget == 32_000
+    for window in first, later:
+        assert [part["text"] for part in window.messages[0]["content"]] == texts
+
+
+@pytest.mark.slow
+@pytest.mark.full
 def test_w1_the_steps_after_such_a_question_have_the_budget_to_themselves(store: Store):
     chat = store.context(uuid4().hex)
     question_tokens = chat.append(CONTRACT).token_estimate

@@ -94,6 +94,19 @@ async def test_w16_no_aside_stands_between_a_question_and_the_users_reply(chat: 
 
 
 @in_virtual_time
+async def test_w16_no_aside_parts_a_reply_from_a_question_after_calls(chat: Chat) -> None:
+    await chat.ask("Table")
+    for messages in CALL, RESULT, MODEL.answer("金曜日で予約しますか。"):
+        await chat.write("Table", messages)
+    reply = {"id": "yes", "role": "user", "content": "はい"}
+    await chat.call("POST", "/turns", message=reply, token="yes")
+
+    await say(chat, "有料プランにしますか。")
+
+    assert texts(await read(chat))[-2:] == ["金曜日で予約しますか。", "はい"]
+
+
+@in_virtual_time
 async def test_w16_no_aside_parts_a_streamed_question_from_a_reply_that_waits(chat: Chat) -> None:
     await chat.talk("Hello", "Hi.")
     await chat.ask("Table")
