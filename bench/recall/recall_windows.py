@@ -16,7 +16,7 @@ from context_windows.formats.writing.cache_breakpoints import ANTHROPIC
 from context_windows.replay.prompt_caches import BlockReader, PromptCache
 from context_windows.tokens import DEFAULT_TOKENIZER
 from locomo import Question
-from processes import node_server
+from processes import node_server, threads_cpu_s
 
 READ_PRICE, WRITE_PRICE = 0.1, 1.25
 """Of a token that is read from the prompt cache, and of one that is written to it."""
@@ -45,8 +45,8 @@ class Cost(NamedTuple):
 class Api:
     """One connection to a server."""
 
-    def __init__(self, url: str) -> None:
-        self.url = url
+    def __init__(self, url: str, pid: int = 0) -> None:
+        self.url, self._pid = url, pid
         self._connection = http.client.HTTPConnection(url.removeprefix("http://"), timeout=3600)
         self._used_at = time.monotonic()
 
@@ -63,6 +63,10 @@ class Api:
             raise RuntimeError(f"{method} {path}: {response.status} {content!r}")
         return json.loads(content or b"null")
 
+    def cpu_s(self) -> float:
+        """The CPU time of the server's process so far."""
+        return threads_cpu_s(self._pid)
+
 
 @contextlib.contextmanager
 def node(*options: str) -> Iterator[Api]:
@@ -70,7 +74,7 @@ def node(*options: str) -> Iterator[Api]:
         tempfile.TemporaryDirectory(prefix="contextstore-recall-") as folder,
         node_server(Path(folder), *NODE_OPTIONS, *options) as running,
     ):
-        yield Api(running.url)
+        yield Api(running.url, running.process.pid)
 
 
 class Windows:
@@ -95,8 +99,7 @@ class Windows:
             for question in questions:
                 message = {"role": "user", "content": question.text}
                 window = self._step(path, budget, {"message": message, "parent": last})
-                texts = [text for each in window["messages"] for text in _texts(each["content"])]
-                answered += question.is_answered_by("\n".join(texts[:-1]))
+                answered += question.is_answered_by("\n".join(window_texts(window)[:-1]))
         return answered / len(asked)
 
     def cost(self, policy: Policy, budget: int, conversations: Sequence[Sequence[str]]) -> Cost:
@@ -110,9 +113,7 @@ class Windows:
                 self._wait_for_summary(path, policy)
                 blocks = reader.read(window)
                 for number, cache in enumerate(caches):
-                    total, read, written = cache.serve(blocks)
-                    plain = total - read - written
-                    prices[number] += plain + READ_PRICE * read + WRITE_PRICE * written
+                    prices[number] += price(*cache.serve(blocks))
         return Cost(*prices)
 
     def load(self, policy: Policy, budget: int, number: int) -> str:
@@ -180,6 +181,15 @@ def peer_window(sizes: Sequence[int], ranking: Sequence[int], room: int, recalle
 def as_messages(texts: Sequence[str]) -> list[dict[str, str]]:
     roles = itertools.cycle(("user", "assistant"))
     return [{"role": role, "content": text} for role, text in zip(roles, texts, strict=False)]
+
+
+def price(total: int, read: int, written: int) -> float:
+    """The price of a call's input tokens, of which some were read from the cache or written."""
+    return total - read - written + READ_PRICE * read + WRITE_PRICE * written
+
+
+def window_texts(window: Mapping[str, Any]) -> list[str]:
+    return [text for each in window["messages"] for text in _texts(each["content"])]
 
 
 def _texts(content: str | list[dict[str, Any]]) -> list[str]:
