@@ -127,6 +127,28 @@ async def test_w20_a_recalled_reply_comes_with_its_question():
 
 @pytest.mark.slow
 @pytest.mark.full
+async def test_a_block_does_not_repeat_what_a_note_quotes():
+    history = [*talk(2), *chat("My locker has the code 4711.", "Sun. " * 9), *talk(30, 25)]
+    async with context({"strategy": "semantic"}, history) as api:
+        window = await step(api, chat("Which code has my locker?")[0])
+    assert str(window["messages"]).count("My locker has the code 4711.") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.full
+async def test_w20_a_block_repeats_a_noted_correction_of_an_old_answer():
+    old = chat("My address for parcels is 12 Elm Street.", "Parcels go to 12 Elm Street.")
+    change = "My address for parcels is now 9 Oak Road."
+    history = [*talk(2), *old, *chat(change, "Ok."), *talk(30, 25)]
+    async with context({"strategy": "semantic"}, history) as api:
+        window = await step(api, chat("Where do parcels go?")[0])
+    *earlier, block, _ = map(str, window["messages"])
+    assert change in "".join(earlier)
+    assert "Parcels go to 12 Elm Street." in block and change in block
+
+
+@pytest.mark.slow
+@pytest.mark.full
 async def test_a_pause_compacts_a_window_with_recall():
     policy = {"strategy": "auto", "config": {"cache_lifetime_s": 300}, "recall": {"when": "auto"}}
     history = [{**each, "inserted_at": "2020-01-01T00:00:00Z"} for each in talk(20, 25)]

@@ -15,6 +15,7 @@ import logging
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from typing import get_args
 
 from msgspec.structs import replace
@@ -58,6 +59,7 @@ from context_node.state.window.recalled_blocks import (
     PROFILE_OPENING,
     Place,
     Quote,
+    noted_places,
 )
 from context_node.state.window.stored_items import shared_blocks
 from context_windows.compaction.plan import Plan, free_tokens
@@ -117,6 +119,8 @@ class _Search:
     shown: set[Place]
     """The messages that the model can already see in the window, in full or as quotes, so that
     there is no need to quote them again."""
+    noted: set[Place]
+    """The messages that a note quotes whole, and will still quote after this append."""
     tokens_max: int
     ratio: float
     free_tokens: int
@@ -264,7 +268,8 @@ class Recaller:
         ranked = sorted(scores, key=lambda at: (-scores[at], -at[1], at[0]))
         outside = [place for place in ranked if place not in shown]
         inside = [place for place in ranked if place in shown]
-        best_outside, best_inside = (scores[each[0]] if each else 0 for each in (outside, inside))
+        missing = [place for place in outside if place not in search.noted]
+        best_outside, best_inside = (scores[each[0]] if each else 0 for each in (missing, inside))
         is_wanted = is_worth_a_block(best_outside, best_inside, search.ratio)
         found = Candidates("not_needed" if inside and (search.ratio or not outside) else "no_match")
         found = replace(found, embeddings=coverage)
@@ -300,6 +305,9 @@ class Recaller:
             await vocabularies.load(context.meta.config.tokenizer)
             complete = partial(with_needed, quotes, read, branch, shown, quoter)
             quotes, needs = await self.preparer.in_thread(complete)
+            # What a note quotes is not repeated, except beside a quote that needs it.
+            repeated = search.noted.difference(*[needed for _, needed in needs])
+            quotes = [quote for quote in quotes if quote.place not in repeated]
             found = replace(found, needs=needs, gap_tokens=quoter.gap_tokens())
         quoted = {quote.place for quote in quotes if quote.score != ONLY_NEEDED}
         return replace(
@@ -413,17 +421,22 @@ def _plan_search(
     for block in [block for block in shared if block.seq]:
         shown.update([(source, seq) for source, seqs in block.sources for seq in seqs])
     share = DEFAULT_SHARES[settings.when or "auto"]
-    listed = sum([list_tokens(extent.entries) for extent in extents if type(extent) is Listed])
+    entries = [extent.entries for extent in extents if type(extent) is Listed]
+    listed = sum(map(list_tokens, entries))
     default = min(DEFAULT_TOKENS_MAX, int((plan.room(window) + listed) * share))
-    ratio = settings.ratio
+    tokens_max, ratio = settings.tokens or default, settings.ratio
     if ratio is None:
         ratio = RATIO if meta.config.token_budget < LARGE_BUDGET else LARGE_RATIO
+    ratio = 0 if settings.when == "always" else ratio
+    # A compaction writes new notes, which may quote other messages.
+    noted = {*noted_places(chain(*entries))} if ratio and free >= tokens_max else set()
     return _Search(
         question,
         branch,
         shown,
-        settings.tokens or default,
-        0 if settings.when == "always" else ratio,
+        noted,
+        tokens_max,
+        ratio,
         free,
         has_profile,
         plan.revision >= NEEDS_SINCE,

@@ -19,18 +19,17 @@ from context_node.state.window.recalled_blocks import (
     Place,
     Quote,
     block_item,
+    noted_places,
     quoted_seqs,
     with_needs,
 )
 from context_windows.compaction.compacting import compact
-from context_windows.compaction.note_layout import with_key
 from context_windows.compaction.pauses import Arrival
 from context_windows.compaction.plan import Outcome, Plan, free_tokens, room_for_block, share
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, TEXT
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.blocks import profile_block, with_block
 from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem
-from context_windows.window.list_entries import SPEAKER
 from context_windows.window.synthetic_items import RecalledItem, list_entries
 from context_windows.window.window import Window
 
@@ -206,7 +205,8 @@ class _Choice:
         if not self._is_wanted:
             self.failure = skipped("not_needed")
             return None
-        tokens_max, known = min(tokens_max, candidates.tokens_max), {*shown, *_noted_places(items)}
+        tokens_max = min(tokens_max, candidates.tokens_max)
+        known = {*shown, *noted_places(list_entries(items))}
         taken = _fitting(outside, tokens_max - candidates.frame_tokens, candidates, known)
         self.failure = skipped("no_room")
         if not taken:
@@ -225,12 +225,6 @@ def _shown_places(items: Sequence[Item]) -> Set[Place]:
         shown.update([("", seq) for seq in quoted_seqs(block)])
         shown.update([(source, seq) for source, seqs in block.sources for seq in seqs])
     return shown
-
-
-def _noted_places(items: Sequence[Item]) -> list[Place]:
-    """Return the messages that the window's notes quote whole."""
-    speakers = with_key(list_entries(items), SPEAKER)
-    return [("", entry.seq) for entry in speakers if entry.is_shown and not entry.weight]
 
 
 def _fitting(

@@ -25,9 +25,11 @@ from itertools import groupby, pairwise
 
 import msgspec
 
+from context_windows.compaction.note_layout import with_key
 from context_windows.formats.writing.cache_breakpoints import RECALLED
 from context_windows.window.blocks import with_block
 from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem
+from context_windows.window.list_entries import SPEAKER, ListEntry
 from context_windows.window.ranges import Range, merged, without
 from context_windows.window.synthetic_items import RecalledItem, SummaryItem, own_body, stored_block
 
@@ -229,6 +231,12 @@ def without_stale_blocks(items: Sequence[Item]) -> list[Item]:
     ):
         valid.update([item for item in items if item.is_profile()])
     return [item for item in items if type(item) is not RecalledItem or item in valid]
+
+
+def noted_places(entries: Iterable[ListEntry]) -> list[Place]:
+    """Return the messages that these entries of notes quote whole."""
+    speakers = with_key(entries, SPEAKER)
+    return [("", entry.seq) for entry in speakers if entry.is_shown and not entry.weight]
 
 
 def quoted_seqs(item: RecalledItem) -> list[int]:
