@@ -361,25 +361,28 @@ class Recaller:
         `ranked` lists their seqs, best match first. Stops once the quotes total `tokens_min`
         tokens. Adds the messages to `read`."""
 
-        def make(rows: Sequence[BodyRow]) -> list[Quote]:
+        quotes: list[Quote] = []
+
+        def add(rows: Sequence[BodyRow]) -> None:
+            nonlocal tokens_min
             said = read_said(rows, quoter.question, quoter.chars_max)
             read.update({each.place: each for each in said})
-            return [quoter.quote(each, scores[each.seq]) for each in said]
+            for each in sorted(said, key=lambda each: (-scores[each.seq], -each.seq)):
+                quotes.append(quoter.quote(each, scores[each.seq]))
+                if (tokens_min := tokens_min - quotes[-1].tokens) <= 0:
+                    break
 
-        quotes: list[Quote] = []
         bytes_left = READ_BYTES_MAX
         for start in range(0, min(len(ranked), MESSAGES_MAX), MESSAGES_PER_READ):
             ranges = merged((seq, seq) for seq in ranked[start : start + MESSAGES_PER_READ])
             rows = await self.histories.read(replica, context, ranges, bytes_max=bytes_left)
             size = sum(len(body) for _, body in rows)
             await vocabularies.load(context.meta.config.tokenizer)
-            is_large = size > INLINE_BYTES_MAX
-            made = await self.preparer.in_thread(partial(make, rows)) if is_large else make(rows)
-            for quote in _best_first(made):
-                quotes.append(quote)
-                if (tokens_min := tokens_min - quote.tokens) <= 0:
-                    return quotes
-            if (bytes_left := bytes_left - size) <= 0:
+            if size > INLINE_BYTES_MAX:
+                await self.preparer.in_thread(partial(add, rows))
+            else:
+                add(rows)
+            if tokens_min <= 0 or (bytes_left := bytes_left - size) <= 0:
                 break
             await next_slice()
         return quotes
