@@ -104,15 +104,11 @@ async def test_w13_a_preview_has_the_window_of_fit(tmp_path: Path, strategy: str
     assert any(each["seq"] is None for each in window.messages), "the list of identifiers or notes"
     settings = {"model": "gpt-5.2", "token_budget": 900, "policy": {"strategy": strategy}}
     async with node_api(tmp_path) as api:
-        await api.call("POST", "/v1/contexts/c/messages?create=true", {"messages": messages})
-        for source in ({"messages": messages}, {"context": "c"}):
-            body = {**settings, **source, "include_window": True}
-            previewed = (await api.call("POST", "/v1/policies/preview", body)).json["after"][
-                "window"
-            ]
-            assert [each["parts"] for each in previewed["messages"]] == [
-                each["parts"] for each in window.messages
-            ]
+        body = {**settings, "messages": messages, "include_window": True}
+        previewed = (await api.call("POST", "/v1/policies/preview", body)).json["after"]["window"]
+        assert [each["parts"] for each in previewed["messages"]] == [
+            each["parts"] for each in window.messages
+        ]
 
 
 @pytest.mark.slow

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.service.contexts import compactions
+from context_node.service.contexts import previews
 from support.nodes.in_process import node_api
 
 
@@ -51,7 +51,7 @@ async def test_a_replay_that_takes_too_long_ends(
     messages = [*calls, *[{"role": "tool", "parts": [result]}] * 500]
     async with node_api(tmp_path) as api:
         with monkeypatch.context() as patch:
-            patch.setattr(compactions, "REPLAY_S", 0.05)
+            patch.setattr(previews, "REPLAY_S", 0.05)
             refused = await api.call("POST", path, {"messages": messages})
             assert (refused.status, refused.error) == (503, "overloaded")
         assert (await api.call("POST", path, {"messages": calls[:2]})).status == 200
@@ -60,7 +60,7 @@ async def test_a_replay_that_takes_too_long_ends(
 async def test_a_replay_has_only_the_newest_messages_that_fit_its_size(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(compactions, "REPLAYED_BYTES_MAX", 3_900)
+    monkeypatch.setattr(previews, "REPLAYED_BYTES_MAX", 3_900)
     messages = [{"role": "user", "content": "word " * 200}] * 10
     async with node_api(tmp_path) as api:
         await api.call("POST", "/v1/contexts/c/messages?create=true", {"messages": messages})

@@ -788,8 +788,8 @@ export interface components {
         /**
          * PolicyPreviewResponse
          * @description Compares the windows that a conversation gets with its current settings (`before`) and with
-         *         proposed settings (`after`). If the conversation is very long, only the messages from `from_seq`
-         *         on are used.
+         *         proposed settings (`after`). `rewrites` and `stable_share` come from a replay of the messages
+         *         from `from_seq` on.
          */
         PolicyPreviewResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -797,6 +797,10 @@ export interface components {
             last_seq: number;
             before: components["schemas"]["PolicyTrialResponse"];
             after: components["schemas"]["PolicyTrialResponse"];
+            /** @description For a stored context: all settings that would change. */
+            changes?: components["schemas"]["SettingChangeResponse"][];
+            /** @description For a stored context: its revision. Pass it to the `PUT` as `if_revision`. */
+            revision?: number;
         };
         /**
          * PolicyTrialResponse
@@ -813,7 +817,7 @@ export interface components {
                 number,
                 number
             ][];
-            /** @description The messages that the policy being tested would replace, for example with a summary. Each entry is a range: the first and the last seq. */
+            /** @description The messages that a summary or another replacement stands for, or that wait for the policy's next summary. Each entry is a range: the first and the last seq. */
             summarized: [
                 number,
                 number
@@ -823,6 +827,26 @@ export interface components {
             /** @description The estimated prompt cache hit rate if the chat had used this policy. It is the share of input tokens that could be reused from the preceding model call. */
             stable_share: number;
             window?: components["schemas"]["FormattedWindow"] | components["schemas"]["WindowResponse"];
+            /**
+             * @description Whether the policy will ask for a summary, which changes this window when it arrives.
+             * @default false
+             */
+            summary_due: boolean;
+        };
+        /**
+         * SettingChangeResponse
+         * @description A setting of a context that a `PUT` would change, whether the context has it itself or from
+         *         a policy. A value is null if there is none.
+         */
+        SettingChangeResponse: {
+            name: string;
+            before: unknown;
+            after: unknown;
+            /**
+             * @description Whether the app's calls carry this setting, so that its next call undoes the change. `maybe`: they carry settings, and this one has the context's own value.
+             * @enum {string}
+             */
+            set_by_calls: "maybe" | "no" | "yes";
         };
         /**
          * KeyResponse
@@ -1176,6 +1200,7 @@ export type Source = components['schemas']['Source'];
 export type Refusal = components['schemas']['Refusal'];
 export type PolicyPreviewResponse = components['schemas']['PolicyPreviewResponse'];
 export type PolicyTrialResponse = components['schemas']['PolicyTrialResponse'];
+export type SettingChangeResponse = components['schemas']['SettingChangeResponse'];
 export type KeyResponse = components['schemas']['KeyResponse'];
 export type KeyErrors = components['schemas']['KeyErrors'];
 export type KeyUsage = components['schemas']['KeyUsage'];

@@ -23,6 +23,7 @@ from context_node.service.answers.withdrawn_answers import WithdrawnAnswers
 from context_node.service.appends.appends import Appends
 from context_node.service.contexts.clock_resets import ClockResets
 from context_node.service.contexts.compactions import Compactions
+from context_node.service.contexts.previews import Previews
 from context_node.service.contexts.settings import ContextSettings
 from context_node.service.contexts.writes import Writes
 from context_node.service.feature_level import FeatureLevel
@@ -158,6 +159,7 @@ class Service:
         self.compactions = Compactions(
             **common, writes=self.writes, loader=loader, preparer=preparer
         )
+        self.previews = Previews(**common, settings=settings, loader=loader, preparer=preparer)
         self.policies = NamedPolicies(
             **common,
             defaults=defaults,

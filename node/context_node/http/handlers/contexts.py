@@ -44,7 +44,7 @@ from context_node.http.schema.bodies import (
     SettingsBody,
 )
 from context_node.http.schema.parsing import check_metadata
-from context_node.http.schema.queries import ContextQuery, DeleteQuery, ListQuery
+from context_node.http.schema.queries import ContextQuery, DeleteQuery, ListQuery, PutQuery
 from context_node.http.schema.responses import ContextsResponse
 from context_node.http.users import User, no_such_chat, require_role
 from context_node.service.contexts.writes import GENERATED_ID_BYTES
@@ -82,7 +82,7 @@ routes = Routes("Contexts", errors=WRITE_ERRORS)
     "PUT", CONTEXT, WRITE, PATH, statuses=(200, 201), is_body_optional=True, checks_user=True
 )
 async def put_context(
-    call: Call, context_id: str, body: ContextBody, key: str | None
+    call: Call, context_id: str, query: PutQuery, body: ContextBody, key: str | None
 ) -> ContextView:
     """Create a context, or change its configuration.
 
@@ -91,7 +91,11 @@ async def put_context(
     operation = await _put(call, body, key)
     if call.user is not None:
         operation = await _for_user(call, call.user, context_id, operation)
-    is_created, view = await call.service.writes.put_context(context_id, operation)
+    writes = call.service.writes
+    if query.if_revision is None:
+        is_created, view = await writes.put_context(context_id, operation)
+    else:
+        is_created, view = await writes.update_context(context_id, operation, query.if_revision)
     if call.user is not None:  # Of two users who create it at once, the first owns it.
         call.role = require_role(call.user.role_in(view), "owner", context_id)
     if is_created:
@@ -279,17 +283,22 @@ async def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:
         await call.service.feature_level.require(TOOLS_LEVEL, "Stored approvals")
     elif body.may_need_approval:
         raise InvalidRequest("Give needs_approval too, or an empty list.", field="needs_approval")
-    if body.follow_policy and body.token_budget is not None:
-        raise InvalidRequest("Give follow_policy or token_budget, not both.", field="follow_policy")
     return msgspec.structs.replace(
         _settings(call, body),
-        token_budget=FOLLOW_POLICY if body.follow_policy else body.token_budget,
+        token_budget=budget_choice(body.token_budget, body.follow_policy),
         metadata=body.metadata,
         recount=body.recount is True,
         needs_approval=body.needs_approval,
         may_need_approval=body.may_need_approval,
         key=key,
     )
+
+
+def budget_choice(token_budget: int | None, follow_policy: bool | None) -> int | None:
+    """Combine two fields of a request into `PutContext.token_budget`. Raises `InvalidRequest`."""
+    if follow_policy and token_budget is not None:
+        raise InvalidRequest("Give follow_policy or token_budget, not both.", field="follow_policy")
+    return FOLLOW_POLICY if follow_policy else token_budget
 
 
 def call_settings(call: Call, body: CallBody) -> CallSettings | None:

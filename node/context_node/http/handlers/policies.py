@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET
 
 from context_node.admission.scheduler import in_thread, next_slice
 from context_node.base.security.key_format import Scope
@@ -16,6 +17,7 @@ from context_node.http import auth
 from context_node.http.calls import DETAILS, Call, valid_id
 from context_node.http.handlers.appends import read_upload
 from context_node.http.handlers.contexts import (
+    budget_choice,
     check_ratios,
     instructions_json,
     policy_choice,
@@ -97,8 +99,8 @@ async def delete_policy(call: Call, name: str) -> None:
 async def preview_policy(call: Call) -> web.Response:
     """Try a policy on a stored or given conversation.
 
-    This is a dry run that shows the window that the policy would produce. It replays the
-    conversation one message at a time, and changes nothing.
+    This is a dry run, which changes nothing. For a stored context, it shows what a `PUT` of the
+    same settings would do. Given messages are replayed one at a time.
     """
     limits = call.limits
     upload = await read_upload(call, None)
@@ -110,19 +112,21 @@ async def preview_policy(call: Call) -> web.Response:
         if body.format is not None:
             raise InvalidRequest("A format needs messages instead of a context.", field="format")
         auth.check_context(call.identity, valid_id(body.context, limits.id_bytes_max))
+    instructions = body.instructions
     settings = PutContext(
-        token_budget=body.token_budget,
+        token_budget=budget_choice(body.token_budget, body.follow_policy),
         trigger_ratio=body.trigger_ratio,
         target_ratio=body.target_ratio,
         policy=None if body.policy is None else policy_choice(body.policy, call.identity),
         model=body.model,
         model_family=body.model_family,
-        instructions=instructions_json(body.instructions, limits),
-        tools=tools_json(body.tools, limits),
+        instructions=None if instructions is UNSET else instructions_json(instructions, limits),
+        tools=None if body.tools is UNSET else tools_json(body.tools, limits),
+        retention=None if body.retention is UNSET else valid_retention(body.retention),
     )
     messages = await upload.read_messages(body.messages or (), None, "messages")
     operation = PreviewPolicy(settings, messages, body.include_window is True, body.format)
-    preview = await call.service.compactions.preview_policy(body.context or "", operation)
+    preview = await call.service.previews.preview_policy(body.context or "", operation)
     await next_slice()  # Each of these steps goes over two whole windows.
     before, after = with_window(preview.before), with_window(preview.after)
     json = msgspec.json.encode(msgspec.structs.replace(preview, before=before, after=after))

@@ -141,19 +141,26 @@ async def export_contexts(
 
 
 @routes.add("GET", "/v1/audit", ADMIN, HANDLER, tenant_scope=READ)
-async def get_audit(call: Call, query: AuditQuery) -> AuditResponse:
+async def get_audit(call: Call, query: AuditQuery, filters: dict[str, str]) -> AuditResponse:
     """List erasures and administrative calls, the newest first.
 
     An admin key sees the whole audit trail. A tenant's key with the scope `read` sees only the
     actions taken with that tenant's keys.
+
+    To find the erasures and exports of a user, repeat their `prefix` and `metadata.KEY=VALUE`.
     """
+    fields = _selector_fields(query.prefix, filters)
+    subject = _subject(fields) if fields else ""
     if query.context_id:
+        if fields:
+            raise InvalidRequest("Give context_id or a selector, not both.", field="context_id")
         auth.check_context(call.identity, query.context_id)
+        subject = subject_hash(query.context_id)
     wanted = AuditFilter(
         action=query.action,
         key_name=query.key_name,
         request_id=query.request_id,
-        subject=query.context_id and subject_hash(query.context_id),
+        subject=subject,
         prefix=call.identity.prefix,
         since_ms=_time_ms(query.since) if query.since else 0,
     )
@@ -185,10 +192,9 @@ def _selector(call: Call, prefix: str, metadata: Mapping[str, str]) -> Selector:
             "A value of metadata is empty; give the value that identifies the user.",
             field="metadata",
         )
-    fields = {"prefix": prefix} if prefix else {}
-    fields |= {f"metadata.{name}": metadata[name] for name in sorted(metadata)}
+    fields = _selector_fields(prefix, metadata)
     details, identity = call.request[DETAILS], call.identity
-    details.subject = subject_hash("&".join(f"{name}={text}" for name, text in fields.items()))
+    details.subject = _subject(fields)
     details.target = " ".join(fields)
     auth.check_context(identity, prefix or identity.prefix)
     prefix = prefix or identity.prefix
@@ -196,6 +202,15 @@ def _selector(call: Call, prefix: str, metadata: Mapping[str, str]) -> Selector:
     profiles = [RecallScope(tenant, *field).profile_id for field in metadata.items()]
     is_apart = len(profiles) == 1 and not profiles[0].startswith(prefix)
     return Selector(prefix, metadata, profiles[0] if is_apart else "")
+
+
+def _selector_fields(prefix: str, metadata: Mapping[str, str]) -> dict[str, str]:
+    fields = {"prefix": prefix} if prefix else {}
+    return fields | {f"metadata.{name}": metadata[name] for name in sorted(metadata)}
+
+
+def _subject(fields: Mapping[str, str]) -> str:
+    return subject_hash("&".join(f"{name}={text}" for name, text in fields.items()))
 
 
 def _cursor(start: PageStart, check: str) -> str:

@@ -502,8 +502,11 @@ class PolicyPreviewBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     target_ratio: Ratio | None = None
     model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
     model_family: ModelFamily | None = None
-    instructions: Instructions | None = None
-    tools: Tools | None = None
+    instructions: Instructions | UnsetType | None = UNSET
+    tools: Tools | UnsetType | None = UNSET
+    retention: Retention | UnsetType | None = UNSET
+    follow_policy: bool | None = None
+    """As in a `PUT` of the context."""
     include_window: bool | None = None
     """Whether the preview should include two windows for comparison: one built with the current
     settings, and one with the proposed settings."""

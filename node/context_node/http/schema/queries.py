@@ -170,6 +170,12 @@ class PolicyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     key is deployed."""
 
 
+class PutQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    if_revision: Annotated[int, Meta(ge=0, le=2**53 - 1)] | None = None
+    """Change the context only if it has this `revision`. It is then neither created nor
+    restored."""
+
+
 class DeleteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     purge: bool = False
     """Permanently erase the history and the window."""
@@ -345,6 +351,9 @@ class AuditQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     request_id: Name = ""
     context_id: Name = ""
     """Only events about this context."""
+    prefix: Prefix = ""
+    """Only the erasures and exports whose selector had this prefix, and exactly the given
+    `metadata.KEY=VALUE`."""
     since: Name = ""
     """Only events from this time on, in RFC 3339."""
     limit: Annotated[int, Meta(ge=1, le=1000)] = 100

@@ -8,6 +8,7 @@ applies its settings and reads the window.
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, cast
 
 from msgspec.structs import replace
@@ -19,6 +20,7 @@ from context_node.service.policies import check_numbers, policy_spec
 from context_node.service.preparation import (
     MessagePreparer,
     count_policy,
+    counted_copy,
     defaults_for,
     preamble_change,
     tools_in_force,
@@ -31,12 +33,15 @@ from context_node.state.api.errors import (
     ArchiveUnavailable,
     PolicyDeleted,
     SettingsNeeded,
+    Stale,
     Unprocessable,
     accepted,
 )
 from context_node.state.api.requests import FOLLOW_POLICY, CallSettings, PutContext, ReadWindow
 from context_node.state.api.results import Put
-from context_node.state.apply.checks import check_active, model_basis, version_basis
+from context_node.state.apply.checks import check_active, conflict, model_basis, version_basis
+from context_node.state.apply.dry_runs import isolated
+from context_node.state.apply.machine import Machine
 from context_node.state.apply.recounts import recounted_items
 from context_node.state.shard.commands import (
     Basis,
@@ -126,25 +131,32 @@ class ContextSettings:
             else approvals_of(request.needs_approval, request.may_need_approval),
         )
 
-    async def put(self, replica: Replica, context_id: str, request: PutContext) -> bool:
+    async def put(
+        self, replica: Replica, context_id: str, request: PutContext, if_revision: int | None = None
+    ) -> bool:
         """Create a context, or update its settings. Returns True if the context was created.
-        Nothing is written if it already has these settings."""
-        if request.token_budget == FOLLOW_POLICY:
-            await replica.read_barrier()
-            request = _with_own_model(replica, context_id, request)
+        Nothing is written if it already has these settings.
+
+        With `if_revision`, the context must be active and have that revision.
+        """
+        request = await _with_own_model(replica, context_id, request)
 
         async def attempt() -> bool:
             command = self.command(context_id, request)
             await replica.read_barrier()
-            if request.key is None and _changes_nothing(replica, command, request):
-                context = require_context(replica, context_id)
-                if context.meta.status == ACTIVE and not replica.machine.needs_settings(context):
-                    return False
+            if if_revision is not None:
+                _check_revision(require_context(replica, context_id), if_revision)
+            if _is_redundant(replica, command, request):
+                return False
             try:
                 command = await self._prepared(replica, command, request)
             except (BudgetTooSmallError, PolicyDeleted, Unprocessable):
                 if request.key is None:
                     raise  # With a key it may be a retry, which gets its first result.
+            if if_revision is not None:
+                # Other writes go on while a command is prepared, and while it is replicated.
+                _check_revision(context := require_context(replica, context_id), if_revision)
+                command = replace(command, may_create=False, basis=version_basis(context))
             return cast(Put, accepted(await replica.propose(command))).created
 
         async with (
@@ -166,6 +178,32 @@ class ContextSettings:
             accepted(await replica.propose(await self._prepared(replica, command, NO_CHANGE)))
 
         await self.write_locks.repeat(context_id, attempt)
+
+    async def dry_run(
+        self, replica: Replica, context_id: str, request: PutContext
+    ) -> tuple[Machine, Machine]:
+        """Do what `put` does, to a copy of an existing context. Returns two state machines that
+        hold only this context: as it is, and as `put` would leave it."""
+        request = await _with_own_model(replica, context_id, request)
+
+        async def attempt() -> tuple[Machine, Machine]:
+            command = self.command(context_id, request)
+            await replica.read_barrier()
+            await self.withdrawals.confine(replica, context_id)
+            await replica.load_window(context_id)
+            context = require_context(replica, context_id)
+            before, after = isolated(replica.machine, context), isolated(replica.machine, context)
+            if _is_redundant(replica, command, request):
+                return before, after
+            revision, is_long = context.meta.revision, context.window.count > LONG_ITEMS
+            command = await self._prepared(replica, command, request, after)
+            if require_context(replica, context_id).meta.revision != revision:
+                raise Stale("The context has changed since it was copied.")
+            result, _ = await in_thread_if(is_long, partial(after.apply, 0, command))
+            accepted(result)
+            return before, after
+
+        return await self.write_locks.repeat(context_id, attempt)
 
     def are_in_force(
         self,
@@ -246,15 +284,15 @@ class ContextSettings:
         return replace(self.command(context_id, request), is_override=True, settings_hash=name)
 
     async def _prepared(
-        self, replica: Replica, command: PutConfig, request: PutContext
+        self, replica: Replica, command: PutConfig, request: PutContext, copy: Machine | None = None
     ) -> PutConfig:
         """Complete a `command` that changes a context's settings, so that it is ready for the Raft
         log.
 
         This counts the tokens of the new instructions and tools, and works out how the window must
-        change to suit the new settings.
+        change to suit the new settings. A dry run passes the `copy` that will apply the command.
         """
-        state, context = replica.machine, replica.context(command.context_id)
+        state, context = copy or replica.machine, replica.context(command.context_id)
         if context is None:
             # The empty basis matches no context, so the command is retried if another request
             # creates the context first.
@@ -263,7 +301,10 @@ class ContextSettings:
             old, basis = context.preamble, model_basis(context.meta.config)
             config, _ = changed_configs(context.meta, command, state.policies)
         new = _preamble_after(old, command, request, is_new=context is None)
-        await count_policy(replica, config.policy.ref, config.tokenizer, command.at_ms)
+        if copy is None:
+            await count_policy(replica, config.policy.ref, config.tokenizer, command.at_ms)
+        elif policy := copy.policies.get(config.policy.ref or ""):
+            copy.apply(0, await counted_copy(policy.record, [config.tokenizer], command.at_ms))
         recount = request.recount or config.tokenizer != basis.tokenizer
         preamble = await preamble_change(old, new, config.tokenizer, recount=recount)
         command = replace(command, preamble=preamble, basis=basis)
@@ -274,11 +315,14 @@ class ContextSettings:
         if state.has_new_default(context):
             _check_room_for_default(config, state.preamble(config, own))
         async with self.write_locks.lent(context.id):  # It may count a whole window again.
-            return await self._with_window(replica, context, command, config, own, request.recount)
+            return await self._with_window(
+                replica, state, context, command, config, own, request.recount
+            )
 
     async def _with_window(
         self,
         replica: Replica,
+        state: Machine,
         context: Context,
         command: PutConfig,
         config: Config,
@@ -289,11 +333,12 @@ class ContextSettings:
         For example, a larger budget brings older messages back into the window.
 
         Args:
+            state: The state machine that will apply the command.
             config: The new settings.
             own: The new instructions and tools of the context itself, not of its policy.
             replaces_counts: Whether to recount tokens even where the client gave a count.
         """
-        state, meta = replica.machine, replica.machine.live_meta(context).copy()
+        meta = state.live_meta(context).copy()
         old_tools = tools_in_force(replica, meta.config, context.preamble.tools)
         tools = tools_in_force(replica, config, own.tools)
         is_recounted = replaces_counts or _counts_differ(meta.config, config)
@@ -327,10 +372,13 @@ class ContextSettings:
         return replace(command, recounts=recounts or await self.preparer.recount(*counting))
 
 
-def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> PutContext:
-    """Return `request` with the context's own model filled in, if it names no model. A model that
-    an append or a read has set as an override is ignored. The model is needed to work out the
+async def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> PutContext:
+    """Fill in the context's own model if `request` drops its own budget and names no model. A model
+    that an append or a read has set as an override is ignored. The model is needed to work out the
     default token budget."""
+    if request.token_budget != FOLLOW_POLICY:
+        return request
+    await replica.read_barrier()
     context = require_context(replica, context_id)
     check_active(context)
     own = context.meta.overridden or context.meta.config
@@ -339,6 +387,24 @@ def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> P
     return replace(
         request, model=own.alias or own.model, model_family=own.model if own.alias else None
     )
+
+
+def _check_revision(context: Context, revision: int) -> None:
+    check_active(context)
+    if context.meta.revision != revision:
+        raise conflict(
+            context,
+            f"The context is at revision {context.meta.revision}, not {revision}; read it again and"
+            " retry.",
+        )
+
+
+def _is_redundant(replica: Replica, command: PutConfig, request: PutContext) -> bool:
+    """Return whether a PUT has nothing to write."""
+    if request.key is not None or not _changes_nothing(replica, command, request):
+        return False
+    context = require_context(replica, command.context_id)
+    return context.meta.status == ACTIVE and not replica.machine.needs_settings(context)
 
 
 def _check_room_for_default(config: Config, preamble: Preamble) -> None:

@@ -110,6 +110,16 @@ class Writes(Operations):
         is_created = await self.settings.put(replica, context_id, request)
         return StoredContext(is_created, find_view(replica, context_id, has_preamble=True))
 
+    @write(On.SHARD_LEADER)
+    async def update_context(
+        self, context_id: str, request: PutContext, if_revision: int
+    ) -> StoredContext:
+        """Change the configuration of an active context that has this revision. Raises
+        `VersionConflict` if it has another."""
+        replica = self.shards.replica_for(context_id)
+        await self.settings.put(replica, context_id, request, if_revision)
+        return StoredContext(False, find_view(replica, context_id, has_preamble=True))
+
     def withdrawing(self, context_id: str) -> AbstractAsyncContextManager[None]:
         """Return a context manager for a write that may delete or hide messages.
 

@@ -71,6 +71,7 @@ from context_node.state.shard.hiding import spans
 from context_node.state.shard.past_windows import PastWindow, RewriteRecord, read_rewrite
 from context_node.state.shard.policies import followed_config, followed_spec
 from context_node.state.shard.preamble_changes import PreambleInfo
+from context_node.state.shard.shard_state import ShardState
 from context_node.state.window.fitting import Fitting, fit
 from context_windows.compaction.explanations import Explanation
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction
@@ -411,7 +412,23 @@ class WindowReads(Operations):
 def present_view(replica: Replica, context: Context, rules: Rules) -> WindowView:
     """Bundle a context's current window with the settings needed to render it. Nothing is copied,
     so later writes can change the result."""
-    machine, rules = replica.machine, replica.rules_in_force(rules)
+    return _view_in(replica.machine, context, replica.rules_in_force(rules))
+
+
+async def copied_view(
+    replica: Replica, copy: ShardState, context_id: str, rules: Rules
+) -> WindowView:
+    """Return the window that a plain read would get if the replica had the state of `copy`."""
+    context = copy.contexts[context_id]
+    view = _view_in(copy, context, replica.rules_in_force(rules))
+    if has_new_default := copy.has_new_default(context):
+        view = await _with_new_default(view.copy(), replica, context.preamble, rules)
+    if has_new_default or copy.follows_newer_policy(context):
+        view, _ = await fitted(view, None, None)
+    return view
+
+
+def _view_in(machine: ShardState, context: Context, rules: Rules) -> WindowView:
     plan = machine.kept_plan(context, rules)
     meta = context.meta if plan else machine.live_meta(context)
     return WindowView(

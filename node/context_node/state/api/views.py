@@ -362,8 +362,8 @@ class TrialResult(msgspec.Struct, frozen=True):
     over_budget: bool
     leaves: Ranges
     summarized: list[tuple[int, int]]
-    """The messages that the policy being tested would replace, for example with a summary. Each
-    entry is a range: the first and the last seq."""
+    """The messages that a summary or another replacement stands for, or that wait for the policy's
+    next summary. Each entry is a range: the first and the last seq."""
     rewrites: Annotated[int, Meta(ge=0)]
     """How many times the previewed policy changed the window's existing content, for example by
     dropping old messages. Appends do not count."""
@@ -371,17 +371,35 @@ class TrialResult(msgspec.Struct, frozen=True):
     """The estimated prompt cache hit rate if the chat had used this policy. It is the share of
     input tokens that could be reused from the preceding model call."""
     window: Annotated[bytes, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
+    summary_due: bool = False
+    """Whether the policy will ask for a summary, which changes this window when it arrives."""
+
+
+class SettingChange(msgspec.Struct, frozen=True):
+    """A setting of a context that a `PUT` would change, whether the context has it itself or from
+    a policy. A value is null if there is none."""
+
+    name: str
+    before: Any
+    after: Any
+    set_by_calls: Literal["yes", "maybe", "no"]
+    """Whether the app's calls carry this setting, so that its next call undoes the change. `maybe`:
+    they carry settings, and this one has the context's own value."""
 
 
 class PolicyPreview(msgspec.Struct, frozen=True):
     """Compares the windows that a conversation gets with its current settings (`before`) and with
-    proposed settings (`after`). If the conversation is very long, only the messages from `from_seq`
-    on are used."""
+    proposed settings (`after`). `rewrites` and `stable_share` come from a replay of the messages
+    from `from_seq` on."""
 
     from_seq: Seq
     last_seq: Count
     before: TrialResult
     after: TrialResult
+    changes: list[SettingChange] | UnsetType = UNSET
+    """For a stored context: all settings that would change."""
+    revision: int | UnsetType = UNSET
+    """For a stored context: its revision. Pass it to the `PUT` as `if_revision`."""
 
 
 @dataclass(frozen=True, slots=True)
