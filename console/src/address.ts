@@ -1,4 +1,7 @@
-/** What an address shows: `/#/chat-1`, with `?version=5`, `?branch=3` or `?message=7`. */
+/** What an address shows: `/#/chat-1`, with any of `?version=5&branch=3&message=7&raw=1`. */
+
+import { createContext } from "preact";
+import { useContext } from "preact/hooks";
 
 export interface Place {
   /** The conversation; empty for none. */
@@ -7,14 +10,19 @@ export interface Place {
   version: number | null;
   /** A message of the branch to look at, null for the branch of the window. */
   branch: number | null;
-  /** A message of the active branch to go to. */
+  /** A message of that branch to go to. */
   message: number | null;
+  /** Whether texts are shown as the model reads them, instead of as Markdown. */
+  raw: boolean;
 }
 
+const NUMBERS = ["version", "branch", "message"] as const;
+
 export function placeOf(hash: string): Place {
-  const [path = "", query] = hash.replace(/^#[^/]*\/?/, "").split("?");
-  const [version, branch, message] = ["version", "branch", "message"].map((name) => {
-    const value = Number(new URLSearchParams(query).get(name));
+  const [path = "", search] = hash.replace(/^#[^/]*\/?/, "").split("?");
+  const query = new URLSearchParams(search);
+  const [version, branch, message] = NUMBERS.map((name) => {
+    const value = Number(query.get(name));
     return value > 0 ? value : null;
   });
   let id = path;
@@ -23,16 +31,21 @@ export function placeOf(hash: string): Place {
   } catch {
     // Someone has typed it. The node says what is wrong with it.
   }
-  return { id, version: version!, branch: version ? null : branch!, message: message! };
+  return { id, version: version!, branch: branch!, message: message!, raw: query.has("raw") };
 }
 
-export function addressOf({ id = "", version, branch, message }: Partial<Place>): string {
-  const query = version
-    ? `?version=${version}`
-    : branch
-      ? `?branch=${branch}`
-      : message
-        ? `?message=${message}`
-        : "";
-  return `#/${encodeURIComponent(id)}${query}`;
+export function addressOf(place: Partial<Place>): string {
+  const given = [...NUMBERS, "raw" as const].filter((name) => place[name]);
+  const query = given.map((name) => `${name}=${Number(place[name])}`).join("&");
+  return `#/${encodeURIComponent(place.id ?? "")}${query && `?${query}`}`;
+}
+
+/** The place that the console shows. */
+export const Here = createContext(placeOf(""));
+
+/** Gives the address of a message. In the open conversation, it stays with the shown window. */
+export function useMessageAddress() {
+  const here = useContext(Here);
+  return (id: string, message: number | null, rest?: Partial<Place>) =>
+    addressOf({ ...(id === here.id && { ...here, ...rest }), id, message });
 }

@@ -5,6 +5,7 @@ import type {
   ContextResponse,
   ContextsResponse,
   Message,
+  KeyResponse,
   MessagesResponse,
   PolicyPreviewResponse,
   SearchResponse,
@@ -15,7 +16,7 @@ import { changed } from "../../clients/typescript/src/deltas.js";
 import { Events } from "../../clients/typescript/src/following.js";
 
 export type { ContextResponse, Message, PolicyPreviewResponse, WindowResponse };
-export type { ContextsResponse, SearchResponse, SearchResult };
+export type { ContextsResponse, KeyResponse, SearchResponse, SearchResult };
 export type Explained = components["schemas"]["Explained"];
 export type Item = components["schemas"]["WindowItem"];
 export type UsageRow = components["schemas"]["UsageRow"];
@@ -25,6 +26,13 @@ export type Part = components["schemas"]["Part"];
 const KEY = "contextstore.key";
 /** Files are loaded one by one, when they are shown. */
 const media = "reference";
+/** How long a node may take to begin its response. A frozen node keeps its connections open. */
+const READ_TIMEOUT_MS = 10_000;
+const WRITE_TIMEOUT_MS = 60_000;
+/** How long a request waits for its turn under the key's rate limit. */
+const RATE_WAIT_MS = 60_000;
+/** A stream has a heartbeat after 15 seconds of silence. */
+const SILENCE_MS = 25_000;
 
 /** The API key lives as long as the tab. If a node refuses it, the page gets the event `keyrefused`. */
 export const key = {
@@ -56,7 +64,11 @@ interface Options {
 /** The JSON of a response. Throws `ApiError`. */
 export async function call<T>(method: string, path: string, options?: Options): Promise<T> {
   const response = await send(method, path, options);
-  return response.status === 204 ? (undefined as T) : response.json().catch(() => ({}));
+  if (response.status === 204) return undefined as T;
+  const late = new Promise((_, reject) => setTimeout(reject, WRITE_TIMEOUT_MS));
+  return Promise.race([response.json(), late]).catch(() => {
+    throw new ApiError(0, "The node's response has broken off.");
+  });
 }
 
 /** A successful response, whose body is not read yet. Throws `ApiError`. */
@@ -72,10 +84,16 @@ export async function send(
   if (sent) headers.Authorization = `Bearer ${sent}`;
   if (body) headers["Content-Type"] = "application/json";
   if (stream) headers.Accept = "text/event-stream";
-  const request = { method, headers, body: body && JSON.stringify(body), signal: stream };
-  const response = await fetch(`/v1${path}${search}`, request).catch(() => {
-    throw new ApiError(0, "The node does not respond.");
-  });
+  const request = { method, headers, body: body && JSON.stringify(body) };
+  const until = Date.now() + RATE_WAIT_MS;
+  let response = await fetchInTime(`/v1${path}${search}`, request, stream);
+  while (response.status === 429 && !stream) {
+    // At different times, so that the requests of one page do not meet again.
+    const seconds = (Number(response.headers.get("Retry-After")) || 1) * (1 + Math.random());
+    if (Date.now() + 1000 * seconds > until) break;
+    await new Promise((resolve) => setTimeout(resolve, 1000 * seconds));
+    response = await fetchInTime(`/v1${path}${search}`, request);
+  }
   if (response.ok) return response;
   // Someone may have entered another key since.
   if (response.status === 401 && sent === key.get()) {
@@ -85,10 +103,25 @@ export async function send(
   throw new ApiError(response.status, message ?? `Status ${response.status}`, error, details);
 }
 
+/** Only the headers have a deadline, because a download or a stream may take any time. */
+async function fetchInTime(url: string, request: RequestInit, stream?: AbortSignal) {
+  const isRead = request.method === "GET" || request.method === "HEAD";
+  const deadline = new AbortController();
+  const timer = setTimeout(() => deadline.abort(), isRead ? READ_TIMEOUT_MS : WRITE_TIMEOUT_MS);
+  const signal = AbortSignal.any([deadline.signal, ...(stream ? [stream] : [])]);
+  try {
+    return await fetch(url, { ...request, signal });
+  } catch {
+    const doubt = isRead ? "" : " It may have got the request all the same.";
+    throw new ApiError(0, `The node does not respond.${doubt}`);
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
 export const pathOf = (id: string) => `/contexts/${encodeURIComponent(id)}`;
 
-/** The beginning of all ids that the key can use. */
-export const getPrefix = async () => (await call<{ prefix: string }>("GET", "/key")).prefix;
+export const getKey = () => call<KeyResponse>("GET", "/key");
 
 export const getContext = (id: string) => call<ContextResponse>("GET", pathOf(id));
 
@@ -111,46 +144,11 @@ export const getRequest = (id: string, format: string, version: number | null) =
     query: { at_version: version, nearest: version === null ? null : "earlier", format },
   });
 
-/** The words of the list's search field. Those like `user=42` and `attention:poor_cache` select. */
-export function parseSearch(search: string) {
-  const words: string[] = [];
-  const metadata: Query = {};
-  let attention: string | undefined;
-  let turn: string | undefined;
-  for (const word of search.split(/\s+/).filter(Boolean)) {
-    const [name, ...value] = word.split("=");
-    if (name && value.length) metadata[`metadata.${name}`] = value.join("=");
-    else if (/^attention:(over_budget|failing_summaries|poor_cache)$/.test(word))
-      attention = word.split(":")[1];
-    else if (
-      /^turn:(,?(waiting|running|paused|completed|length|step_limit|stopped|failed|abandoned))+$/.test(
-        word,
-      )
-    )
-      turn = word.split(":")[1];
-    else words.push(word);
-  }
-  return { words: words.join(" "), metadata, attention, turn };
-}
-
-/** Contexts by their last message. A word of `search` is the beginning of their ids. */
-export async function listContexts(search: string, cursor?: string): Promise<ContextsResponse> {
-  const { words, metadata, attention, turn } = parseSearch(search);
-  if (!/^[\w.:~@-]{0,256}$/.test(words)) return { contexts: [], next_cursor: null };
-  const query = { order: "-last_message_at", limit: 50, cursor, prefix: words, ...metadata };
-  return call("GET", "/contexts", { query: { ...query, attention, turn } });
-}
-
-/** The messages with the words of `search`, in all contexts that it selects. */
-export function searchContexts(search: string) {
-  const { words, metadata } = parseSearch(search);
-  return call<SearchResponse>("GET", "/search", {
-    query: { q: words, internal: true, ...metadata },
+/** Search the active branch, or that of the message `through`. */
+export const searchContext = (id: string, q: string, through: number | null, limit: number) =>
+  call<SearchResponse>("GET", `${pathOf(id)}/search`, {
+    query: { q, through, limit, internal: true },
   });
-}
-
-export const searchContext = (id: string, q: string) =>
-  call<SearchResponse>("GET", `${pathOf(id)}/search`, { query: { q, limit: 50, internal: true } });
 
 export const listForks = (id: string) =>
   call<ContextsResponse>("GET", "/contexts", {
@@ -170,6 +168,7 @@ export function follow(
     changed: (seq: number) => void;
     /** The stream is open. It does not repeat the changes from before. */
     opened: () => void;
+    /** The window or the newest turn has changed. */
     window: () => void;
     /** The first and last seqs of all that is hidden from the model. */
     hidden: (ranges: [number, number][]) => void;
@@ -200,6 +199,7 @@ export function follow(
         if (event === "context") on.opened();
         on.hidden(data.hidden ?? []);
         return on.window();
+      case "turn":
       case "tombstoned":
         return on.window();
       case "purged":
@@ -216,7 +216,11 @@ export function follow(
     });
     on.lost(false);
     const [reader, events] = [body!.getReader(), new Events()];
-    for (let { value } = await reader.read(); value; { value } = await reader.read()) {
+    const next = async () => {
+      const silence = setTimeout(() => reader.cancel(), SILENCE_MS);
+      return (await reader.read().finally(() => clearTimeout(silence))).value;
+    };
+    for (let value = await next(); value; value = await next()) {
       for (const [event, data] of events.in(value)) {
         if (!stream.aborted) apply(event, JSON.parse(data));
       }

@@ -1,9 +1,9 @@
 /** The cluster: one sentence, then nodes and shards. */
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useState } from "preact/hooks";
 
 import { type ApiError, call } from "./api.ts";
+import { usePolled } from "./polling.tsx";
 import { count, number } from "./words.ts";
 
 /** The fields of `GET /v1/cluster` that the page shows. */
@@ -47,36 +47,16 @@ interface State {
   error?: ApiError;
 }
 
-/** The cluster, if the key may see it. A new `session` has another key. */
+/** The cluster, if the key may see it and the node responds. A new `session` has another key. */
 export function useCluster(session: number): State {
-  const [state, setState] = useState<State>({});
-  useEffect(() => {
-    let timer: ReturnType<typeof setTimeout>;
-    let isOver = false;
-    const refresh = async () => {
-      let error: ApiError | undefined;
-      if (!document.hidden) {
-        try {
-          const cluster = await call<Cluster>("GET", "/cluster");
-          const byName = (one: Node, other: Node) => one.name.localeCompare(other.name);
-          cluster.nodes.sort(byName);
-          if (!isOver) setState({ cluster });
-        } catch (problem) {
-          error = problem as ApiError;
-          if (!isOver) setState({ error });
-        }
-      }
-      // A key without the scope does not get it by itself.
-      const isFinal = error && error.status >= 400 && error.status < 500;
-      if (!isOver && !isFinal) timer = setTimeout(refresh, REFRESH_MS);
-    };
-    refresh();
-    return () => {
-      isOver = true;
-      clearTimeout(timer);
-    };
-  }, [session]);
-  return state;
+  const { value, error, isCurrent } = usePolled(readCluster, [session], REFRESH_MS);
+  return isCurrent ? { cluster: error ? undefined : value, error } : {};
+}
+
+async function readCluster(): Promise<Cluster> {
+  const cluster = await call<Cluster>("GET", "/cluster");
+  cluster.nodes.sort((one, other) => one.name.localeCompare(other.name));
+  return cluster;
 }
 
 /** Leads to the page below, and says what is wrong. */

@@ -1,7 +1,15 @@
-/** Asks for the API key. */
+/** Asks for the API key, and knows what it may do. */
 
-import type { TargetedSubmitEvent } from "preact";
-import { useLayoutEffect, useRef } from "preact/hooks";
+import { createContext, type TargetedSubmitEvent } from "preact";
+import { useContext, useLayoutEffect, useRef, useState } from "preact/hooks";
+
+import type { KeyResponse } from "./api.ts";
+
+/** What the node says about the key. Without keys, it grants every scope. */
+export const Access = createContext<KeyResponse | undefined>(undefined);
+
+export const useScope = (scope: "write" | "admin") =>
+  useContext(Access)?.scopes.includes(scope) ?? false;
 
 interface Props {
   isWrong: boolean;
@@ -10,11 +18,15 @@ interface Props {
 
 export function KeyForm({ isWrong, onKey }: Props) {
   const field = useRef<HTMLInputElement>(null);
+  const [error, setError] = useState(isWrong ? "The node does not know this key." : "");
   // Browsers follow `autofocus` only once, but a wrong key shows the form again.
   useLayoutEffect(() => field.current!.focus(), []);
   const submit = (event: TargetedSubmitEvent<HTMLFormElement>) => {
     event.preventDefault();
-    onKey(`${new FormData(event.currentTarget).get("key")}`.trim());
+    // A key that was copied from a chat or a document may bring invisible characters along.
+    const key = `${new FormData(event.currentTarget).get("key")}`.replace(/[\s\p{Cf}]/gu, "");
+    if (/^[!-~]+$/.test(key)) onKey(key);
+    else setError("This has characters that no key has. Copy the key again.");
   };
   return (
     <main class="key">
@@ -32,7 +44,7 @@ export function KeyForm({ isWrong, onKey }: Props) {
           required
         />
         <button class="main">Open</button>
-        {isWrong && <p role="alert">The node does not know this key.</p>}
+        {error && <p role="alert">{error}</p>}
         <p id="about" class="quiet">
           The key stays in this tab and is gone when you close it. <code>contextstore keys</code>{" "}
           creates one.

@@ -2,13 +2,17 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 
-import { type ContextResponse, listContexts, parseSearch } from "./api.ts";
+import type { ContextResponse } from "./api.ts";
 import { isGatewayChat } from "./gateway.ts";
 import { addressOf } from "./address.ts";
+import { Failure, usePolled } from "./polling.tsx";
+import { listContexts, resolve } from "./query.ts";
 import { MatchesEverywhere } from "./search.tsx";
 import { ago, count, nameOf } from "./words.ts";
 
 const REFRESH_MS = 3_000;
+/** Letters that are typed within this time cause one read. */
+const PAUSE_MS = 150;
 
 interface Props {
   chosen: string;
@@ -17,44 +21,22 @@ interface Props {
 
 export function List({ chosen, onEmpty }: Props) {
   const [search, setSearch] = useState("");
-  const [contexts, setContexts] = useState<ContextResponse[]>();
-  const [cursor, setCursor] = useState<string | null>(null);
-  const [error, setError] = useState("");
+  const [pages, setPages] = useState(1);
   const field = useRef<HTMLInputElement>(null);
-  const hasMore = useRef(false);
-  const { words } = parseSearch(search);
-
+  // All pages are read again, because any of them may show text that was erased.
+  const polled = usePolled(
+    async () => {
+      const resolved = await resolve(search);
+      return { resolved, ...(await listContexts(resolved, pages)) };
+    },
+    [search, pages],
+    REFRESH_MS,
+    search ? PAUSE_MS : 0,
+  );
+  const { contexts, next_cursor, resolved } = polled.value ?? {};
   useEffect(() => {
-    let isOver = false;
-    const refresh = async () => {
-      if (document.hidden) return;
-      try {
-        const page = await listContexts(search);
-        if (isOver) return;
-        const ids = new Set(page.contexts.map(({ id }) => id));
-        // Someone may be reading further pages, so they stay.
-        setContexts((shown) =>
-          hasMore.current
-            ? [...page.contexts, ...shown!.filter(({ id }) => !ids.has(id))]
-            : page.contexts,
-        );
-        if (!hasMore.current) setCursor(page.next_cursor);
-        setError("");
-        if (!search) onEmpty(page.contexts.length === 0);
-      } catch (error) {
-        if (!isOver) setError((error as Error).message);
-      }
-    };
-    hasMore.current = false;
-    refresh();
-    const timer = setInterval(refresh, REFRESH_MS);
-    addEventListener("contextschanged", refresh);
-    return () => {
-      isOver = true;
-      clearInterval(timer);
-      removeEventListener("contextschanged", refresh);
-    };
-  }, [search]);
+    if (polled.isCurrent && contexts && !search) onEmpty(contexts.length === 0);
+  }, [contexts]);
 
   useEffect(() => {
     const focus = (event: KeyboardEvent) => {
@@ -70,17 +52,6 @@ export function List({ chosen, onEmpty }: Props) {
     return () => removeEventListener("keydown", focus);
   }, []);
 
-  const more = async () => {
-    hasMore.current = true;
-    try {
-      const page = await listContexts(search, cursor!);
-      setContexts((shown) => [...(shown ?? []), ...page.contexts]);
-      setCursor(page.next_cursor);
-    } catch (error) {
-      setError((error as Error).message);
-    }
-  };
-
   return (
     <nav class="list" aria-label="Conversations">
       <header>
@@ -91,10 +62,15 @@ export function List({ chosen, onEmpty }: Props) {
           placeholder="Words, id or user=42"
           title="Words of a message, the beginning of an id, or a metadata field like user=42. Shortcut: /"
           value={search}
-          onInput={(event) => setSearch(event.currentTarget.value)}
+          onInput={(event) => (setSearch(event.currentTarget.value), setPages(1))}
         />
       </header>
-      {error && <p role="alert">{error}</p>}
+      <Failure of={polled} />
+      {resolved?.unmatched?.map((term) => (
+        <p key={term} class="quiet">
+          No conversation has the metadata {term}, so it counts as words.
+        </p>
+      ))}
       <ul onKeyDown={moveFocus}>
         {contexts?.map((context) => (
           <li key={context.id}>
@@ -102,15 +78,15 @@ export function List({ chosen, onEmpty }: Props) {
           </li>
         ))}
       </ul>
-      {contexts?.length === 0 && !words && (
+      {contexts?.length === 0 && !resolved?.words && (
         <p class="quiet">{search ? "No conversation matches this." : "No conversations yet."}</p>
       )}
-      {cursor && (
-        <button class="link" onClick={more}>
+      {next_cursor && (
+        <button class="link" onClick={() => setPages(pages + 1)}>
           Show more
         </button>
       )}
-      {words && <MatchesEverywhere search={search} />}
+      {resolved?.words && <MatchesEverywhere search={resolved} />}
     </nav>
   );
 }
@@ -125,6 +101,7 @@ function Entry({ context, isChosen }: { context: ContextResponse; isChosen: bool
       <time dateTime={time}>{ago(time)}</time>
       {name !== id && <span title={id}>{id}</span>}
       <span>
+        {context.status === "tombstoned" && "deleted · "}
         {/* In a chat of the gateway, that number includes the records of responses. */}
         {!isGatewayChat(id) && `${count(last_seq, "message")} · `}
         window {Math.ceil((100 * used_tokens) / token_budget)} %

@@ -1,14 +1,15 @@
 /** The console: a list of conversations, and beside it the chosen one. */
 
 import { render } from "preact";
-import { useCallback, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useCallback, useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 
-import { key } from "./api.ts";
+import { getKey, key } from "./api.ts";
 import { ClusterLink, ClusterPage, useCluster } from "./cluster.tsx";
-import { KeyForm } from "./key.tsx";
+import { Access, KeyForm } from "./key.tsx";
 import { List } from "./list.tsx";
-import { addressOf, type Place, placeOf } from "./address.ts";
+import { addressOf, Here, type Place, placeOf } from "./address.ts";
 import { Overview } from "./overview.tsx";
+import { usePolled } from "./polling.tsx";
 import { PrivacyPage } from "./privacy/page.tsx";
 import { Reader } from "./conversation/reader.tsx";
 import { Welcome } from "./welcome.tsx";
@@ -18,6 +19,7 @@ const PRIVACY = "#privacy";
 
 /** Versions that pass while someone moves the slider do not get into the address. */
 const PAUSE_MS = 300;
+const KEY_REFRESH_MS = 30_000;
 
 function Console() {
   const [hash, setHash] = useState(location.hash);
@@ -27,7 +29,8 @@ function Console() {
   const [isRefused, setRefused] = useState(false);
   const [session, setSession] = useState(0);
   const state = useCluster(session);
-  const place = placeOf(hash);
+  const access = usePolled(getKey, [session], KEY_REFRESH_MS);
+  const place = useMemo(() => placeOf(hash), [hash]);
   const { id } = place;
   const isCluster = hash === CLUSTER;
   const isPrivacy = hash === PRIVACY;
@@ -58,7 +61,10 @@ function Console() {
     }, PAUSE_MS);
     return () => clearTimeout(timer);
   }, [hash]);
-  const show = useCallback((shown: Partial<Place>) => setHash(addressOf({ ...shown, id })), [id]);
+  const show = useCallback(
+    (change: Partial<Place>) => setHash((shown) => addressOf({ ...placeOf(shown), ...change })),
+    [],
+  );
 
   if (isRefused) {
     const enter = (value: string) => {
@@ -68,40 +74,53 @@ function Console() {
     };
     return <KeyForm isWrong={key.get() !== ""} onKey={enter} />;
   }
+  const changeKey = () => {
+    key.set("");
+    setRefused(true);
+  };
   return (
-    <div
-      class={`console ${id || isCluster || isPrivacy ? "reading" : isEmpty ? "empty" : ""}`}
-      key={session}
-    >
-      <nav class="bar" aria-label="Pages">
-        <b>Context Store</b>
-        <a href="#/" aria-current={!isCluster && !isPrivacy && "page"}>
-          Chats
-        </a>
-        {state.cluster && (
-          <a href={CLUSTER} aria-current={isCluster && "page"}>
-            Cluster
-          </a>
-        )}
-        <a href={PRIVACY} aria-current={isPrivacy && "page"}>
-          Privacy
-        </a>
-        <a href="/docs">API</a>
-        {state.cluster && <ClusterLink cluster={state.cluster} />}
-      </nav>
-      <List chosen={id} onEmpty={setEmpty} />
-      {isCluster ? (
-        <ClusterPage {...state} />
-      ) : isPrivacy ? (
-        <PrivacyPage />
-      ) : id ? (
-        <Reader key={id} place={place} onPlace={show} />
-      ) : isEmpty ? (
-        <Welcome />
-      ) : (
-        isEmpty === false && <Overview />
-      )}
-    </div>
+    <Access.Provider value={access.isCurrent ? access.value : undefined}>
+      <Here.Provider value={place}>
+        <div
+          class={`console ${id || isCluster || isPrivacy ? "reading" : isEmpty ? "empty" : ""}`}
+          key={session}
+        >
+          <nav class="bar" aria-label="Pages">
+            <b>Context Store</b>
+            <a href="#/" aria-current={!isCluster && !isPrivacy && "page"}>
+              Chats
+            </a>
+            {(state.cluster || isCluster) && (
+              <a href={CLUSTER} aria-current={isCluster && "page"}>
+                Cluster
+              </a>
+            )}
+            <a href={PRIVACY} aria-current={isPrivacy && "page"}>
+              Privacy
+            </a>
+            <a href="/docs">API</a>
+            {key.get() && (
+              <button class="link" onClick={changeKey}>
+                Change key
+              </button>
+            )}
+            {state.cluster && <ClusterLink cluster={state.cluster} />}
+          </nav>
+          <List chosen={id} onEmpty={setEmpty} />
+          {isCluster ? (
+            <ClusterPage {...state} />
+          ) : isPrivacy ? (
+            <PrivacyPage />
+          ) : id ? (
+            <Reader key={id} place={place} onPlace={show} />
+          ) : isEmpty ? (
+            <Welcome />
+          ) : (
+            isEmpty === false && <Overview />
+          )}
+        </div>
+      </Here.Provider>
+    </Access.Provider>
   );
 }
 

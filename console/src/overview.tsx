@@ -1,15 +1,16 @@
 /** What the models have billed, what windows have left out, and the chats that need attention. */
 
-import { useEffect, useState } from "preact/hooks";
+import { useRef, useState } from "preact/hooks";
 
 import type { ContextsResponse } from "../../clients/typescript/src/api.js";
 import { addressOf } from "./address.ts";
 import { call, type ContextResponse, type UsageResponse, type UsageRow } from "./api.ts";
 import { describePoorCache } from "./cache.ts";
+import { Failure, usePolled } from "./polling.tsx";
 import { FailedAnswers, readFailed, readRecent, type Recent, RecentChats } from "./recent.tsx";
 import { count, day, nameOf, number, percent, short } from "./words.ts";
 
-const REFRESH_MS = 30_000;
+const REFRESH_MS = 15_000;
 const CHATS_MAX = 5;
 
 /** For each problem, its title and what it is like in one chat. */
@@ -24,38 +25,19 @@ const PROBLEMS: Record<string, [string, (chat: ContextResponse) => string]> = {
 
 export function Overview() {
   const [days, setDays] = useState(30);
-  const [usage, setUsage] = useState<UsageResponse>();
-  const [problems, setProblems] = useState<ContextsResponse[]>();
-  const [recent, setRecent] = useState<Recent[]>();
-  const [failed, setFailed] = useState<ContextsResponse>();
-  const [error, setError] = useState("");
-  useEffect(() => {
-    let isOver = false;
-    let chats: Recent[] = [];
-    const refresh = async () => {
-      if (document.hidden) return;
-      const list = (attention: string) =>
-        call<ContextsResponse>("GET", "/contexts", {
-          query: { attention, order: "-last_message_at", limit: CHATS_MAX },
-        });
-      try {
-        const sums = await call<UsageResponse>("GET", "/usage", { query: { days } });
-        const lists = await Promise.all(Object.keys(PROBLEMS).map(list));
-        chats = await readRecent(chats);
-        const turns = await readFailed();
-        if (!isOver) setFailed(turns);
-        if (!isOver) (setUsage(sums), setProblems(lists), setRecent(chats), setError(""));
-      } catch (error) {
-        if (!isOver) setError((error as Error).message);
-      }
-    };
-    refresh();
-    const timer = setInterval(refresh, REFRESH_MS);
-    return () => {
-      isOver = true;
-      clearInterval(timer);
-    };
-  }, [days]);
+  const known = useRef<Recent[]>([]);
+  const read = async () => {
+    const list = (attention: string) =>
+      call<ContextsResponse>("GET", "/contexts", {
+        query: { attention, order: "-last_message_at", limit: CHATS_MAX },
+      });
+    const usage = await call<UsageResponse>("GET", "/usage", { query: { days } });
+    const problems = await Promise.all(Object.keys(PROBLEMS).map(list));
+    known.current = await readRecent(known.current);
+    return { usage, problems, recent: known.current, failed: await readFailed() };
+  };
+  const polled = usePolled(read, [days], REFRESH_MS);
+  const { usage, problems, recent, failed } = polled.value ?? {};
   return (
     <main class="overview" tabIndex={0}>
       <header>
@@ -72,7 +54,7 @@ export function Overview() {
           ))}
         </select>
       </header>
-      {error && <p role="alert">{error}</p>}
+      <Failure of={polled} />
       {usage &&
         (usage.total.calls ? (
           <Totals {...usage} />

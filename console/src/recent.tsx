@@ -1,13 +1,8 @@
 /** The chats that were active last, and those of their answers that have failed. */
 
 import { addressOf } from "./address.ts";
-import {
-  ApiError,
-  type ContextResponse,
-  type ContextsResponse,
-  getPage,
-  listContexts,
-} from "./api.ts";
+import { ApiError, type ContextResponse, type ContextsResponse, getPage } from "./api.ts";
+import { listContexts } from "./query.ts";
 import { ago, count, moment, nameOf, number, percent } from "./words.ts";
 
 const ROWS = 8;
@@ -20,16 +15,16 @@ export interface Recent {
   failed: { seq: number; ending: unknown; at: string }[];
 }
 
-const FAILED_SEARCH = "turn:failed,abandoned";
+const FAILED = "failed,abandoned";
 
 /** The chats whose newest turn has failed or was abandoned. */
 export function readFailed(): Promise<ContextsResponse> {
-  return listContexts(FAILED_SEARCH);
+  return listContexts({ turn: FAILED });
 }
 
 /** Chats that are unchanged since `known` are not read again. */
 export async function readRecent(known: Recent[]): Promise<Recent[]> {
-  const { contexts } = await listContexts("");
+  const { contexts } = await listContexts({});
   const read = async (chat: ContextResponse) =>
     known.find((old) => old.chat.id === chat.id && old.chat.updated_at === chat.updated_at) ?? {
       chat,
@@ -108,7 +103,7 @@ export function FailedAnswers({ recent, turns }: { recent: Recent[]; turns: Cont
     failed.map(({ seq, ending, at }) => (
       <li key={`${chat.id} ${seq}`}>
         <b class="unwell">{ending === "failed" ? "Failed" : "Abandoned"}</b>
-        <a href={addressOf({ id: chat.id, branch: seq })}>{nameOf(chat)}</a>
+        <a href={addressOf({ id: chat.id, branch: seq, message: seq })}>{nameOf(chat)}</a>
         <span class="quiet">
           message {seq}, {moment(at)}
         </span>
@@ -121,7 +116,7 @@ export function FailedAnswers({ recent, turns }: { recent: Recent[]; turns: Cont
       <p class="quiet">
         {rows.length || "None"} among the newest turns of all chats, and the other answers of the{" "}
         {SEARCHED_CHATS} newest chats.
-        {turns.next_cursor && ` More of these: search for ${FAILED_SEARCH}`}
+        {turns.next_cursor && ` More of these: search for turn:${FAILED}`}
       </p>
       <ul class="attention">{rows}</ul>
     </section>

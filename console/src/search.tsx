@@ -1,66 +1,85 @@
 /** Messages that are found by their words, in one conversation or in many. */
 
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
-import { addressOf } from "./address.ts";
-import {
-  type ContextResponse,
-  getContext,
-  searchContext,
-  searchContexts,
-  type SearchResponse,
-  type SearchResult,
-} from "./api.ts";
+import { useMessageAddress } from "./address.ts";
+import { getContext, searchContext, type SearchResponse, type SearchResult } from "./api.ts";
 import { DialogButton } from "./dialog.tsx";
+import { Failure, type Polled, usePolled } from "./polling.tsx";
+import { type Search, searchContexts } from "./query.ts";
 import { day, nameOf, number } from "./words.ts";
 
 /** Letters that are typed within this time cause one search. */
 const PAUSE_MS = 200;
+/** An open search is repeated, so that erased text leaves it. */
+const REFRESH_MS = 10_000;
+const RESULTS = 20;
+/** The node's limit. */
+const RESULTS_MAX = 100;
+
+interface Found extends SearchResponse {
+  limit: number;
+  /** By id, the names of the conversations, if there are several. */
+  names?: Map<string, string>;
+}
 
 /** For the list: the matches in all conversations that `search` selects by metadata. */
-export function MatchesEverywhere({ search }: { search: string }) {
-  const names = useRef(new Map<string, string>()).current;
-  const { found, error } = useSearch(search, async () => {
-    const response = await searchContexts(search);
-    const ids = new Set(response.results.map(({ context_id }) => context_id));
-    const learn = (context: ContextResponse) => names.set(context.id, nameOf(context));
-    const unknown = [...ids].filter((id) => !names.has(id));
-    await Promise.allSettled(unknown.map((id) => getContext(id).then(learn)));
-    return response;
+export function MatchesEverywhere({ search }: { search: Search }) {
+  const outcome = useSearch([search], 0, async (limit) => {
+    const response = await searchContexts(search, limit);
+    // Each name takes a request, so further conversations go by their ids.
+    const ids = [...new Set(response.results.map(({ context_id }) => context_id))].slice(
+      0,
+      RESULTS,
+    );
+    const names = new Map<string, string>();
+    await Promise.allSettled(ids.map(async (id) => names.set(id, nameOf(await getContext(id)))));
+    return { ...response, names };
   });
-  if (!found && !error) return null;
+  if (!outcome.value && !outcome.error) return null;
   return (
     <section class="everywhere" aria-label="Messages">
       <h2 class="quiet">Messages</h2>
-      <Matches {...{ found, error, names }} />
+      <Matches outcome={outcome} />
     </section>
   );
 }
 
-/** A dialog that searches the active branch. It keeps its words, to go on to the next match. */
-export function SearchButton({ id, onJump }: { id: string; onJump: (seq: number) => void }) {
+interface ButtonProps {
+  id: string;
+  /** The newest message of the branch on the page, if that is not the active one. */
+  through: number | null;
+  onJump: (seq: number) => void;
+}
+
+/** A dialog that searches the shown branch. It keeps its words, to go on to the next match. */
+export function SearchButton({ id, through, onJump }: ButtonProps) {
   const [words, setWords] = useState("");
   return (
     <DialogButton label="Search" title="Search this conversation">
       {(close) => (
-        <SearchForm {...{ id, words, setWords }} onJump={(seq) => (close(), onJump(seq))} />
+        <SearchForm
+          {...{ id, through, words, setWords }}
+          onJump={(seq) => (close(), onJump(seq))}
+        />
       )}
     </DialogButton>
   );
 }
 
-interface FormProps {
-  id: string;
+interface FormProps extends ButtonProps {
   words: string;
   setWords: (words: string) => void;
-  onJump: (seq: number) => void;
 }
 
-function SearchForm({ id, words, setWords, onJump }: FormProps) {
-  const { found, error, isCurrent } = useSearch(words, () => searchContext(id, words));
+function SearchForm({ id, through, words, setWords, onJump }: FormProps) {
+  const outcome = useSearch([words], PAUSE_MS, async (limit) =>
+    words.trim() ? searchContext(id, words, through, limit) : undefined,
+  );
+  const best = outcome.isCurrent && outcome.value?.results[0];
   const submit = (event: Event) => {
     event.preventDefault();
-    if (isCurrent && found?.results[0]) onJump(found.results[0].seq);
+    if (best) onJump(best.seq);
   };
   return (
     <form class="search" role="search" onSubmit={submit}>
@@ -72,47 +91,33 @@ function SearchForm({ id, words, setWords, onJump }: FormProps) {
         value={words}
         onInput={(event) => setWords(event.currentTarget.value)}
       />
-      <Matches {...{ found, error, onJump }} />
+      <Matches {...{ outcome, onJump }} />
     </form>
   );
 }
 
-interface Outcome {
-  found?: SearchResponse;
-  error?: string;
+type Outcome = Polled<Found | undefined> & { showMore: () => void };
+
+function useSearch(
+  inputs: unknown[],
+  delayMs: number,
+  search: (limit: number) => Promise<Omit<Found, "limit"> | undefined>,
+): Outcome {
+  const [expanded, setExpanded] = useState("");
+  const limit = expanded === JSON.stringify(inputs) ? RESULTS_MAX : RESULTS;
+  const read = () => search(limit).then((found) => found && { ...found, limit });
+  const polled = usePolled(read, [...inputs, limit], REFRESH_MS, delayMs);
+  return { ...polled, showMore: () => setExpanded(JSON.stringify(inputs)) };
 }
 
-/** The last outcome stays until that for the new words is there. */
-function useSearch(words: string, search: () => Promise<SearchResponse>) {
-  const [outcome, setOutcome] = useState<Outcome & { words?: string }>({});
-  useEffect(() => {
-    if (!words.trim()) return setOutcome({});
-    let isOver = false;
-    const timer = setTimeout(async () => {
-      const next = await search().then(
-        (found) => ({ found }),
-        (error: Error) => ({ error: error.message }),
-      );
-      if (!isOver) setOutcome({ ...next, words });
-    }, PAUSE_MS);
-    return () => {
-      isOver = true;
-      clearTimeout(timer);
-    };
-  }, [words]);
-  return { ...outcome, isCurrent: outcome.words === words };
-}
-
-interface MatchesProps extends Outcome {
-  /** By id, the names of the conversations, if there are several. */
-  names?: Map<string, string>;
-  onJump?: (seq: number) => void;
-}
-
-function Matches({ found, error, names, onJump }: MatchesProps) {
-  if (error) return <p role="alert">{error}</p>;
+function Matches({ outcome, onJump }: { outcome: Outcome; onJump?: (seq: number) => void }) {
+  const addressOf = useMessageAddress();
+  const { value: found, showMore } = outcome;
+  const names = found?.names;
+  const isFull = found && found.results.length >= found.limit;
   return (
     <div class="matches">
+      <Failure of={outcome} />
       {found?.results.map((result) => {
         const { context_id: id, inserted_at, role, seq } = result;
         const jump = (event: MouseEvent) => {
@@ -121,7 +126,11 @@ function Matches({ found, error, names, onJump }: MatchesProps) {
           onJump(seq);
         };
         return (
-          <a key={`${id} ${seq}`} href={addressOf({ id, message: seq })} onClick={jump}>
+          <a
+            key={`${id} ${seq}`}
+            href={addressOf(id, seq, names && { branch: seq })}
+            onClick={jump}
+          >
             {names && <b>{names.get(id) ?? id}</b>}
             <Snippet {...result} />
             <small>
@@ -133,8 +142,14 @@ function Matches({ found, error, names, onJump }: MatchesProps) {
       })}
       <p class="quiet" role="status">
         {found?.results.length === 0 && "No message has one of these words. "}
+        {isFull && `These are the best ${found.limit} matches, and there may be more. `}
         {found?.complete === false &&
           `Some messages were not searched.${names ? " Add metadata, such as user=42." : ""}`}
+        {isFull && found.limit < RESULTS_MAX && (
+          <button type="button" class="link" onClick={showMore}>
+            Show more matches
+          </button>
+        )}
       </p>
     </div>
   );

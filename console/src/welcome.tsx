@@ -1,23 +1,23 @@
 /** What people see before there is any conversation. */
 
-import { useEffect, useState } from "preact/hooks";
+import { useContext, useState } from "preact/hooks";
 
-import { getPrefix, key } from "./api.ts";
+import { key } from "./api.ts";
+import { Access, useScope } from "./key.tsx";
+import { announceChange } from "./polling.tsx";
 import { loadSamples, SAMPLES } from "./samples.ts";
 
 export function Welcome() {
   const [error, setError] = useState("");
   const [isLoading, setLoading] = useState(false);
-  const [prefix, setPrefix] = useState("");
-  // The list shows the error of a key that cannot read.
-  useEffect(() => void getPrefix().then(setPrefix, () => {}), []);
+  const prefix = useContext(Access)?.prefix ?? "";
+  const mayWrite = useScope("write");
   const load = async () => {
     setLoading(true);
     setError("");
     try {
-      const prefix = await getPrefix();
       await loadSamples(prefix);
-      dispatchEvent(new Event("contextschanged"));
+      announceChange();
       location.hash = `#/${prefix}${SAMPLES[0]!.id}`;
     } catch (error) {
       setError((error as Error).message);
@@ -32,13 +32,15 @@ export function Welcome() {
         sends it the <dfn>window</dfn>: the part of the conversation that fits. Here you see both
         side by side, and why the model does not get a message.
       </p>
-      <p>
-        <button class="main" disabled={isLoading} onClick={load}>
-          {isLoading ? "Loading…" : "Load two sample conversations"}
-        </button>
-      </p>
+      {mayWrite && (
+        <p>
+          <button class="main" disabled={isLoading} onClick={load}>
+            {isLoading ? "Loading…" : "Load two sample conversations"}
+          </button>
+        </p>
+      )}
       {error && <p role="alert">{error}</p>}
-      <h2>Or save your own</h2>
+      <h2>{mayWrite ? "Or save" : "Save"} your own</h2>
       <Commands prefix={prefix} />
     </main>
   );

@@ -1,6 +1,6 @@
 /** What the store adds to a window: recalled messages, and identifiers and notes of evicted ones. */
 
-import { addressOf } from "../address.ts";
+import { useMessageAddress } from "../address.ts";
 import type { Item, WindowResponse } from "../api.ts";
 import { count, number } from "../words.ts";
 import { isList } from "./ranges.ts";
@@ -53,13 +53,14 @@ export function RecalledBlock({ id, block }: { id: string; block: Item }) {
 }
 
 function Quotes({ id, block }: { id: string; block: Item }) {
+  const addressOf = useMessageAddress();
   return (
     <>
       <p class="quiet">
         The store added this to the window. It is not in the history. From{" "}
         {quotedIn(id, block).map(([source, seq]) => (
           <>
-            <a href={addressOf({ id: source, message: seq })}>
+            <a href={addressOf(source, seq)}>
               {source !== id && `${source} `}#{number(seq)}
             </a>{" "}
           </>

@@ -1,12 +1,15 @@
 /** The branches of a conversation, and its forks. Looking at them changes nothing. */
 
 import { createContext } from "preact";
-import { useContext, useEffect, useState } from "preact/hooks";
+import { useContext } from "preact/hooks";
 
 import { type ContextResponse, listForks } from "../api.ts";
 import { addressOf } from "../address.ts";
+import { usePolled } from "../polling.tsx";
 import { count, nameOf, number } from "../words.ts";
 import type { Span } from "./span.ts";
+
+const REFRESH_MS = 15_000;
 
 /** The siblings of the messages on the page, and how to look at the branch of one. */
 export const Branches = createContext({
@@ -40,10 +43,8 @@ const forkPoint = ({ forked_at_seq: seq }: ContextResponse["metadata"]) =>
 /** The source of a fork, and the forks of the conversation. */
 export function Forks({ context: { id, metadata } }: { context: ContextResponse }) {
   const source = typeof metadata.forked_from === "string" && metadata.forked_from;
-  const [page, setPage] = useState<Awaited<ReturnType<typeof listForks>>>();
-  useEffect(() => {
-    listForks(id).then(setPage, () => {}); // The list reports errors of the same request.
-  }, [id]);
+  // The list reports errors of the same request.
+  const page = usePolled(() => listForks(id), [id], REFRESH_MS).value;
   const forks = page?.contexts ?? [];
   if (!source && !forks.length) return null;
   return (

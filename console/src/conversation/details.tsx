@@ -4,7 +4,9 @@ import { useState } from "preact/hooks";
 
 import { call, type Message, pathOf } from "../api.ts";
 import { DialogButton, useAction } from "../dialog.tsx";
+import { useScope } from "../key.tsx";
 import { CAUSE, ERROR, MARKS } from "../marks.ts";
+import { announceChange } from "../polling.tsx";
 import { number } from "../words.ts";
 import { HidingButtons } from "./hiding.tsx";
 import { UsageTable } from "./usage.tsx";
@@ -29,7 +31,7 @@ export function Facts({ message: { metadata, usage } }: Pick<Props, "message">) 
   return (
     <p class="facts">
       {fields.map(([name, value]) => (
-        <span key={name} class="field">
+        <span key={name} class={name === ERROR || name === CAUSE ? "field reason" : "field"}>
           {name}: <b>{`${value}`}</b>
         </span>
       ))}
@@ -45,6 +47,7 @@ export function Facts({ message: { metadata, usage } }: Pick<Props, "message">) 
 export function DetailsButton({ id, message }: Props) {
   const { metadata, seq, usage } = message;
   const path = `${pathOf(id)}/messages/${seq}`;
+  const mayWrite = useScope("write");
   return (
     <DialogButton class="link details" label="Details" title={`Message ${number(seq)}`}>
       {(close) => (
@@ -52,9 +55,13 @@ export function DetailsButton({ id, message }: Props) {
           {usage && <UsageTable usage={{ [usage.model]: usage }} />}
           <h3>Metadata</h3>
           <pre tabIndex={0}>{JSON.stringify(metadata, null, 2)}</pre>
-          <FieldForm path={path} />
-          <HidingButtons id={id} message={message} onDone={close} />
-          <Erasure path={path} onErased={close} />
+          {mayWrite && (
+            <>
+              <FieldForm path={path} />
+              <HidingButtons id={id} message={message} onDone={close} />
+              <Erasure path={path} onErased={close} />
+            </>
+          )}
         </>
       )}
     </DialogButton>
@@ -88,7 +95,7 @@ function Erasure({ path, onErased }: { path: string; onErased: () => void }) {
   const { alert, isBusy, run } = useAction();
   const erase = run(async () => {
     await call("DELETE", path);
-    dispatchEvent(new Event("contextschanged")); // The list may show its text.
+    announceChange(); // The list may show its text.
     onErased();
   });
   return (

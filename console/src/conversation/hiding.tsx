@@ -5,6 +5,7 @@ import { useContext } from "preact/hooks";
 
 import { call, type Message, pathOf } from "../api.ts";
 import { useAction } from "../dialog.tsx";
+import { useScope } from "../key.tsx";
 import { number } from "../words.ts";
 
 /** The last message that is cleared; 0 if there is none. */
@@ -54,14 +55,17 @@ export function HidingButtons({ id, message: { hidden, seq }, onDone }: Props) {
 export function ClearedNotice({ id }: { id: string }) {
   const clearedSeq = useContext(ClearedSeq);
   const { alert, isBusy, run } = useAction();
+  const mayWrite = useScope("write");
   if (!clearedSeq) return null;
   return (
     <>
       <p class="elsewhere" role="status">
         The context is cleared up to message {number(clearedSeq)}.{" "}
-        <button class="link" disabled={isBusy} onClick={run(() => clear(id, 0))}>
-          Undo
-        </button>
+        {mayWrite && (
+          <button class="link" disabled={isBusy} onClick={run(() => clear(id, 0))}>
+            Undo
+          </button>
+        )}
       </p>
       {alert}
     </>

@@ -8,6 +8,12 @@ const escape = (text: string) => text.replace(/[&<>"]/g, (sign) => `&#${sign.cha
 const marked = new Marked({
   gfm: true,
   breaks: true,
+  // Neither a line like `[note]: text` nor the stars of `2*3*4` may vanish. `false` means "as usual".
+  tokenizer: {
+    def: () => undefined,
+    emStrong: (text, _masked, before = "") =>
+      /\w/.test(before) && /^\*\*?\w/.test(text) ? undefined : false,
+  },
   renderer: {
     html: ({ text }) => escape(text),
     // A picture from elsewhere would tell its server who reads this.

@@ -3,6 +3,7 @@
 import { createContext, Fragment } from "preact";
 import { useContext, useLayoutEffect, useRef, useState } from "preact/hooks";
 
+import { Here } from "../address.ts";
 import type { Message, Part } from "../api.ts";
 import { Attachment, InlineFile, referencesIn } from "./attachments.tsx";
 import { rendered } from "./markdown.ts";
@@ -24,18 +25,21 @@ const STATES: Record<string, string> = {
   "output-error": "failed",
 };
 
-/** The ids of the tool calls that have no result yet. */
-export const Waiting = createContext<ReadonlySet<string>>(new Set());
+/** By id, what each tool call without a result waits for. */
+export const Waiting = createContext<Readonly<Record<string, string>>>({});
 
 const callOf = (part: Record<string, any>) =>
   `${part.tool_call_id ?? part.toolCallId ?? part.tool_use_id ?? part.id}`;
 
-/** The ids of the calls in these messages that have no result in them. */
-export function waitingIn(messages: readonly Message[]): string[] {
+/** The calls that have no result in these messages. The turn has paused at the `undecided` ones. */
+export function waitingIn(messages: readonly Message[], undecided: readonly string[] = []) {
   const parts = messages.flatMap((message) => message.parts);
   const idsOf = (types: string[]) => parts.filter(({ type }) => types.includes(type)).map(callOf);
   const done = new Set(idsOf(RESULTS));
-  return idsOf(CALLS).filter((id) => !done.has(id));
+  const noteOf = (id: string) =>
+    STATES[undecided.includes(id) ? "approval-requested" : "input-available"];
+  const waiting = idsOf(CALLS).filter((id) => !done.has(id));
+  return Object.fromEntries(waiting.map((id) => [id, noteOf(id)]));
 }
 
 export function Parts({ parts }: { parts: readonly Part[] }) {
@@ -67,15 +71,13 @@ function OnePart({ part }: { part: Part }) {
     return (
       <>
         <Folded label={`${name}`} mark="→" text={textOf(any.input)} note={STATES[any.state]} />
-        {output === undefined ? null : <Folded label="Result" mark="←" text={textOf(output)} />}
+        {output !== undefined && <Result output={output} isError={any.state === "output-error"} />}
       </>
     );
   }
   if (CALLS.includes(type)) return <Call name={`${name}`} part={any} />;
   if (RESULTS.includes(type)) {
-    return (
-      <Folded label={`${name || "Result"}`} mark="←" text={textOf(any.output ?? any.content)} />
-    );
+    return <Result name={name} output={any.output ?? any.content} isError={hasFailed(any)} />;
   }
   if (SHOWN_MEDIA.includes(type)) return <Media part={any} />;
   if (type === "step-start") return null;
@@ -86,10 +88,14 @@ function Text({ text }: { text: string }) {
   const [isWhole, setWhole] = useState(false);
   const container = useRef<HTMLDivElement>(null);
   const shown = isWhole ? text : text.slice(0, TEXT_MAX);
-  useLayoutEffect(() => container.current!.replaceChildren(rendered(shown)), [shown]);
+  const { raw } = useContext(Here);
+  useLayoutEffect(
+    () => container.current!.replaceChildren(raw ? shown : rendered(shown)),
+    [shown, raw],
+  );
   return (
     <>
-      <div class="text" ref={container} />
+      <div class={raw ? "text raw" : "text"} ref={container} />
       {shown.length < text.length && (
         <button class="link" onClick={() => setWhole(true)}>
           Show all {text.length.toLocaleString("en")} characters
@@ -100,9 +106,22 @@ function Text({ text }: { text: string }) {
 }
 
 function Call({ name, part }: { name: string; part: Record<string, any> }) {
-  const note = useContext(Waiting).has(callOf(part)) ? "waits for its result" : undefined;
+  const waiting = useContext(Waiting);
+  const note = Object.hasOwn(waiting, callOf(part)) ? waiting[callOf(part)] : undefined;
   return <Folded label={name} mark="→" text={textOf(part.input)} note={note} />;
 }
+
+function Result({ name, output, isError }: { name?: unknown; output: unknown; isError: boolean }) {
+  const label = isError ? `Error${name ? ` of ${name}` : ""}` : `${name || "Result"}`;
+  return <Folded label={label} mark="←" text={textOf(output)} isError={isError} />;
+}
+
+/** Each format marks a tool's error in its own way. */
+const hasFailed = ({ is_error, isError, output, status }: Record<string, any>) =>
+  is_error === true ||
+  isError === true ||
+  ["failed", "error"].includes(status) ||
+  ["error-text", "error-json"].includes(output?.type);
 
 interface FoldedProps {
   label: string;
@@ -110,17 +129,18 @@ interface FoldedProps {
   mark?: string;
   /** What a reader should know without opening it. */
   note?: string;
+  isError?: boolean;
 }
 
 /** One line that opens to the whole text. */
-function Folded({ label, text, mark = "", note }: FoldedProps) {
+function Folded({ label, text, mark = "", note, isError }: FoldedProps) {
   const [isOpen, setOpen] = useState(false);
   const preview = text.slice(0, PREVIEW_MAX).replace(/\s+/g, " ");
   return (
     <details class="folded" onToggle={(event) => setOpen(event.currentTarget.open)}>
       <summary>
         {mark && <span aria-hidden="true">{mark} </span>}
-        <b>{label}</b> {note && <span class="note">{note} </span>}
+        <b class={isError ? "unwell" : ""}>{label}</b> {note && <span class="note">{note} </span>}
         {!isOpen && <span class="preview">{preview}</span>}
       </summary>
       {isOpen && <pre tabIndex={0}>{text}</pre>}

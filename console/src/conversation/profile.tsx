@@ -1,12 +1,16 @@
 /** What is remembered about the user of a conversation. */
 
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
 import type { Profile } from "../../../clients/typescript/src/api.js";
 import { addressOf } from "../address.ts";
 import { call, type ContextResponse } from "../api.ts";
 import { DialogButton, useAction } from "../dialog.tsx";
+import { useScope } from "../key.tsx";
+import { announceChange, Failure, usePolled } from "../polling.tsx";
 import { moment, number } from "../words.ts";
+
+const REFRESH_MS = 10_000;
 
 export function ProfileButton({ context }: { context: ContextResponse }) {
   const scope = context.policy.recall?.scope;
@@ -22,16 +26,17 @@ export function ProfileButton({ context }: { context: ContextResponse }) {
 }
 
 function Entries({ query, close }: { query: Record<string, string>; close: () => void }) {
-  const [profile, setProfile] = useState<Profile>();
+  const polled = usePolled(() => call<Profile>("GET", "/profile", { query }), [query], REFRESH_MS);
+  const profile = polled.value;
+  const mayWrite = useScope("write");
   const [draft, setDraft] = useState({ text: "", replaces: [] as number[] });
   const { alert, isBusy, run } = useAction();
-  const load = async () => {
-    setProfile(await call<Profile>("GET", "/profile", { query }));
+  const load = () => {
+    announceChange();
     setDraft({ text: "", replaces: [] });
   };
-  useEffect(() => void run(load)(), []);
   const save = run(() => call("POST", "/profile", { query, body: draft }).then(load));
-  if (!profile) return <>{alert}</>;
+  if (!profile) return <Failure of={polled} />;
   const chars = profile.entries.reduce((sum, { text }) => sum + [...text].length, 0);
   return (
     <>
@@ -50,30 +55,37 @@ function Entries({ query, close }: { query: Record<string, string>; close: () =>
                 source
               </a>
             ))}
-            <button class="link" onClick={() => setDraft({ text, replaces: [id] })}>
-              Edit
-            </button>
-            <button
-              class="link"
-              disabled={isBusy}
-              onClick={run(() => call("DELETE", `/profile/${id}`, { query }).then(load))}
-            >
-              Forget
-            </button>
+            {mayWrite && (
+              <>
+                <button class="link" onClick={() => setDraft({ text, replaces: [id] })}>
+                  Edit
+                </button>
+                <button
+                  class="link"
+                  disabled={isBusy}
+                  onClick={run(() => call("DELETE", `/profile/${id}`, { query }).then(load))}
+                >
+                  Forget
+                </button>
+              </>
+            )}
           </li>
         ))}
       </ul>
-      <form class="fields" onSubmit={save}>
-        <label>
-          Fact
-          <input
-            required
-            value={draft.text}
-            onInput={({ currentTarget }) => setDraft({ ...draft, text: currentTarget.value })}
-          />
-        </label>
-        <button disabled={isBusy}>{draft.replaces.length ? "Save" : "Add"}</button>
-      </form>
+      {mayWrite && (
+        <form class="fields" onSubmit={save}>
+          <label>
+            Fact
+            <input
+              required
+              value={draft.text}
+              onInput={({ currentTarget }) => setDraft({ ...draft, text: currentTarget.value })}
+            />
+          </label>
+          <button disabled={isBusy}>{draft.replaces.length ? "Save" : "Add"}</button>
+        </form>
+      )}
+      <Failure of={polled} />
       {alert}
     </>
   );

@@ -164,6 +164,15 @@ export function lacksOf({ explanation = [] }: WindowResponse): string[] {
   });
 }
 
+/** By seq, the messages of a window that lack something. */
+export function cutItems({ explanation = [], messages }: WindowResponse): Map<number, Item> {
+  const lacking = explanation.filter(({ state }) => state in LACKS);
+  const cut = messages.filter(
+    ({ seq }) => seq && lacking.some(({ from_seq, to_seq }) => from_seq <= seq && seq <= to_seq),
+  );
+  return new Map(cut.map((item) => [item.seq!, item]));
+}
+
 /** Whether the model gets at least a part of these messages. */
 export const isSeen = ({ state }: Range) =>
   ["here", "shortened", "cleared", "partial", "recalled"].includes(state);

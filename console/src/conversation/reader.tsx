@@ -3,16 +3,16 @@
 import type { RefObject, VNode } from "preact";
 import { useCallback, useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 
-import type { Message, Side } from "../api.ts";
-import { addressOf, type Place } from "../address.ts";
+import type { ContextResponse, Message, Side } from "../api.ts";
+import { type Place, useMessageAddress } from "../address.ts";
 import { SearchButton } from "../search.tsx";
-import { count, day, nameOf, number } from "../words.ts";
+import { count, nameOf, number } from "../words.ts";
 import { blocksOf, RecalledBlock } from "./additions.tsx";
-import { Branches, Forks, Switcher } from "./branches.tsx";
-import { DetailsButton, Facts } from "./details.tsx";
-import { ClearedNotice, ClearedSeq, HiddenLabel } from "./hiding.tsx";
+import { Branches, Forks } from "./branches.tsx";
+import { ClearedNotice, ClearedSeq } from "./hiding.tsx";
+import { CutItems, type MessageProps, OneMessage } from "./message.tsx";
 import { Parts, Waiting, waitingIn } from "./parts.tsx";
-import { askerOf, isSeen, type Range, rangesOf, titleOf } from "./ranges.ts";
+import { askerOf, cutItems, isSeen, type Range, rangesOf, titleOf } from "./ranges.ts";
 import { ProfileButton } from "./profile.tsx";
 import { RetentionButton } from "./retention.tsx";
 import type { Span } from "./span.ts";
@@ -32,12 +32,19 @@ export function Reader({ place, onPlace }: Props) {
   const onVersion = useCallback(
     (version: number | null, toward: Side = "earlier") => {
       side.current = toward;
-      onPlace({ version });
+      onPlace({ version, branch: null, message: null });
     },
     [onPlace],
   );
   const [clicks, setClicks] = useState(0);
-  const onJump = (message: number) => (setClicks(clicks + 1), onPlace({ message }));
+  const onJump = useCallback(
+    (message: number, rest?: Partial<Place>) => {
+      side.current = "earlier";
+      setClicks((count) => count + 1);
+      onPlace({ ...rest, message });
+    },
+    [onPlace],
+  );
   // The last jump stays, so that the page does not move when the address loses its message.
   const jump = useRef<Jump | undefined>(undefined);
   jump.current = useMemo(
@@ -45,7 +52,7 @@ export function Reader({ place, onPlace }: Props) {
     [place.message, clicks],
   );
   const conversation = useConversation(place, side.current, jump.current);
-  const { context, error, isElsewhere, isLost, span, window } = conversation;
+  const { context, error, isLost, span, through, window } = conversation;
   const { messages, siblings } = span;
   const name = context ? nameOf(context) : id;
   const ranges = useMemo(
@@ -53,13 +60,13 @@ export function Reader({ place, onPlace }: Props) {
     [messages, window],
   );
   const branches = useMemo(
-    () => ({ siblings, onBranch: (branch: number) => onPlace({ branch }) }),
+    () => ({ siblings, onBranch: (branch: number) => onPlace({ branch, message: null }) }),
     [siblings, onPlace],
   );
   // The version of the address may be gone, and the window then has another one.
   useEffect(() => {
     if (version === null || !window || window.version === version) return;
-    onVersion(window.version < context!.version ? window.version : null);
+    onPlace({ version: window.version < context!.version ? window.version : null });
   }, [window]);
 
   return (
@@ -70,13 +77,22 @@ export function Reader({ place, onPlace }: Props) {
         </a>
         {context && (
           <div class="tools">
-            <SearchButton id={id} onJump={onJump} />
-            <TrialButton context={context} onUsed={conversation.reload} />
+            <SearchButton {...{ id, through, onJump }} />
+            <button aria-pressed={place.raw} onClick={() => onPlace({ raw: !place.raw })}>
+              Raw text
+            </button>
+            <TrialButton context={context} onChanged={conversation.reload} />
             <Copy id={id} version={version} />
           </div>
         )}
         <h1 title={name}>{name}</h1>
         <div class="about quiet">
+          {isLost && (
+            <span role="status" class="unwell">
+              Reconnecting… This page may be out of date.
+            </span>
+          )}
+          {context && <TurnLabel turn={context.turn} />}
           {name !== id && <code>{id}</code>}
           {context?.model ? <span>{context.model}</span> : null}
           {context && <span>{policyOf(context.policy)}</span>}
@@ -92,7 +108,6 @@ export function Reader({ place, onPlace }: Props) {
           {context && <UsageButton usage={context.usage} />}
           {context && <ProfileButton context={context} />}
           {context && <RetentionButton context={context} onChanged={conversation.reload} />}
-          {isLost && <span role="status">Reconnecting…</span>}
         </div>
         {context && <Forks context={context} />}
       </header>
@@ -115,7 +130,7 @@ export function Reader({ place, onPlace }: Props) {
       {context && window && window.last_seq > 0 && (
         <WindowBar {...{ context, onVersion, window, version }} />
       )}
-      {isElsewhere && version === null && (
+      {through !== null && version === null && (
         <p class="elsewhere" role="status">
           You are looking at another branch. The user and the model stay on the active one.{" "}
           <button class="link" onClick={() => onVersion(null)}>
@@ -126,7 +141,9 @@ export function Reader({ place, onPlace }: Props) {
       <ClearedSeq.Provider value={context?.cleared_seq ?? 0}>
         {version === null && <ClearedNotice id={id} />}
         <Branches.Provider value={branches}>
-          {window && window.last_seq > 0 && <History {...{ conversation, onVersion, ranges }} />}
+          {window && window.last_seq > 0 && (
+            <History {...{ conversation, onJump, onVersion, ranges }} />
+          )}
         </Branches.Provider>
       </ClearedSeq.Provider>
     </main>
@@ -137,36 +154,39 @@ interface HistoryProps {
   conversation: Conversation;
   ranges: Range[];
   onVersion: (version: number) => void;
+  onJump: MessageProps["onJump"];
 }
 
-function History({ conversation, ranges, onVersion }: HistoryProps) {
-  const { arrived, context, goTo, loadNewer, loadOlder, span, window } = conversation;
+function History({ conversation, ranges, onJump, onVersion }: HistoryProps) {
+  const { arrived, context, error, goTo, loadNewer, loadOlder, span, window } = conversation;
   const { messages, next, previous } = span;
   const scroll = useRef<HTMLDivElement>(null);
   const top = useRef<HTMLDivElement>(null);
   const bottom = useRef<HTMLDivElement>(null);
-  useSteadyScroll(scroll, span);
+  useSteadyScroll(scroll, span, ranges);
   useArrival(scroll, arrived);
   const blocks = useMemo(() => blocksOf(window!), [window]);
   // As text, so that nothing is rendered again while it stays the same.
-  const calls = next === null ? waitingIn(messages).join("\n") : "";
-  const waiting = useMemo(() => new Set(calls.split("\n")), [calls]);
+  const calls = JSON.stringify(next === null ? waitingIn(messages, context!.turn?.undecided) : {});
+  const waiting = useMemo(() => JSON.parse(calls), [calls]);
+  const cut = useMemo(() => cutItems(window!), [window]);
   // Who opened the conversation by a link can scroll it with the keyboard at once.
   useEffect(() => {
     if (document.activeElement !== document.body) scroll.current!.focus({ preventScroll: true });
   }, []);
   // Elements are kept, so that a new page does not render the others again.
-  const elements = useMemo(() => new WeakMap<Message, VNode>(), [onVersion]);
+  const elements = useMemo(() => new WeakMap<Message, VNode>(), [onJump]);
   const elementsOf = (message: Message) => {
     const { id } = context!;
     const element = elements.get(message) ?? (
-      <OneMessage key={message.seq} id={id} message={message} onVersion={onVersion} />
+      <OneMessage key={message.seq} id={id} message={message} onJump={onJump} />
     );
     elements.set(message, element);
     const block = blocks.get(message.seq);
     return block ? [<RecalledBlock key={-message.seq} {...{ id, block }} />, element] : [element];
   };
   useEffect(() => {
+    if (error) return;
     const load = (entries: IntersectionObserverEntry[]) => {
       for (const { isIntersecting, target } of entries) {
         if (isIntersecting) (target === top.current ? loadOlder : loadNewer)();
@@ -176,8 +196,8 @@ function History({ conversation, ranges, onVersion }: HistoryProps) {
     watch.observe(top.current!);
     watch.observe(bottom.current!);
     return () => watch.disconnect();
-    // Observed again after each page, because an end may still be near.
-  }, [messages[0]?.seq, messages.at(-1)?.seq]);
+    // Observed again after each page and after an error, because an end may still be near.
+  }, [messages[0]?.seq, messages.at(-1)?.seq, error]);
   const go = async (position: "beginning" | "end") => {
     await goTo(position);
     requestAnimationFrame(() => {
@@ -212,15 +232,17 @@ function History({ conversation, ranges, onVersion }: HistoryProps) {
         </div>
         <div ref={top}>{previous !== null && <p class="quiet">Loading earlier messages…</p>}</div>
         <Waiting.Provider value={waiting}>
-          {ranges.map((range) => (
-            <section
-              key={range.from}
-              class={`range ${isSeen(range) ? "seen" : "unseen"} ${range.state}`}
-            >
-              <Note id={context!.id} range={range} onVersion={onVersion} />
-              <div class="messages">{range.messages.flatMap(elementsOf)}</div>
-            </section>
-          ))}
+          <CutItems.Provider value={cut}>
+            {ranges.map((range) => (
+              <section
+                key={range.from}
+                class={`range ${isSeen(range) ? "seen" : "unseen"} ${range.state}`}
+              >
+                <Note id={context!.id} range={range} onVersion={onVersion} />
+                <div class="messages">{range.messages.flatMap(elementsOf)}</div>
+              </section>
+            ))}
+          </CutItems.Provider>
         </Waiting.Provider>
         <div ref={bottom}>{next !== null && <p class="quiet">Loading newer messages…</p>}</div>
       </div>
@@ -228,23 +250,25 @@ function History({ conversation, ranges, onVersion }: HistoryProps) {
   );
 }
 
-/** Keeps the message in the middle where it is while others come and go above and below. */
-function useSteadyScroll(scroll: RefObject<HTMLDivElement | null>, span: Span) {
-  const before = useRef(span);
+/** Keeps the message in the middle where it is while others come, go or change above and below. */
+function useSteadyScroll(scroll: RefObject<HTMLDivElement | null>, span: Span, ranges: Range[]) {
+  const before = useRef({ span, ranges });
   const list = scroll.current;
-  let middle: Element | null | undefined;
+  let middle: HTMLElement | null | undefined;
   let position = 0;
   // At the end of the conversation, the page follows new messages.
-  const isFollowing = list && before.current.next === null && list.scrollTop > -2;
-  if (list && before.current !== span && !isFollowing) {
+  const isFollowing = list && before.current.span.next === null && list.scrollTop > -2;
+  if (list && before.current.ranges !== ranges && !isFollowing) {
     const { height, left, top } = list.getBoundingClientRect();
     middle = document.elementFromPoint(left + 100, top + height / 2)?.closest("article");
     position = middle?.getBoundingClientRect().top ?? 0;
   }
   useLayoutEffect(() => {
-    before.current = span;
-    if (middle?.isConnected) list!.scrollBy(0, middle.getBoundingClientRect().top - position);
-  }, [span]);
+    before.current = { span, ranges };
+    // By its seq, because a message that moves to another range gets a new element.
+    const moved = middle && list!.querySelector(`[data-seq="${middle.dataset.seq}"]`);
+    if (moved) list!.scrollBy(0, moved.getBoundingClientRect().top - position);
+  }, [ranges]);
 }
 
 /** Shows and marks the message of a jump. */
@@ -253,7 +277,8 @@ function useArrival(scroll: RefObject<HTMLDivElement | null>, arrived?: Jump) {
     const found = arrived && scroll.current!.querySelector(`[data-seq="${arrived.seq}"]`);
     if (!found) return;
     found.setAttribute("data-found", "");
-    found.scrollIntoView();
+    const isShort = found.clientHeight < scroll.current!.clientHeight / 2;
+    found.scrollIntoView({ block: isShort ? "center" : "start" });
     return () => found.removeAttribute("data-found");
   }, [arrived]);
 }
@@ -268,6 +293,7 @@ function Note({ id, range, onVersion }: NoteProps) {
   const { from, items, question, state, summaries, to, version } = range;
   const tokens = items.reduce((sum, item) => sum + item.token_count, 0);
   const why = askerOf(range) || range.why;
+  const addressOf = useMessageAddress();
   return (
     <aside>
       <div>
@@ -289,8 +315,7 @@ function Note({ id, range, onVersion }: NoteProps) {
         )}
         {question ? (
           <p>
-            Quoted for{" "}
-            <a href={addressOf({ id, message: question })}>question #{number(question)}</a>
+            Quoted for <a href={addressOf(id, question)}>question #{number(question)}</a>
           </p>
         ) : state !== "here" && version && !range.messages.every((each) => each.erased) ? (
           <button class="link" onClick={() => onVersion(version - 1)}>
@@ -305,6 +330,7 @@ function Note({ id, range, onVersion }: NoteProps) {
 
 /** The messages of the window that are on the page, a line each. */
 function Items({ id, range: { items, messages } }: Omit<NoteProps, "onVersion">) {
+  const addressOf = useMessageAddress();
   const [first, last] = [messages[0]!.seq, messages.at(-1)!.seq];
   return (
     <ol class="items">
@@ -319,7 +345,7 @@ function Items({ id, range: { items, messages } }: Omit<NoteProps, "onVersion">)
             <li key={seq}>
               {/* As an attribute, so that a search in the page finds each text once. */}
               <a
-                href={addressOf({ id, message: seq })}
+                href={addressOf(id, seq)}
                 aria-label={`Message ${seq}`}
                 data-role={role}
                 data-text={text.slice(0, 80)}
@@ -332,78 +358,22 @@ function Items({ id, range: { items, messages } }: Omit<NoteProps, "onVersion">)
   );
 }
 
-interface MessageProps {
-  id: string;
-  message: Message;
-  onVersion: (version: number) => void;
-}
-
-function OneMessage({ id, message, onVersion }: MessageProps) {
-  const { inserted_at, parts, pinned, role, seq, window_version } = message;
-  const time = new Date(inserted_at);
-  return (
-    <article class={role} data-seq={seq}>
-      <header>
-        <b>{role}</b>
-        <SenderLabel message={message} />
-        <time dateTime={inserted_at} title={time.toLocaleString("en-GB")}>
-          {day(time) !== day(new Date()) && `${day(time)} `}
-          {time.toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit" })}
-        </time>
-        <span>#{number(seq)}</span>
-        {pinned && <span class="pinned">pinned</span>}
-        <EndingLabel message={message} />
-        <AudienceLabel message={message} />
-        <HiddenLabel message={message} />
-        <Switcher seq={seq} />
-      </header>
-      <div class="body">
-        {message.erased ? <p class="erased">This message was erased.</p> : <Parts parts={parts} />}
-        <Facts message={message} />
-        {!message.erased && <DetailsButton id={id} message={message} />}
-        {window_version ? (
-          <button class="link seen-then" onClick={() => onVersion(window_version)}>
-            What the model saw for this answer
-          </button>
-        ) : null}
-      </div>
-    </article>
-  );
-}
-
-/** The name under which somebody has spoken, and the id of a member. */
-function SenderLabel({ message: { metadata, source } }: { message: Message }) {
-  const { name, user } = (metadata.sent_by ?? {}) as { name?: unknown; user?: unknown };
-  const given = (source?.members as { name?: unknown } | undefined)?.name; // As in OpenAI's format.
-  const words = [name ?? given, user && `member ${user}`].filter(Boolean);
-  return words.length ? <bdi>{words.join(", ")}</bdi> : null;
-}
-
-const AUDIENCES = new Map<unknown, string>([
-  ["both", "for the model and the page"],
-  ["model", "only for the model"],
-  ["page", "only for the page"],
-  ["none", "internal note"],
-]);
-
-/** Says whom a message is for, unless its role says the same. */
-function AudienceLabel({ message: { metadata, role } }: { message: Message }) {
-  const usual = role === "system" || role === "developer" ? "model" : "both";
-  const label = metadata.audience !== usual && AUDIENCES.get(metadata.audience);
-  return label ? <span class="hidden-label">{label}</span> : null;
-}
-
-const CUT_ENDINGS: Record<string, string> = {
-  length: "cut at its length",
-  step_limit: "cut at its limit on steps",
+const TURN_STATES: Record<string, string> = {
+  waiting: "A question waits for a worker",
+  running: "An answer is running",
+  paused: "Paused for an approval",
 };
 
-/** Says that an answer is being written, or was not completed. */
-function EndingLabel({ message: { metadata } }: { message: Message }) {
-  const ending = metadata.unfinished ? "being written" : metadata.ending;
-  if (typeof ending !== "string" || ending === "completed") return null;
-  const isBad = ending === "failed" || ending === "abandoned";
-  return <span class={isBad ? "unwell" : ""}>{CUT_ENDINGS[ending] ?? ending}</span>;
+function TurnLabel({ turn }: Pick<ContextResponse, "turn">) {
+  const state = turn && TURN_STATES[turn.state];
+  if (!state) return null;
+  const queued = turn.state !== "waiting" && turn.waiting;
+  return (
+    <span class="turn" role="status">
+      {state}
+      {queued ? `, with ${count(queued, "question")} waiting` : ""}
+    </span>
+  );
 }
 
 function policyOf(policy: { strategy?: string; ref?: string }): string {

@@ -4,6 +4,7 @@ import { useState } from "preact/hooks";
 
 import { call, type ContextResponse, pathOf } from "../api.ts";
 import { DialogButton, useAction } from "../dialog.tsx";
+import { useScope } from "../key.tsx";
 import { moment } from "../words.ts";
 
 interface Props {
@@ -14,18 +15,23 @@ interface Props {
 export function RetentionButton({ context, onChanged }: Props) {
   const { expires_at } = context;
   const label = expires_at ? `expires ${moment(expires_at)}` : "no expiry";
+  if (!useScope("write")) return <span>{label}</span>;
   return (
     <DialogButton class="link" label={label} title="Retention">
-      {(close) => <Form context={context} onChanged={() => (close(), onChanged())} />}
+      {(close) => <Form {...{ context, onChanged, close }} />}
     </DialogButton>
   );
 }
 
-function Form({ context, onChanged }: Props) {
+function Form({ context, onChanged, close }: Props & { close: () => void }) {
   const [given, setGiven] = useState(context.retention ?? "");
   const { alert, isBusy, run } = useAction();
   const body = { retention: given.trim() || null };
-  const put = run(() => call("PUT", pathOf(context.id), { body }).then(onChanged));
+  // Without it, this would restore a conversation that was deleted meanwhile.
+  const query = { if_revision: context.revision };
+  const put = run(() =>
+    call("PUT", pathOf(context.id), { query, body }).finally(onChanged).then(close),
+  );
   return (
     <>
       <p>

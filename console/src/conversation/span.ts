@@ -45,10 +45,13 @@ export function withLive(span: Span, message: Message): Span {
   return withNewer(span, { ...span, messages: [message], head_seq, siblings: {} });
 }
 
-/** Replace the earlier revision of a message, if the span has one. */
+/** Replace the earlier form of a message, if the span has one. Live text keeps the revision. */
 export function withRevised(span: Span, message: Message): Span {
-  const isEarlier = ({ seq, revision = 0, erased }: Message) =>
-    seq === message.seq && revision < (message.revision ?? 0) && !erased;
+  const arrived = message.revision ?? 0;
+  const isEarlier = ({ seq, revision = 0, erased, live }: Message) =>
+    seq === message.seq &&
+    !erased &&
+    (revision < arrived || (revision === arrived && Boolean(live || message.live)));
   return mapped(span, (shown) => (isEarlier(shown) ? message : shown));
 }
 

@@ -34,7 +34,7 @@ export const isPassing = (error: ApiError) =>
 export const isMissing = (error?: ApiError) => error?.code === "context_not_found";
 const NOTHING: Span = { messages: [], previous: null, next: null, head_seq: 0, siblings: {} };
 
-/** A wish to see a message of the active branch. Each new object is followed once. */
+/** A wish to see a message of the shown branch. Each new object is followed once. */
 export interface Jump {
   seq: number;
 }
@@ -45,8 +45,8 @@ export interface Conversation {
   window?: WindowResponse;
   error?: ApiError;
   isLost: boolean;
-  /** Whether the span is of another branch than the active one. */
-  isElsewhere: boolean;
+  /** The newest message on the branch of the span, if that branch is not active. */
+  through: number | null;
   /** The jump that the span was loaded for. */
   arrived?: Jump;
   loadOlder: () => void;
@@ -59,7 +59,7 @@ export interface Conversation {
 
 /** If the version of the place is gone, the window is the nearest one on this `side` of it. */
 export function useConversation(
-  { id, version, branch }: Place,
+  { id, version, branch, message }: Place,
   side: Side,
   jump?: Jump,
 ): Conversation {
@@ -70,6 +70,7 @@ export function useConversation(
   const [isLost, setLost] = useState(false);
   const [attempt, setAttempt] = useState(0);
   const [arrived, setArrived] = useState<Jump>();
+  const followed = useRef<Jump>(undefined);
   const isLoading = useRef(false);
   const latest = useRef(span);
   latest.current = span;
@@ -78,29 +79,34 @@ export function useConversation(
   if (isNew) wanted.current = { version, side };
   /** The newest message on the branch of an earlier window, if that branch is not active. */
   const [pastHead, setPastHead] = useState<number | null>(null);
-  const chosen = version === null ? branch : pastHead;
+  const chosen = branch ?? (version === null ? null : pastHead);
   /** The newest message on the branch of the span, if that branch is not active. */
   const [through, setThrough] = useState<number | null>(null);
 
   const reload = () => setAttempt((count) => count + 1);
-  const showWindow = async () => {
+  /** Read the wanted window. `show` puts it on the page, or else the error. */
+  const readWindow = async () => {
     const asked = wanted.current;
+    // The user may have chosen another version in the meantime.
+    const ifWanted = (show: () => void) => () => asked === wanted.current && show();
     try {
       const [present, response] = await Promise.all([
         getContext(id),
         getWindow(id, asked.version, asked.side),
       ]);
-      const head = asked.version === null ? null : await otherHead(id, response.head_seq, present);
-      setContext(present);
-      setError(undefined);
-      // The user may have chosen another version in the meantime.
-      if (asked !== wanted.current) return;
-      setWindow(response);
-      setPastHead(head);
+      const other = asked.version === null ? null : await otherHead(id, response.head_seq, present);
+      const show = ifWanted(() => {
+        setContext(present);
+        setError(undefined);
+        setWindow(response);
+        setPastHead(other);
+      });
+      return { head: response.head_seq, show };
     } catch (problem) {
-      if (asked === wanted.current) setError(problem as ApiError);
+      return { show: ifWanted(() => setError(problem as ApiError)) };
     }
   };
+  const showWindow = async () => (await readWindow()).show();
 
   useEffect(() => {
     let end = () => {};
@@ -126,16 +132,20 @@ export function useConversation(
     };
     let wasLost = false;
     const begin = async () => {
+      const read = await readWindow();
       const present = chosen === null ? undefined : await getContext(id);
       const other = present ? await otherHead(id, chosen!, present) : null;
       const page = await getPage(id, { limit: PAGE, through: other });
-      const around = jump && jump !== arrived && !other && (await spanAround(id, jump.seq));
+      // An earlier window opens where it ends, unless the address names a message.
+      const ending = version !== null && (message ?? read.head);
+      const seq = jump !== followed.current ? jump?.seq : ending;
+      const around = seq && (await spanAround(id, seq, other));
       if (isOver) return;
+      followed.current = jump;
       setSpan(around || page);
-      setArrived(jump);
+      setArrived(seq ? { seq } : undefined);
       setThrough(other);
-      await showWindow();
-      if (isOver) return;
+      read.show();
       end = follow(id, other ? present!.head_seq : page.head_seq, {
         message: (message) => {
           // It has siblings, which only a page names.
@@ -178,6 +188,20 @@ export function useConversation(
     return () => clearTimeout(timer);
   }, [version]);
 
+  // The slider may have left the messages that are on the page.
+  useEffect(() => {
+    const [head, first, last] = [window?.head_seq, span.messages[0], span.messages.at(-1)];
+    if (version === null || message !== null || !head || !first) return;
+    if (head < first.seq || head > last!.seq) reload();
+  }, [window?.version]);
+
+  // A read that succeeds clears the error, and scrolling then loads pages again.
+  useEffect(() => {
+    if (!error || !isPassing(error) || isMissing(error)) return;
+    const timer = setTimeout(showWindow, RETRY_MS);
+    return () => clearTimeout(timer);
+  }, [error]);
+
   /** Read one page at a time. */
   const load = async (query: Parameters<typeof getPage>[1], add: (page: Span) => void) => {
     if (isLoading.current) return;
@@ -199,7 +223,7 @@ export function useConversation(
     error,
     isLost,
     arrived,
-    isElsewhere: through !== null,
+    through,
     loadOlder: () =>
       previous !== null &&
       load({ before_seq: previous }, (page) =>
@@ -217,17 +241,22 @@ export function useConversation(
 }
 
 /** A page before this message and one from it on; nothing if the branch ends before it. */
-async function spanAround(id: string, seq: number): Promise<Span | undefined> {
+async function spanAround(
+  id: string,
+  seq: number,
+  through: number | null,
+): Promise<Span | undefined> {
   const [older, newer] = await Promise.all([
-    getPage(id, { before_seq: seq, limit: PAGE }),
-    getPage(id, { after_seq: seq - 1, limit: PAGE }),
+    getPage(id, { before_seq: seq, limit: PAGE, through }),
+    getPage(id, { after_seq: seq - 1, limit: PAGE, through }),
   ]);
   return newer.messages.length ? withOlder(newer, older) : undefined;
 }
 
-/** The end of the newest branch that has this message; null if that is the active branch. */
+/** The end of the newest branch that has this message; null if the active branch has it. */
 async function otherHead(id: string, seq: number, context: ContextResponse) {
   if (!seq || seq === context.head_seq) return null;
-  const { head_seq } = await getPage(id, { limit: 1, through: seq });
-  return head_seq === context.head_seq ? null : head_seq;
+  const { messages } = await getPage(id, { after_seq: seq - 1, limit: 1 });
+  if (messages[0]?.seq === seq) return null;
+  return (await getPage(id, { limit: 1, through: seq })).head_seq;
 }

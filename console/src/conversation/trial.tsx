@@ -2,11 +2,16 @@
 
 import { useEffect, useState } from "preact/hooks";
 
-import { call, type ContextResponse, type PolicyPreviewResponse } from "../api.ts";
-import { DialogButton } from "../dialog.tsx";
-import { count, number } from "../words.ts";
-
-type Trial = PolicyPreviewResponse["before"];
+import {
+  type ApiError,
+  call,
+  type ContextResponse,
+  pathOf,
+  type PolicyPreviewResponse,
+} from "../api.ts";
+import { DialogButton, useAction } from "../dialog.tsx";
+import { useScope } from "../key.tsx";
+import { Changes, Comparison } from "./preview.tsx";
 
 const POLICIES: Record<string, object> = {
   "Keep the task and the user's words": { strategy: "auto", config: {} },
@@ -15,68 +20,54 @@ const POLICIES: Record<string, object> = {
   "Clear old tool results": { strategy: "last_n", config: { clear_tool_results: true } },
   "Leave out old reasoning": { strategy: "skip_parts", config: { kinds: ["reasoning"] } },
 };
+/** What a conversation gets from its named policy, unless it has its own. */
+const INHERITED = ["instructions", "tools", "retention", "token_budget"] as const;
 const PAUSE_MS = 200;
+
+type Settings = Record<string, unknown>;
+type NamedPolicy = Settings & { name: string };
 
 interface Props {
   context: ContextResponse;
-  /** Called when the conversation has the new settings. */
-  onUsed: () => void;
+  /** Called when the conversation has other settings than `context`. */
+  onChanged: () => void;
 }
 
-export function TrialButton({ context, onUsed }: Props) {
+export function TrialButton({ context, onChanged }: Props) {
   return (
     <DialogButton label="Try a policy" title="Try a policy on this conversation">
-      {(close) => <Form context={context} onUsed={() => (close(), onUsed())} />}
+      {(close) => <Form {...{ context, onChanged, close }} />}
     </DialogButton>
   );
 }
 
-function Form({ context, onUsed }: Props) {
-  const [named, setNamed] = useState<Record<string, object>>({});
+function Form({ context, onChanged, close }: Props & { close: () => void }) {
+  const [named, setNamed] = useState<NamedPolicy[]>();
   const [choice, setChoice] = useState("");
-  const [budget, setBudget] = useState(context.token_budget);
-  const [outcome, setOutcome] = useState<PolicyPreviewResponse>();
-  const [error, setError] = useState("");
-  const policy = { ...POLICIES, ...named }[choice];
-  const settings = { policy, token_budget: budget };
-
+  const [budget, setBudget] = useState("");
+  const { alert, isBusy, run } = useAction();
   useEffect(() => {
-    call<{ policies: { name: string }[] }>("GET", "/policies")
-      .then(({ policies }) =>
-        setNamed(Object.fromEntries(policies.map(({ name }) => [name, { ref: name }]))),
-      )
-      .catch((error) => setError(error.message));
+    run(async () => {
+      setNamed((await call<{ policies: NamedPolicy[] }>("GET", "/policies")).policies);
+    })();
   }, []);
-  useEffect(() => {
-    let isOver = false;
-    const body = { context: context.id, ...settings };
-    const timer = setTimeout(async () => {
-      try {
-        const response = await call<PolicyPreviewResponse>("POST", "/policies/preview", { body });
-        if (isOver) return;
-        setOutcome(response);
-        setError("");
-      } catch (error) {
-        if (!isOver) setError((error as Error).message);
-      }
-    }, PAUSE_MS);
-    return () => {
-      isOver = true;
-      clearTimeout(timer);
-    };
-  }, [choice, budget]);
+  const settings = settingsFor(context, named ?? [], choice, budget);
+  const { preview, error, isCurrent } = usePreview(context, settings);
+  const obstacle = useObstacle(context);
+  const hasChanges = Boolean(preview?.changes?.length);
 
-  const use = async () => {
+  const use = run(async () => {
+    const query = { if_revision: preview!.revision };
     try {
-      const path = `/contexts/${encodeURIComponent(context.id)}`;
-      await call("PUT", path, { body: settings });
-      // Otherwise only the next rewrite would follow the new settings.
-      await call("POST", `${path}/compact`, { body: { rebuild: true } });
-      onUsed();
-    } catch (error) {
-      setError((error as Error).message);
+      await call("PUT", pathOf(context.id), { query, body: settings });
+      close();
+    } catch (problem) {
+      if ((problem as ApiError).code !== "version_conflict") throw problem;
+      throw new Error("Nothing was applied, because the conversation has changed. Check it again.");
+    } finally {
+      onChanged();
     }
-  };
+  });
   return (
     <>
       <div class="fields">
@@ -84,9 +75,10 @@ function Form({ context, onUsed }: Props) {
           Policy
           <select value={choice} onChange={(event) => setChoice(event.currentTarget.value)}>
             <option value="">As it is</option>
-            {Object.keys({ ...POLICIES, ...named }).map((name) => (
-              <option key={name}>{name}</option>
-            ))}
+            {named &&
+              [...Object.keys(POLICIES), ...named.map(({ name }) => name)].map((name) => (
+                <option key={name}>{name}</option>
+              ))}
           </select>
         </label>
         <label>
@@ -94,71 +86,88 @@ function Form({ context, onUsed }: Props) {
           <input
             type="number"
             min={1}
+            placeholder={settings.follow_policy ? "The policy's" : `${context.token_budget}`}
             value={budget}
-            onInput={({ currentTarget: { valueAsNumber } }) =>
-              valueAsNumber > 0 && setBudget(valueAsNumber)
-            }
+            onInput={(event) => setBudget(event.currentTarget.value)}
           />
         </label>
       </div>
       {error && <p role="alert">{error}</p>}
-      {outcome && <Outcome {...outcome} />}
+      {preview && (
+        <div class="trial" aria-busy={!isCurrent}>
+          <Comparison {...preview} />
+          <Changes id={context.id} changes={preview.changes ?? []} />
+        </div>
+      )}
+      {alert}
       <footer>
-        <button class="main" disabled={!outcome || !!error} onClick={use}>
-          Use it for this conversation
-        </button>
-        <p class="quiet">Nothing changes until then. The history always stays.</p>
+        {!obstacle && (
+          <button class="main" disabled={!isCurrent || !hasChanges || isBusy} onClick={use}>
+            Use it for this conversation
+          </button>
+        )}
+        <p class="quiet">{obstacle || "Nothing changes until then."}</p>
       </footer>
     </>
   );
 }
 
-const ROWS: [string, (trial: Trial) => string][] = [
-  ["Size of the last window", (trial) => count(trial.used_tokens, "token")],
-  ["Messages that the model does not get", (trial) => rangesText(trial.leaves)],
-  ["Times that the window was rewritten", (trial) => number(trial.rewrites)],
-  ["Tokens that a prompt cache saves", (trial) => `${Math.round(100 * trial.stable_share)} %`],
-];
-
-const SUMMARIZED: (typeof ROWS)[number] = [
-  "Of these, in a summary",
-  (trial) => rangesText(trial.summarized),
-];
-
-function Outcome({ before, after }: PolicyPreviewResponse) {
-  const hasSummary = before.summarized.length + after.summarized.length > 0;
-  const rows = hasSummary ? [...ROWS.slice(0, 2), SUMMARIZED, ...ROWS.slice(2)] : ROWS;
-  return (
-    <>
-      <table>
-        <thead>
-          <tr>
-            <td />
-            <th scope="col">Now</th>
-            <th scope="col">Then</th>
-          </tr>
-        </thead>
-        <tbody>
-          {rows.map(([title, valueOf]) => (
-            <tr key={title}>
-              <th scope="row">{title}</th>
-              <td>{valueOf(before)}</td>
-              <td>
-                {valueOf(before) === valueOf(after) ? valueOf(after) : <b>{valueOf(after)}</b>}
-              </td>
-            </tr>
-          ))}
-        </tbody>
-      </table>
-      {hasSummary && (
-        <p class="quiet">The trial writes no summaries. It counts their maximum size.</p>
-      )}
-    </>
-  );
+/** The body for both the preview and the PUT. */
+function settingsFor(
+  context: ContextResponse,
+  named: NamedPolicy[],
+  choice: string,
+  budget: string,
+): Settings {
+  const typed = budget ? { token_budget: Number(budget) } : undefined;
+  if (!choice) return { ...typed };
+  const chosen = named.find(({ name }) => name === choice);
+  if (chosen) {
+    const ofPolicy = chosen.token_budget ? { follow_policy: true } : {};
+    return { policy: { ref: choice }, ...(typed ?? ofPolicy) };
+  }
+  // A strategy takes the place of the whole policy, so the rest of that is carried over.
+  const own: Settings = { ...context, token_budget: context.own_settings.token_budget };
+  const policy = (context.own_settings.policy ?? context.policy) as ContextResponse["policy"];
+  const present: Settings = named.find(({ name }) => name === policy.ref) ?? policy;
+  const kept = INHERITED.filter((name) => present[name] && !own[name]);
+  return {
+    ...Object.fromEntries(kept.map((name) => [name, present[name]])),
+    policy: { ...POLICIES[choice], recall: present.recall },
+    ...typed,
+  };
 }
 
-function rangesText(ranges: number[][]): string {
-  const texts = ranges.map(([from, to]) => (from === to ? `${from}` : `${from} to ${to}`));
-  const more = texts.length > 3 ? ` and ${texts.length - 3} more ranges` : "";
-  return texts.slice(0, 3).join(", ") + more || "none";
+/** The last preview stays on the page until that of the present settings has come. */
+function usePreview({ id, revision }: ContextResponse, settings: Settings) {
+  const asked = JSON.stringify([revision, settings]);
+  const [outcome, setOutcome] = useState<{
+    asked?: string;
+    preview?: PolicyPreviewResponse;
+    error?: string;
+  }>({});
+  useEffect(() => {
+    let isOver = false;
+    const timer = setTimeout(async () => {
+      const body = { context: id, ...settings };
+      const next = await call<PolicyPreviewResponse>("POST", "/policies/preview", { body }).then(
+        (preview) => ({ preview }),
+        (error: Error) => ({ error: error.message }),
+      );
+      if (!isOver) setOutcome({ ...next, asked });
+    }, PAUSE_MS);
+    return () => {
+      isOver = true;
+      clearTimeout(timer);
+    };
+  }, [asked]);
+  return { ...outcome, isCurrent: outcome.asked === asked };
+}
+
+/** Why no settings can be applied; empty if they can. */
+function useObstacle({ status, turn }: ContextResponse): string {
+  if (!useScope("write")) return "Your key may try settings, but not apply them.";
+  if (status !== "active") return "This conversation is deleted, and takes no changes.";
+  // Its next step would lose the settings that the app has sent with the question.
+  return turn?.state === "running" ? "Wait until the running answer has ended." : "";
 }

@@ -29,26 +29,27 @@ interface Page {
 /** `changes` grows when this page has caused an event. */
 export function Audit({ changes }: { changes: number }) {
   const [typed, setTyped] = useState("");
-  const [shown, setShown] = useState<Page & { context_id: string }>();
+  const [shown, setShown] = useState<Page & { wanted: string }>();
   const { alert, isBusy, run } = useAction();
-  const read = (context_id: string, before?: Page) =>
+  const read = (wanted: string, before?: Page) =>
     run(async () => {
-      const query = { context_id, limit: PAGE, cursor: before?.next_cursor };
+      const query = { ...filterOf(wanted), limit: PAGE, cursor: before?.next_cursor };
       const page = await call<Page>("GET", "/audit", { query });
-      setShown({ ...page, context_id, events: [...(before?.events ?? []), ...page.events] });
+      setShown({ ...page, wanted, events: [...(before?.events ?? []), ...page.events] });
     });
-  useEffect(() => void read(shown?.context_id ?? "")(), [changes]);
+  useEffect(() => void read(shown?.wanted ?? "")(), [changes]);
 
   return (
     <section>
       <h2>Audit trail</h2>
       <p class="quiet">
         Erasures, exports and administrative calls. An event has no content, and only a hash of an
-        id.
+        id. To find a user's, enter the selector of their erasure or export, such as{" "}
+        <code>user=42</code> or <code>prefix=acme:&user=42</code>.
       </p>
       <form class="fields" onSubmit={read(typed.trim())}>
         <label>
-          Id of a conversation
+          Id of a conversation, or user=42
           <input value={typed} onInput={(event) => setTyped(event.currentTarget.value)} />
         </label>
         <button disabled={isBusy}>Show events</button>
@@ -57,12 +58,22 @@ export function Audit({ changes }: { changes: number }) {
       {shown?.events.length === 0 && <p>There are no events.</p>}
       {shown && shown.events.length > 0 && <Events events={shown.events} />}
       {shown?.next_cursor && (
-        <button class="link" disabled={isBusy} onClick={read(shown.context_id, shown)}>
+        <button class="link" disabled={isBusy} onClick={read(shown.wanted, shown)}>
           Show earlier events
         </button>
       )}
     </section>
   );
+}
+
+/** An id has no `=`. Anything else repeats the selector of an erasure or an export. */
+function filterOf(wanted: string): Record<string, string> {
+  if (!wanted.includes("=")) return { context_id: wanted };
+  const fields = wanted.split("&").map((field) => {
+    const [name, ...value] = field.split("=");
+    return [name === "prefix" ? name : `metadata.${name}`, value.join("=")];
+  });
+  return Object.fromEntries(fields);
 }
 
 function Events({ events }: Pick<Page, "events">) {
@@ -99,11 +110,11 @@ function actorOf({ cause, key_name }: AuditEvent): string {
   return ["retention", "restore"].includes(cause) ? cause : (key_name ?? "no key");
 }
 
-function about({ count: contexts, seq, subject, target }: AuditEvent): string {
+function about({ action, count: total, seq, subject, target }: AuditEvent): string {
   const facts = [
     target ?? (subject && `${subject.slice(0, 8)}…`),
     seq && `message ${seq}`,
-    contexts !== undefined && count(contexts, "conversation"),
+    total !== undefined && count(total, action === "purgeContext" ? "message" : "conversation"),
   ];
   return facts.filter(Boolean).join(", ");
 }

@@ -1,10 +1,12 @@
 /** The page on which all conversations of a user are exported or erased. */
 
-import { useState } from "preact/hooks";
+import { useContext, useState } from "preact/hooks";
 
 import { call, send } from "../api.ts";
 import { useAction } from "../dialog.tsx";
 import { save } from "../downloads.ts";
+import { Access, useScope } from "../key.tsx";
+import { announceChange } from "../polling.tsx";
 import { count, number } from "../words.ts";
 import { Audit } from "./audit.tsx";
 
@@ -38,6 +40,9 @@ export function PrivacyPage() {
   const [receipt, setReceipt] = useState<Receipt>();
   const [changes, setChanges] = useState(0);
   const { alert, isBusy, run } = useAction();
+  const mayErase = useScope("write");
+  const hasPrefix = Boolean(useContext(Access)?.prefix);
+  const mayAudit = useScope("admin") || hasPrefix;
   const selector = { prefix: prefix || undefined, metadata: value ? { [name]: value } : {} };
   const field = (label: string, text: string, set: (text: string) => void) => (
     <label>
@@ -51,19 +56,25 @@ export function PrivacyPage() {
   );
   const audited = (action: () => Promise<unknown>) =>
     run(() => action().finally(() => setChanges((before) => before + 1)));
+  // Finding is the dry run of an erasure, which a key that only reads may not ask for.
+  const submit = mayErase
+    ? run(() => erase(selector, true, setReceipt))
+    : audited(() => download(selector));
 
   return (
     <main class="cluster privacy">
-      <h1>Export or erase a user</h1>
+      <h1>{mayErase ? "Export or erase a user" : "Export a user"}</h1>
       <p class="quiet">
         Select conversations by a metadata field, by the beginning of their ids, or by both. Deleted
         conversations are included.
       </p>
-      <form class="fields" onSubmit={run(() => erase(selector, true, setReceipt))}>
+      <form class="fields" onSubmit={submit}>
         {field("Metadata field", name, setName)}
         {field("Its value", value, setValue)}
         {field("Beginning of the id", prefix, setPrefix)}
-        <button disabled={isBusy || !(prefix || value)}>Find</button>
+        <button disabled={isBusy || !(prefix || value)}>
+          {mayErase ? "Find" : "Export as JSON Lines"}
+        </button>
       </form>
       {alert}
       <div role="status">{receipt && <Summary receipt={receipt} />}</div>
@@ -90,7 +101,7 @@ export function PrivacyPage() {
           </button>
         </footer>
       )}
-      <Audit changes={changes} />
+      {mayAudit && <Audit changes={changes} />}
     </main>
   );
 }
@@ -150,7 +161,7 @@ async function erase(selector: Selector, dry_run: boolean, onProgress: (sum: Rec
     };
     onProgress(sum);
   } while (sum.next_cursor);
-  if (!dry_run) dispatchEvent(new Event("contextschanged"));
+  if (!dry_run) announceChange();
 }
 
 async function download({ prefix, metadata }: Selector) {
@@ -158,5 +169,7 @@ async function download({ prefix, metadata }: Selector) {
   const response = await send("GET", "/export", {
     query: { prefix, ...Object.fromEntries(fields) },
   });
-  save(await response.blob(), "conversations.jsonl");
+  const lines = await response.blob();
+  if (!lines.size) throw new Error("No conversation matches.");
+  save(lines, "conversations.jsonl");
 }

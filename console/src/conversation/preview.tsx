@@ -1,0 +1,131 @@
+/** What the node says that other settings would do: to the window, and to each setting. */
+
+import type { PolicyPreviewResponse } from "../api.ts";
+import { isGatewayChat } from "../gateway.ts";
+import { count, moment, number } from "../words.ts";
+
+type Trial = PolicyPreviewResponse["before"];
+type Change = NonNullable<PolicyPreviewResponse["changes"]>[number];
+type Row = [title: string, now: string, then: string];
+
+const WINDOW: Record<string, (trial: Trial) => string> = {
+  "Size of the window": ({ used_tokens, over_budget }) =>
+    count(used_tokens, "token") + (over_budget ? ", over the budget" : ""),
+  "Messages that the model does not get": (trial) => rangesText(trial.leaves),
+  "Of these, in a summary": (trial) => rangesText(trial.summarized),
+};
+const REPLAY: typeof WINDOW = {
+  "Times that the window is rewritten": (trial) => number(trial.rewrites),
+  "Tokens that a prompt cache saves": (trial) => `${Math.round(100 * trial.stable_share)} %`,
+};
+const TITLES: Record<string, string> = {
+  status: "Status",
+  policy: "Policy",
+  model: "Model",
+  model_family: "Model family",
+  token_budget: "Budget",
+  trigger_ratio: "Trigger",
+  target_ratio: "Target",
+  tokenizer: "Tokenizer",
+  retention: "Retention",
+  expires_at: "Expiry",
+  recall: "Recall and profile",
+  instructions: "Instructions",
+  tools: "Tools",
+};
+const VALUE_CHARS_MAX = 200;
+
+export function Comparison({ before, after }: PolicyPreviewResponse) {
+  const rowsOf = (values: typeof WINDOW) =>
+    Object.entries(values).map(([title, of]): Row => [title, of(before), of(after)]);
+  return (
+    <>
+      <Table title="The window" rows={rowsOf(WINDOW)} />
+      {after.summary_due && (
+        <p class="quiet">The policy then writes a summary, which changes the window again.</p>
+      )}
+      <Table title="Over the whole chat, estimated" rows={rowsOf(REPLAY)} />
+    </>
+  );
+}
+
+export function Changes({ id, changes }: { id: string; changes: Change[] }) {
+  if (!changes.length) return <p class="quiet">No setting changes.</p>;
+  const titleOf = ({ name }: Change) => TITLES[name] ?? name;
+  const rows = changes.map((change): Row => {
+    const [now, then] = [change.before, change.after].map((value) => textOf(change.name, value));
+    return [titleOf(change), now!, then!];
+  });
+  const certainty = ({ name, set_by_calls }: Change) =>
+    name === "token_budget" && isGatewayChat(id) ? "yes" : set_by_calls;
+  const [undone, atRisk] = ["yes", "maybe"].map((wanted) =>
+    changes
+      .filter((change) => certainty(change) === wanted)
+      .map((change) => titleOf(change).toLowerCase())
+      .join(", "),
+  );
+  const { before, after } = changes.find(({ name }) => name === "expires_at") ?? {};
+  const expiresSooner = typeof after === "string" && (typeof before !== "string" || after < before);
+  return (
+    <>
+      <Table title="Settings that change" rows={rows} />
+      {expiresSooner && (
+        <p role="alert">
+          The whole conversation will be erased for good on {moment(after)}, unless something is
+          written to it before.
+        </p>
+      )}
+      {undone && <p>Your app sets these at each call, so its next call undoes them: {undone}.</p>}
+      {atRisk && (
+        <p>Your app sends settings with each call, and undoes these if it sends them: {atRisk}.</p>
+      )}
+    </>
+  );
+}
+
+function Table({ title, rows }: { title: string; rows: Row[] }) {
+  return (
+    <table aria-label={title}>
+      <thead>
+        <tr>
+          {[title, "Now", "Then"].map((each) => (
+            <th key={each} scope="col">
+              {each}
+            </th>
+          ))}
+        </tr>
+      </thead>
+      <tbody>
+        {rows.map(([name, now, then]) => (
+          <tr key={name}>
+            <th scope="row">{name}</th>
+            <td>{now}</td>
+            <td>{now === then ? then : <b>{then}</b>}</td>
+          </tr>
+        ))}
+      </tbody>
+    </table>
+  );
+}
+
+function textOf(name: string, value: any): string {
+  if (value === null) return name === "expires_at" ? "never" : "none";
+  if (name === "expires_at") return moment(value);
+  if (name === "status" && value === "tombstoned") return "deleted";
+  if (name === "policy") return value.ref ?? `${value.strategy} ${fieldsText(value.config)}`;
+  if (name === "recall") return fieldsText(value);
+  if (typeof value === "number") return number(value);
+  const text = typeof value === "string" ? value : JSON.stringify(value);
+  return text.length > VALUE_CHARS_MAX ? `${text.slice(0, VALUE_CHARS_MAX)}…` : text;
+}
+
+const fieldsText = (fields: object) =>
+  Object.entries(fields)
+    .map(([name, value]) => `${name}=${JSON.stringify(value)}`)
+    .join(" ");
+
+function rangesText(ranges: number[][]): string {
+  const texts = ranges.map(([from, to]) => (from === to ? `${from}` : `${from} to ${to}`));
+  const more = texts.length > 3 ? ` and ${texts.length - 3} more ranges` : "";
+  return texts.slice(0, 3).join(", ") + more || "none";
+}

@@ -1,0 +1,71 @@
+/** Keeps what a page shows up to date, and says so when it cannot. */
+
+import { useEffect, useState } from "preact/hooks";
+
+import type { ApiError } from "./api.ts";
+
+export interface Polled<T> {
+  /** The last result. It stays while a read fails, and until new inputs have theirs. */
+  value?: T;
+  readAt?: Date;
+  error?: ApiError;
+  /** Whether the result or the error is that of the present inputs. */
+  isCurrent: boolean;
+}
+
+/** Tells all polled views that this page has changed or erased something. */
+export const announceChange = () => dispatchEvent(new Event("contextschanged"));
+
+/**
+ * Call `read` every `everyMs` while the tab is visible, and at once when the tab returns or a change
+ * is announced. New `inputs` wait for `delayMs`, so that typing causes one read.
+ */
+export function usePolled<T>(
+  read: () => Promise<T>,
+  inputs: unknown[],
+  everyMs: number,
+  delayMs = 0,
+): Polled<T> {
+  const name = JSON.stringify(inputs);
+  const [state, setState] = useState<Omit<Polled<T>, "isCurrent"> & { name?: string }>({});
+  useEffect(() => {
+    let newest = 0;
+    const refresh = async () => {
+      clearTimeout(timer);
+      const number = ++newest;
+      if (document.hidden) return;
+      try {
+        const value = await read();
+        if (number !== newest) return;
+        setState({ name, value, readAt: new Date() });
+      } catch (problem) {
+        if (number !== newest) return;
+        const error = problem as ApiError;
+        // A key does not get a scope by itself, and a result of other inputs would mislead.
+        if ([401, 403].includes(error.status)) return setState({ name, error });
+        setState((shown) => ({ ...(shown.name === name && shown), name, error }));
+      }
+      timer = setTimeout(refresh, everyMs);
+    };
+    let timer = setTimeout(refresh, delayMs);
+    addEventListener("contextschanged", refresh);
+    document.addEventListener("visibilitychange", refresh);
+    return () => {
+      newest += 1;
+      clearTimeout(timer);
+      removeEventListener("contextschanged", refresh);
+      document.removeEventListener("visibilitychange", refresh);
+    };
+  }, [name]);
+  return { ...state, isCurrent: state.name === name };
+}
+
+/** The error of the last read, and the age of what the page still shows. */
+export function Failure({ of: { error, readAt } }: { of: Polled<unknown> }) {
+  if (!error) return null;
+  return (
+    <p role="alert">
+      {error.message} {readAt && `This is the state of ${readAt.toLocaleTimeString("en-GB")}.`}
+    </p>
+  );
+}
