@@ -83,7 +83,7 @@ test("what did the model see when it answered", async () => {
   await page.getByText("The model got all 2 messages").waitFor();
   await page.getByRole("heading", { name: "Not written yet" }).waitFor();
   await picture(page, "earlier");
-  await page.waitForURL(/version=2$/);
+  await page.waitForURL(/version=2&/);
   await page.goBack();
   await page.getByText("The model gets 7 of 13 messages").waitFor();
   await page.goForward();
@@ -113,7 +113,7 @@ test("a policy is tried and then used", async () => {
   await reach(page, page.getByLabel("Budget in tokens"));
   await page.keyboard.press("Control+a");
   await page.keyboard.type("600");
-  await page.getByRole("cell", { name: "none" }).waitFor();
+  await page.getByRole("row", { name: "Budget 300 600" }).waitFor();
   await picture(page, "policy");
   await reach(page, page.getByRole("button", { name: "Use it" }));
   await page.keyboard.press("Enter");
@@ -130,7 +130,7 @@ test("a policy with summaries is tried, and says why it fails", async () => {
   const page = await open(browser, `${node.url}/#/failing`);
   await page.getByText("The last summary failed: The endpoint cannot be reached").waitFor();
   await page.getByRole("button", { name: "Try a policy" }).click();
-  await page.getByRole("row", { name: /^Of these, in a summary 2 to \d+/ }).waitFor();
+  await page.getByText("The policy then writes a summary").waitFor();
   assert.deepEqual(page.problems, []);
 });
 
@@ -465,6 +465,7 @@ test("nothing in a conversation runs or is fetched", async () => {
   await node.call("POST", "/contexts/hostile/messages", { message: { role: "user", parts } });
   const page = await open(browser, `${node.url}/#/100%`);
   await page.getByRole("heading", { name: "100%" }).waitFor();
+  await page.getByRole("main").getByRole("alert").waitFor();
   page.problems.length = 0; // The node refuses this id.
   await page.goto(`${node.url}/#/hostile`);
   await page.getByText("a link").waitFor();

@@ -37,7 +37,7 @@ export async function picturesForDocumentation(page) {
   await take("window", "light");
   await page.getByRole("button", { name: "Try a policy" }).click();
   await page.getByLabel("Budget in tokens").fill("600");
-  await page.getByRole("cell", { name: "none" }).waitFor();
+  await page.getByRole("row", { name: "Budget 300 600" }).waitFor();
   await take("policy", "light");
   await page.keyboard.press("Escape");
 }
@@ -67,6 +67,16 @@ export async function find(page, words) {
   await page.keyboard.press("Enter");
   await page.locator(".scroll:focus").waitFor();
 }
+
+/** Wait until an element has been scrolled into view. */
+export const isOnScreen = async (target) =>
+  target.page().waitForFunction(
+    (element) => {
+      const { top } = element.getBoundingClientRect();
+      return top > 100 && top < innerHeight;
+    },
+    await target.elementHandle(),
+  );
 
 /** Problems that keep people from using the page with a screen reader or a keyboard. */
 export async function barriers(page) {

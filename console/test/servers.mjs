@@ -12,7 +12,7 @@ import { setTimeout } from "node:timers/promises";
 
 import { chromium } from "playwright-core";
 
-const STORE = resolve("../.venv/bin/contextstore");
+export const STORE = resolve("../.venv/bin/contextstore");
 const DEADLINE_MS = 120_000;
 // A run that takes too long gets this signal, and its nodes must end with it.
 process.on("SIGTERM", () => process.exit(1));
@@ -85,6 +85,7 @@ export async function startNode({ keys = "", folder, options = [] } = {}) {
     /** Start the node again after `kill`. */
     start,
     kill,
+    signal: (name) => node.kill(name),
     async stop() {
       // Data that is kept is left in order, so that the next start is quick.
       await kill(folder ? "SIGTERM" : "SIGKILL");

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from context_node.http.handlers import health
-from support.clients.typescript_client import install, npm
+from support.clients.typescript_client import build_client, install, npm
 from support.machine.missing import skip_outside_ci
 from support.nodes.in_process import http_api
 
@@ -57,7 +57,7 @@ def test_people_can_use_the_console() -> None:
     browser = shutil.which("chromium") or shutil.which("google-chrome")
     if browser is None or shutil.which("npm") is None:
         skip_outside_ci("Chromium or npm is not installed")
-    if missing := install(CONSOLE):
+    if missing := install(CONSOLE) or build_client():
         skip_outside_ci(missing)
     result = npm("test", folder=CONSOLE, CHROMIUM=browser)
     assert result.returncode == 0, result.stdout

@@ -50,6 +50,8 @@ async def test_events_say_who_did_what_and_outlive_a_kill_but_name_no_user(
         for query, found in {
             "request_id=ticket-7": events[:2],
             "context_id=ana-marker": events[1:2],
+            "metadata.user=marker": events[:1],
+            "metadata.user=other": [],
             "action=putPolicy": events[4:],
             f"since={events[2]['at']}": events[:3],
             "key_name=other": [],

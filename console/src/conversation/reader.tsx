@@ -14,12 +14,13 @@ import { CutItems, type MessageProps, OneMessage } from "./message.tsx";
 import { Parts, Waiting, waitingIn } from "./parts.tsx";
 import { askerOf, cutItems, isSeen, type Range, rangesOf, titleOf } from "./ranges.ts";
 import { ProfileButton } from "./profile.tsx";
+import { RequestButton } from "./request.tsx";
 import { RetentionButton } from "./retention.tsx";
 import type { Span } from "./span.ts";
 import { type Conversation, isMissing, isPassing, type Jump, useConversation } from "./state.ts";
 import { TrialButton } from "./trial.tsx";
 import { UsageButton } from "./usage.tsx";
-import { Copy, WindowBar } from "./window_bar.tsx";
+import { WindowBar } from "./window_bar.tsx";
 
 interface Props {
   place: Place;
@@ -81,8 +82,8 @@ export function Reader({ place, onPlace }: Props) {
             <button aria-pressed={place.raw} onClick={() => onPlace({ raw: !place.raw })}>
               Raw text
             </button>
+            <RequestButton {...{ context, version }} />
             <TrialButton context={context} onChanged={conversation.reload} />
-            <Copy id={id} version={version} />
           </div>
         )}
         <h1 title={name}>{name}</h1>

@@ -1,16 +1,13 @@
-/** The size of the window, its versions, and ways to take it along. */
+/** The size of the window, what it has besides messages, and its versions. */
 
 import { useState } from "preact/hooks";
 
-import { type Format, parseWindow } from "../../../clients/typescript/src/window.js";
-import { type ContextResponse, getRequest, type Side, type WindowResponse } from "../api.ts";
+import type { ContextResponse, Side, WindowResponse } from "../api.ts";
 import { isGatewayChat } from "../gateway.ts";
 import { count, number } from "../words.ts";
 import { Listed, recalledCount, ProfileBlock } from "./additions.tsx";
 import { Chart, useSizes } from "./chart.tsx";
 import { branchLength, lacksOf } from "./ranges.ts";
-
-const FORMATS = { openai: "OpenAI", anthropic: "Anthropic", gemini: "Gemini", bedrock: "Bedrock" };
 
 /** The part with which a window exceeds its budget. It never leaves. */
 const TOO_LARGE: Record<string, string> = {
@@ -151,51 +148,4 @@ function Versions({ context, window, version, onVersion }: Props) {
 
 function asText(setting: unknown): string {
   return typeof setting === "string" ? setting : JSON.stringify(setting, null, 2);
-}
-
-async function toClipboard(text: string): Promise<void> {
-  // Browsers have it only on localhost and over HTTPS.
-  if (navigator.clipboard) return navigator.clipboard.writeText(text);
-  const field = document.createElement("textarea");
-  field.value = text;
-  document.body.append(field);
-  field.select();
-  const isDone = document.execCommand("copy");
-  field.remove();
-  if (!isDone) throw new Error("The browser does not allow it.");
-}
-
-/** Copies the window as the body of a request to a provider. */
-export function Copy({ id, version }: { id: string; version: number | null }) {
-  const [outcome, setOutcome] = useState("");
-  const copy = async (format: Format) => {
-    try {
-      const { request } = parseWindow(format, await getRequest(id, format, version));
-      await toClipboard(JSON.stringify(request, null, 2));
-      setOutcome("Copied");
-    } catch (error) {
-      setOutcome((error as Error).message);
-    }
-    setTimeout(setOutcome, 3_000, "");
-  };
-  return (
-    <div class="copy">
-      <select
-        aria-label="Copy the window as a request"
-        value=""
-        onChange={(event) => {
-          copy(event.currentTarget.value as Format);
-          event.currentTarget.value = "";
-        }}
-      >
-        <option value="">Copy as a request to…</option>
-        {Object.entries(FORMATS).map(([format, name]) => (
-          <option key={format} value={format}>
-            {name}
-          </option>
-        ))}
-      </select>
-      <span role="status">{outcome}</span>
-    </div>
-  );
 }

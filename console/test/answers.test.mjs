@@ -1,0 +1,208 @@
+// Running and earlier answers in the console, in a real browser.
+
+import assert from "node:assert/strict";
+import { EventEmitter, once } from "node:events";
+import { after, afterEach, before, test } from "node:test";
+
+import { calls, question, says, startApp, tool } from "./app.mjs";
+import { barriers, isOnScreen, picture } from "./page.mjs";
+import { open, startBrowser, startNode } from "./servers.mjs";
+
+const SAW = { name: "What the model saw" };
+let browser;
+let node;
+
+before(async () => ([browser, node] = await Promise.all([startBrowser(), startNode()])));
+afterEach(() => Promise.all(browser.contexts().map((each) => each.close())));
+after(() => Promise.all([browser?.close(), node?.stop()]));
+
+const append = (id, body) => node.call("POST", `/contexts/${id}/messages?create=true`, body);
+
+/** Append a question and its answer, which names the window that it has answered. */
+async function exchange(id, asked, content) {
+  const { version } = await append(id, { message: { role: "user", content: asked } });
+  await append(id, { message: { role: "assistant", content }, window_version: version });
+  return version;
+}
+
+async function copiedRequest(page, label) {
+  await page.getByRole("button", { name: "Request" }).click();
+  await page.getByLabel("Format").selectOption({ label });
+  await page.getByRole("button", { name: "Copy" }).click();
+  await page.getByText("Copied").waitFor();
+  const copied = await page.evaluate(() => navigator.clipboard.readText());
+  assert.equal(await page.locator(".request").textContent(), copied);
+  await page.keyboard.press("Escape");
+  return JSON.parse(copied);
+}
+
+test("a real turn is watched, and each earlier request is the one that the model got", async (t) => {
+  const app = await startApp(node.url, "support");
+  t.after(app.stop);
+  const permissions = ["clipboard-read", "clipboard-write"];
+  await node.call("PUT", "/contexts/support", {});
+  const page = await open(browser, `${node.url}/#/support`, { permissions });
+  await page.getByText("There are no messages yet.").waitFor();
+  const article = (hasText) => page.locator("article", { hasText });
+  const tools = {
+    track: tool("Say where an order is.", async () => assert.fail("The carrier is down.")),
+    refund: tool("Pay an order back.", async () => "Paid back.", { needsApproval: true }),
+  };
+  const first = { instructions: "You help with orders." };
+
+  // The model goes on only when the page shows its words, and ends before any save.
+  const watcher = new EventEmitter();
+  const pieces = ["Hello,", " how", " can", " I", " help?"];
+  app.script.push(async function* () {
+    for (const content of pieces) {
+      const shown = once(watcher, "shown");
+      yield { content };
+      await shown;
+    }
+  });
+  const streamed = app.post(question("q1", "Hi."), first, { tools });
+  for (const count of pieces.keys()) {
+    const text = pieces.slice(0, count + 1).join("");
+    await article("being written").getByText(text, { exact: true }).waitFor({ timeout: 8_000 });
+    await page.getByText("An answer is running").waitFor();
+    watcher.emit("shown");
+  }
+  await streamed;
+  await page.getByText("An answer is running").waitFor({ state: "detached" });
+
+  app.script.push(calls("track"), calls("refund"));
+  await app.post(question("q2", "Refund order 4411."), first, { tools });
+  await page.getByText("Paused for an approval").waitFor();
+  await page.locator("summary", { hasText: "refund waits for an approval" }).waitFor();
+  await page.locator("summary .unwell", { hasText: "Error" }).waitFor();
+  assert.equal(await article("being written").count(), 0);
+  await picture(page, "paused");
+  assert.deepEqual(await barriers(page), []);
+  app.script.push(says("It is paid back."));
+  await app.post(await app.approved(), first, { tools });
+  await article("It is paid back.").waitFor();
+  await page.getByText("Paused for an approval").waitFor({ state: "detached" });
+
+  const second = { instructions: "You help with orders. Be very brief." };
+  const fewer = { tools: { track: tools.track } };
+  app.script.push(async function* () {
+    yield { content: "Let me" };
+    await once(watcher, "never");
+  });
+  await app.post(question("q3", "And order 4412?"), second, { ...fewer, answerMs: 1_000 });
+  await article("Let me").getByText("failed", { exact: true }).waitFor();
+  await article("Let me").getByText("no progress for 1000 ms").waitFor();
+  await picture(page, "failed");
+
+  app.script.push(says("Goodbye."));
+  await app.post(question("q4", "Never mind."), { instructions: "Say goodbye." }, { tools: {} });
+  await article("Goodbye.").waitFor();
+
+  const { messages } = await node.call("GET", "/contexts/support/messages");
+  const steps = messages.filter(({ role }) => role === "assistant");
+  assert.equal(steps.length, app.requests.length);
+  for (const [index, { seq, window_version }] of steps.entries()) {
+    await page.locator(`[data-seq="${seq}"]`).getByRole("button", SAW).click();
+    await page.getByLabel(`Window at version ${window_version}`, { exact: true }).waitFor();
+    const received = app.requests[index];
+    assert.deepEqual(await app.resend(await copiedRequest(page, "AI SDK")), received, `#${seq}`);
+    // The AI SDK has its own words for a tool's error, so only the first requests are equal.
+    if (index > 1) continue;
+    const { messages, tools } = received;
+    assert.deepEqual(await copiedRequest(page, "OpenAI"), { messages, tools });
+  }
+  await page.locator('[data-seq="2"]').getByRole("button", SAW).click();
+  await page.waitForURL(/message=2$/);
+  await page.reload();
+  await page.getByText("With instructions").click();
+  await page.getByText(first.instructions, { exact: true }).waitFor();
+  await page.getByRole("button", { name: "Request" }).click();
+  await page.locator(".request", { hasText: "Pay an order back." }).waitFor();
+  await picture(page, "request");
+  assert.deepEqual(await barriers(page), []);
+  assert.deepEqual(page.problems, []);
+});
+
+test("a call that waits for a person and a tool's error stand out in any format", async () => {
+  const path = "/contexts/plain/turns";
+  const tools = [{ name: "pay", input_schema: { type: "object" }, needs_approval: true }];
+  const message = { id: "q", role: "user", content: "Pay the bill." };
+  await node.call("POST", `${path}?create=true`, { token: "t", settings: { tools }, message });
+  const page = await open(browser, `${node.url}/#/plain`);
+  const write = (role, part) =>
+    node.call("POST", `${path}/t/messages`, { messages: [{ role, content: [part] }] });
+
+  await write("assistant", { type: "tool_use", id: "a", name: "look", input: {} });
+  await page.locator("summary", { hasText: "look waits for its result" }).waitFor();
+  await write("user", { type: "tool_result", tool_use_id: "a", content: "Gone.", is_error: true });
+  await page.locator("summary", { hasText: "Error Gone." }).waitFor();
+  await write("assistant", { type: "tool_use", id: "b", name: "pay", input: {} });
+  await page.locator("summary", { hasText: "pay waits for an approval" }).waitFor();
+});
+
+test("an earlier answer stays in view, and its address opens the same view", async () => {
+  for (let turn = 1; turn <= 60; turn++) await exchange("long", `Ask ${turn}.`, `Reply ${turn}.`);
+  const page = await open(browser, `${node.url}/#/long?message=30`);
+  await page.locator('[data-seq="30"]').getByRole("button", SAW).click();
+  await page.waitForURL(/version=29/);
+  const colleague = await open(browser, page.url());
+  const byVersion = await open(browser, `${node.url}/#/long?version=29`);
+  for (const each of [page, colleague, byVersion]) {
+    await each.getByText("The model got all 29 messages").waitFor();
+    await isOnScreen(each.locator('[data-seq="30"]'));
+  }
+
+  await page.getByRole("link", { name: "Message 20", exact: true }).click();
+  await isOnScreen(page.locator('[data-seq="20"][data-found]'));
+  await page.getByRole("button", { name: "Search" }).click();
+  await page.keyboard.type("Ask 3.");
+  await page.getByRole("dialog").getByRole("link", { name: "Ask 3." }).click();
+  await isOnScreen(page.locator('[data-seq="5"][data-found]'));
+  await page.waitForURL(/version=29&branch=30&message=5$/);
+  await page.getByText("The model got all 29 messages").waitFor();
+});
+
+test("the older of two variants stays while its window is shown", async () => {
+  const window_version = await exchange("variants", "Name a city.", "Porto.");
+  const message = { role: "assistant", content: "Ghent." };
+  await append("variants", { message, replaces: 2, window_version });
+  const page = await open(browser, `${node.url}/#/variants?branch=2`);
+  await page.locator("article", { hasText: "Porto." }).getByRole("button", SAW).click();
+  await page.getByText("The model got the only message").waitFor();
+  await page.getByRole("link", { name: "Message 1" }).click();
+  await page.locator('[data-seq="1"][data-found]').waitFor();
+  await page.reload();
+  await page.getByText("The model got the only message").waitFor();
+  assert.deepEqual(await page.locator("article .text").allInnerTexts(), ["Name a city.", "Porto."]);
+});
+
+test("a text is shown as the model got it: cut, and without Markdown", async () => {
+  const written = "Is **2*3*4** right?\n\n[note]: text";
+  const log = Array.from({ length: 400 }, (_, line) => `Line ${line} is fine.`).join("\n");
+  await node.call("PUT", "/contexts/cut", { token_budget: 600 });
+  const messages = [
+    { role: "user", content: written },
+    {
+      role: "assistant",
+      parts: [{ type: "tool_call", tool_call_id: "c", name: "log", input: {} }],
+    },
+    { role: "tool", parts: [{ type: "tool_result", tool_call_id: "c", output: log }] },
+  ];
+  await append("cut", { messages });
+  const window = await node.call("GET", "/contexts/cut/context");
+  const page = await open(browser, `${node.url}/#/cut`);
+  const [asked, result] = [1, 3].map((seq) => page.locator(`[data-seq="${seq}"]`));
+  assert.equal(await asked.locator(".text").innerText(), "Is 2*3*4 right?\n\n[note]: text");
+
+  await page.getByRole("button", { name: "Raw text" }).click();
+  await page.waitForURL(/raw=1/);
+  await page.reload();
+  assert.equal(await asked.locator(".raw").textContent(), written);
+  await result.locator("summary").click();
+  assert.equal(await result.locator("pre").textContent(), window.messages.at(-1).parts[0].output);
+  assert.doesNotMatch(await result.innerText(), /Line 200 /);
+  await picture(page, "cut");
+  assert.deepEqual(await barriers(page), []);
+  await result.getByRole("button", { name: "Show the stored message" }).click();
+  await result.getByText("Line 200 is fine.").waitFor();
+});
