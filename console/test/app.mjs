@@ -44,7 +44,7 @@ export async function startApp(url, id) {
     /** Send a window that was copied as JSON. Returns the request that the model has got. */
     async resend({ tools = {}, ...window }) {
       for (const each of Object.values(tools)) {
-        each.inputSchema = ai.jsonSchema(each.inputSchema.jsonSchema);
+        each.inputSchema = ai.jsonSchema(each.inputSchema);
       }
       script.push(says("Again."));
       await ai.streamText({ model, tools, ...window }).consumeStream();

@@ -1496,7 +1496,7 @@ class AsyncContext:
         model: str | None = None,
         model_family: str | None = None,
     ) -> PolicyPreview:
-        """Show how other settings would have compacted this conversation, without changing it
+        """Show what other settings would do to this conversation, without changing it
         (`POST /policies/preview`).
 
             preview = await chat.preview_policy({"strategy": "last_n", "config": {"limit": 60}})

@@ -1482,7 +1482,7 @@ class Context:
         model: str | None = None,
         model_family: str | None = None,
     ) -> PolicyPreview:
-        """Show how other settings would have compacted this conversation, without changing it
+        """Show what other settings would do to this conversation, without changing it
         (`POST /policies/preview`).
 
             preview = chat.preview_policy({"strategy": "last_n", "config": {"limit": 60}})

@@ -729,7 +729,7 @@ export class Context {
   }
 
   /**
-   * Preview how other settings would have compacted this conversation, without changing it
+   * Preview what other settings would do to this conversation, without changing it
    * (`POST /policies/preview`).
    *
    *     const { before, after } = await chat.previewPolicy({ policy: { strategy: "manual" } });

@@ -41,8 +41,10 @@ type RequestProps = Props & { format: Format; setFormat: (format: Format) => voi
 
 function Request({ context: { id, revision }, version, format, setFormat }: RequestProps) {
   const read = async () => {
-    const { request } = parseWindow(format, await getRequest(id, format, version));
-    return JSON.stringify(request, null, 2);
+    const body = await getRequest(id, format, version);
+    // The AI SDK's schemas are objects with functions, so these stay plain JSON Schema.
+    const tools = format === "ai-sdk-model" && { tools: body.tools };
+    return JSON.stringify({ ...parseWindow(format, body).request, ...tools }, null, 2);
   };
   const polled = usePolled(read, [revision, version, format], REFRESH_MS);
   const text = polled.isCurrent ? polled.value : undefined;

@@ -260,21 +260,22 @@ class Page:
 
 @dataclass(frozen=True)
 class PolicyPreview:
-    """The result of replaying a chat under its current policy (`before`) and a proposed one
+    """A chat's window now (`before`), and after a change to the proposed settings
     (`after`). Each is a dictionary that includes:
 
     - `used_tokens`: the size of the window.
-    - `leaves`: the seq ranges that are left out of the window when the replay ends.
-    - `rewrites`: how often the window's existing content changed, as in a compaction.
+    - `leaves`: the seq ranges that are left out of the window.
+    - `rewrites`: how often the window's existing content changed in a replay of the chat.
     - `stable_share`: the fraction of input tokens that a prompt cache could serve.
     """
 
     from_seq: int
-    """A policy is previewed by replaying the chat's messages under it. This is the seq of the first
-    message replayed."""
+    """The seq of the first message that was replayed."""
     last_seq: int
     before: dict[str, Any]
     after: dict[str, Any]
+    changes: list[dict[str, Any]] = dataclasses.field(default_factory=list)
+    """Each setting that would change, with its `name`, `before` and `after`."""
 
 
 def parse_page(body: Mapping[str, Any]) -> Page:
