@@ -1,4 +1,4 @@
-/** What an address shows: `/#/chat-1`, with any of `?version=5&branch=3&message=7&raw=1`. */
+/** What an address shows: `/#/chat-1`, with parameters as in `?answer=8&message=7&raw=1`. */
 
 import { createContext } from "preact";
 import { useContext } from "preact/hooks";
@@ -6,7 +6,9 @@ import { useContext } from "preact/hooks";
 export interface Place {
   /** The conversation; empty for none. */
   id: string;
-  /** The version of its window, null for the present one. */
+  /** A message of the model, to look at the request that was made for it. */
+  answer: number | null;
+  /** Or the version of a window. Without both, it is the present window. */
   version: number | null;
   /** A message of the branch to look at, null for the branch of the window. */
   branch: number | null;
@@ -16,12 +18,12 @@ export interface Place {
   raw: boolean;
 }
 
-const NUMBERS = ["version", "branch", "message"] as const;
+const NUMBERS = ["answer", "version", "branch", "message"] as const;
 
 export function placeOf(hash: string): Place {
   const [path = "", search] = hash.replace(/^#[^/]*\/?/, "").split("?");
   const query = new URLSearchParams(search);
-  const [version, branch, message] = NUMBERS.map((name) => {
+  const [answer, version, branch, message] = NUMBERS.map((name) => {
     const value = Number(query.get(name));
     return value > 0 ? value : null;
   });
@@ -31,7 +33,8 @@ export function placeOf(hash: string): Place {
   } catch {
     // Someone has typed it. The node says what is wrong with it.
   }
-  return { id, version: version!, branch: branch!, message: message!, raw: query.has("raw") };
+  const numbers = { answer: answer!, version: version!, branch: branch!, message: message! };
+  return { id, ...numbers, raw: query.has("raw") };
 }
 
 export function addressOf(place: Partial<Place>): string {

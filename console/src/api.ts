@@ -134,14 +134,25 @@ export function getPage(id: string, query: Query) {
 /** Where to go from a version that is gone, as most of those of a streamed answer are. */
 export type Side = "earlier" | "later";
 
-export const getWindow = (id: string, version: number | null, side: Side, explain = true) =>
+/** Names a window: the request for an answer, else an earlier version, else the present one. */
+export interface Moment {
+  answer?: number | null;
+  version: number | null;
+  side?: Side;
+}
+
+function windowQuery({ answer, version, side = "earlier" }: Moment): Query {
+  return answer ? { for_seq: answer } : { at_version: version, nearest: version && side };
+}
+
+export const getWindow = (id: string, moment: Moment, explain = true) =>
   call<WindowResponse>("GET", `${pathOf(id)}/context`, {
-    query: { at_version: version, nearest: version === null ? null : side, explain, media },
+    query: { ...windowQuery(moment), explain, media },
   });
 
-export const getRequest = (id: string, format: string, version: number | null) =>
+export const getRequest = (id: string, moment: Moment, format: string) =>
   call<Record<string, unknown>>("GET", `${pathOf(id)}/context`, {
-    query: { at_version: version, nearest: version === null ? null : "earlier", format },
+    query: { ...windowQuery(moment), format },
   });
 
 /** Search the active branch, or that of the message `through`. */

@@ -25,9 +25,10 @@ async function exchange(id, asked, content) {
   return version;
 }
 
-async function copiedRequest(page, label) {
+/** Without a `format`, it is the one that the app has read. */
+async function copiedRequest(page, format) {
   await page.getByRole("button", { name: "Request" }).click();
-  await page.getByLabel("Format").selectOption({ label });
+  if (format) await page.getByLabel("Format").selectOption(format);
   await page.getByRole("button", { name: "Copy" }).click();
   await page.getByText("Copied").waitFor();
   const copied = await page.evaluate(() => navigator.clipboard.readText());
@@ -71,7 +72,8 @@ test("a real turn is watched, and each earlier request is the one that the model
   await page.getByText("An answer is running").waitFor({ state: "detached" });
 
   app.script.push(calls("track"), calls("refund"));
-  await app.post(question("q2", "Refund order 4411."), first, { tools });
+  const passages = [{ text: "Refunds take three days.", title: "Refunds" }];
+  await app.post(question("q2", "Refund order 4411."), first, { tools, passages });
   await page.getByText("Paused for an approval").waitFor();
   await page.locator("summary", { hasText: "refund waits for an approval" }).waitFor();
   await page.locator("summary .unwell", { hasText: "Error" }).waitFor();
@@ -101,21 +103,24 @@ test("a real turn is watched, and each earlier request is the one that the model
   const { messages } = await node.call("GET", "/contexts/support/messages");
   const steps = messages.filter(({ role }) => role === "assistant");
   assert.equal(steps.length, app.requests.length);
-  for (const [index, { seq, window_version }] of steps.entries()) {
+  for (const [index, { seq }] of steps.entries()) {
     await page.locator(`[data-seq="${seq}"]`).getByRole("button", SAW).click();
-    await page.getByLabel(`Window at version ${window_version}`, { exact: true }).waitFor();
+    await page.getByText(`For answer #${seq}:`).waitFor();
     const received = app.requests[index];
-    assert.deepEqual(await app.resend(await copiedRequest(page, "AI SDK")), received, `#${seq}`);
+    assert.deepEqual(await app.resend(await copiedRequest(page)), received, `#${seq}`);
     // The AI SDK has its own words for a tool's error, so only the first requests are equal.
     if (index > 1) continue;
     const { messages, tools } = received;
-    assert.deepEqual(await copiedRequest(page, "OpenAI"), { messages, tools });
+    assert.deepEqual(await copiedRequest(page, "openai"), { messages, tools });
   }
-  await page.locator('[data-seq="2"]').getByRole("button", SAW).click();
-  await page.waitForURL(/message=2$/);
+  await page.locator('[data-seq="4"]').getByRole("button", SAW).click();
+  await page.waitForURL(/answer=4$/);
   await page.reload();
+  await page.getByText("1 passage").click();
+  await page.locator(".recalled-block pre", { hasText: passages[0].text }).waitFor();
   await page.getByText("With instructions").click();
   await page.getByText(first.instructions, { exact: true }).waitFor();
+  await picture(page, "answer");
   await page.getByRole("button", { name: "Request" }).click();
   await page.locator(".request", { hasText: "Pay an order back." }).waitFor();
   await picture(page, "request");
@@ -140,11 +145,29 @@ test("a call that waits for a person and a tool's error stand out in any format"
   await page.locator("summary", { hasText: "pay waits for an approval" }).waitFor();
 });
 
+test("a failed answer without text has its request, which lacks a question that waited", async () => {
+  const path = "/contexts/busy/turns";
+  const asked = (id, content) => ({ message: { id, role: "user", content } });
+  const settings = { instructions: "Be kind." };
+  const first = { ...asked("a", "Where is it?"), token: "t", window: { format: "openai" } };
+  await node.call("POST", `${path}?create=true`, { ...first, settings });
+  await node.call("POST", path, { ...asked("b", "Hello?"), settings: { model: "gpt-4" } });
+  await node.call("POST", `${path}/t/messages`, { ending: "failed", cause: "No credit." });
+  const page = await open(browser, `${node.url}/#/busy`);
+  await page.locator("article", { hasText: "No credit." }).getByRole("button", SAW).click();
+  await page.getByText("For answer #").waitFor();
+  await picture(page, "busy");
+  await page.locator(".unseen", { hasText: "Hello?" }).waitFor();
+  await page.getByRole("button", { name: "Request" }).click();
+  await page.locator(".request", { hasText: "Be kind." }).waitFor();
+  assert.deepEqual(page.problems, []);
+});
+
 test("an earlier answer stays in view, and its address opens the same view", async () => {
   for (let turn = 1; turn <= 60; turn++) await exchange("long", `Ask ${turn}.`, `Reply ${turn}.`);
   const page = await open(browser, `${node.url}/#/long?message=30`);
   await page.locator('[data-seq="30"]').getByRole("button", SAW).click();
-  await page.waitForURL(/version=29/);
+  await page.waitForURL(/answer=30$/);
   const colleague = await open(browser, page.url());
   const byVersion = await open(browser, `${node.url}/#/long?version=29`);
   for (const each of [page, colleague, byVersion]) {
@@ -158,7 +181,7 @@ test("an earlier answer stays in view, and its address opens the same view", asy
   await page.keyboard.type("Ask 3.");
   await page.getByRole("dialog").getByRole("link", { name: "Ask 3." }).click();
   await isOnScreen(page.locator('[data-seq="5"][data-found]'));
-  await page.waitForURL(/version=29&branch=30&message=5$/);
+  await page.waitForURL(/answer=30&message=5$/);
   await page.getByText("The model got all 29 messages").waitFor();
 });
 

@@ -83,7 +83,7 @@ test("what did the model see when it answered", async () => {
   await page.getByText("The model got all 2 messages").waitFor();
   await page.getByRole("heading", { name: "Not written yet" }).waitFor();
   await picture(page, "earlier");
-  await page.waitForURL(/version=2&/);
+  await page.waitForURL(/answer=3$/);
   await page.goBack();
   await page.getByText("The model gets 7 of 13 messages").waitFor();
   await page.goForward();

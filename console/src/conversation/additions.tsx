@@ -1,4 +1,4 @@
-/** What the store adds to a window: recalled messages, and identifiers and notes of evicted ones. */
+/** What the store adds to a window: passages, recalled messages, identifiers and notes. */
 
 import { useMessageAddress } from "../address.ts";
 import type { Item, WindowResponse } from "../api.ts";
@@ -17,10 +17,17 @@ const recalledIn = ({ seq, metadata }: Item) =>
 
 const textOf = ({ parts }: Item) => parts.map((part) => part.text).join("\n");
 
-/** The recalled blocks of a window, by the seq of their question. */
-export function blocksOf({ messages }: WindowResponse): Map<number, Item> {
-  const blocks = messages.filter(recalledIn);
-  return new Map(blocks.map((block) => [recalledIn(block)!.question_seq, block]));
+const passagesIn = ({ seq, metadata }: Item) =>
+  seq === null ? (metadata?.passages as { question_seq: number; count: number }) : undefined;
+
+/** The recalled messages and the app's passages in a window, by the seq of their question. */
+export function blocksOf({ messages }: WindowResponse): Map<number, Item[]> {
+  const blocks = new Map<number, Item[]>();
+  for (const item of messages) {
+    const seq = (recalledIn(item) ?? passagesIn(item))?.question_seq;
+    if (seq !== undefined) blocks.set(seq, [...(blocks.get(seq) ?? []), item]);
+  }
+  return blocks;
 }
 
 /** The number of messages that the model gets only in recalled blocks. */
@@ -37,7 +44,21 @@ function quotedIn(id: string, block: Item): [string, number][] {
 }
 
 /** Stands before its question, as in the window. The text is the model's, so it is not rendered. */
-export function RecalledBlock({ id, block }: { id: string; block: Item }) {
+export function Block({ id, block }: { id: string; block: Item }) {
+  const passages = passagesIn(block);
+  if (!passages) return <RecalledBlock {...{ id, block }} />;
+  return (
+    <details class="recalled-block">
+      <summary>
+        <b>From your app, for the next question:</b> {count(passages.count, "passage")},{" "}
+        {count(block.token_count, "token")}
+      </summary>
+      <pre tabIndex={0}>{textOf(block)}</pre>
+    </details>
+  );
+}
+
+function RecalledBlock({ id, block }: { id: string; block: Item }) {
   const quoted = quotedIn(id, block);
   const others = Object.keys(recalledIn(block)!.other_contexts ?? {}).length;
   return (
@@ -72,7 +93,7 @@ function Quotes({ id, block }: { id: string; block: Item }) {
 }
 
 export function ProfileBlock({ id, window }: { id: string; window: WindowResponse }) {
-  const block = blocksOf(window).get(0);
+  const block = blocksOf(window).get(0)?.[0];
   if (!block) return null;
   return (
     <details class="setting">
@@ -80,6 +101,14 @@ export function ProfileBlock({ id, window }: { id: string; window: WindowRespons
       <Quotes {...{ id, block }} />
     </details>
   );
+}
+
+/** What the store has told the model in one request, such as that a refused message is left out. */
+export function Remark({ window }: { window: WindowResponse }) {
+  const remark = window.messages.find(
+    ({ seq, role, covers }) => seq === null && role === "system" && !covers?.[1],
+  );
+  return remark && <p class="setting">With a note of the store: {textOf(remark)}</p>;
 }
 
 export function Listed({ window }: { window: WindowResponse }) {

@@ -104,6 +104,10 @@ async function readSizes(id: string, isOver: () => boolean): Promise<Size[]> {
 }
 
 async function sizeOf(id: string, at: number | null, side: Side = "earlier") {
-  const { rewritten_version, used_tokens, version } = await getWindow(id, at, side, false);
+  const { rewritten_version, used_tokens, version } = await getWindow(
+    id,
+    { version: at, side },
+    false,
+  );
   return { version, tokens: used_tokens, rewritten: rewritten_version };
 }

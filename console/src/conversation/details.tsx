@@ -11,8 +11,9 @@ import { number } from "../words.ts";
 import { HidingButtons } from "./hiding.tsx";
 import { UsageTable } from "./usage.tsx";
 
-/** Fields that the node and the clients write. Of a failure's, `Facts` shows the reasons. */
+/** Fields that the node and the clients write. Of these, `Facts` shows the reasons. */
 const OWN_FIELDS = [...MARKS, "audience", "incomplete", "model"];
+const REASONS = [ERROR, CAUSE, "withdrawn", "refused"];
 const FIELDS_MAX = 4;
 
 interface Props {
@@ -22,7 +23,7 @@ interface Props {
 
 /** One line below a message. */
 export function Facts({ message: { metadata, usage } }: Pick<Props, "message">) {
-  const reasons = Object.entries(metadata).filter(([name]) => name === ERROR || name === CAUSE);
+  const reasons = Object.entries(metadata).filter(([name]) => REASONS.includes(name));
   const others = Object.entries(metadata)
     .filter(([name, value]) => !OWN_FIELDS.includes(name) && typeof value !== "object")
     .slice(0, FIELDS_MAX);
@@ -31,7 +32,7 @@ export function Facts({ message: { metadata, usage } }: Pick<Props, "message">) 
   return (
     <p class="facts">
       {fields.map(([name, value]) => (
-        <span key={name} class={name === ERROR || name === CAUSE ? "field reason" : "field"}>
+        <span key={name} class={REASONS.includes(name) ? "field reason" : "field"}>
           {name}: <b>{`${value}`}</b>
         </span>
       ))}

@@ -3,7 +3,6 @@
 import { createContext } from "preact";
 import { useContext, useState } from "preact/hooks";
 
-import type { Place } from "../address.ts";
 import type { Item, Message } from "../api.ts";
 import { day, number } from "../words.ts";
 import { Switcher } from "./branches.tsx";
@@ -14,14 +13,14 @@ import { Parts } from "./parts.tsx";
 /** By seq, the messages of which the shown window has only a part. */
 export const CutItems = createContext<ReadonlyMap<number, Item>>(new Map());
 
-export interface MessageProps {
+interface MessageProps {
   id: string;
   message: Message;
-  onJump: (seq: number, rest?: Partial<Place>) => void;
+  onAnswer: (seq: number) => void;
 }
 
-export function OneMessage({ id, message, onJump }: MessageProps) {
-  const { inserted_at, pinned, role, seq, window_version } = message;
+export function OneMessage({ id, message, onAnswer }: MessageProps) {
+  const { inserted_at, pinned, role, seq } = message;
   const time = new Date(inserted_at);
   return (
     <article class={role} data-seq={seq}>
@@ -47,14 +46,11 @@ export function OneMessage({ id, message, onJump }: MessageProps) {
         )}
         <Facts message={message} />
         {!message.erased && <DetailsButton id={id} message={message} />}
-        {window_version ? (
-          <button
-            class="link seen-then"
-            onClick={() => onJump(seq, { version: window_version, branch: seq })}
-          >
+        {role === "assistant" && !message.erased && (
+          <button class="link seen-then" onClick={() => onAnswer(seq)}>
             What the model saw for this answer
           </button>
-        ) : null}
+        )}
       </div>
     </article>
   );

@@ -7,10 +7,10 @@ import type { ContextResponse, Message, Side } from "../api.ts";
 import { type Place, useMessageAddress } from "../address.ts";
 import { SearchButton } from "../search.tsx";
 import { count, nameOf, number } from "../words.ts";
-import { blocksOf, RecalledBlock } from "./additions.tsx";
+import { Block, blocksOf } from "./additions.tsx";
 import { Branches, Forks } from "./branches.tsx";
 import { ClearedNotice, ClearedSeq } from "./hiding.tsx";
-import { CutItems, type MessageProps, OneMessage } from "./message.tsx";
+import { CutItems, OneMessage } from "./message.tsx";
 import { Parts, Waiting, waitingIn } from "./parts.tsx";
 import { askerOf, cutItems, isSeen, type Range, rangesOf, titleOf } from "./ranges.ts";
 import { ProfileButton } from "./profile.tsx";
@@ -28,22 +28,19 @@ interface Props {
 }
 
 export function Reader({ place, onPlace }: Props) {
-  const { id, version } = place;
+  const { id, answer } = place;
   const side = useRef<Side>("earlier");
   const onVersion = useCallback(
     (version: number | null, toward: Side = "earlier") => {
       side.current = toward;
-      onPlace({ version, branch: null, message: null });
+      onPlace({ answer: null, version, branch: null, message: null });
     },
     [onPlace],
   );
   const [clicks, setClicks] = useState(0);
-  const onJump = useCallback(
-    (message: number, rest?: Partial<Place>) => {
-      side.current = "earlier";
-      setClicks((count) => count + 1);
-      onPlace({ ...rest, message });
-    },
+  const onJump = (message: number) => (setClicks(clicks + 1), onPlace({ message }));
+  const onAnswer = useCallback(
+    (answer: number) => onPlace({ answer, version: null, branch: null, message: null }),
     [onPlace],
   );
   // The last jump stays, so that the page does not move when the address loses its message.
@@ -55,6 +52,8 @@ export function Reader({ place, onPlace }: Props) {
   const conversation = useConversation(place, side.current, jump.current);
   const { context, error, isLost, span, through, window } = conversation;
   const { messages, siblings } = span;
+  /** The version of the shown window, null for the present one. */
+  const version = window?.sent ? window.version : place.version;
   const name = context ? nameOf(context) : id;
   const ranges = useMemo(
     () => (window ? rangesOf(messages, window, version === null) : []),
@@ -66,7 +65,7 @@ export function Reader({ place, onPlace }: Props) {
   );
   // The version of the address may be gone, and the window then has another one.
   useEffect(() => {
-    if (version === null || !window || window.version === version) return;
+    if (answer || version === null || !window || window.version === version) return;
     onPlace({ version: window.version < context!.version ? window.version : null });
   }, [window]);
 
@@ -82,7 +81,7 @@ export function Reader({ place, onPlace }: Props) {
             <button aria-pressed={place.raw} onClick={() => onPlace({ raw: !place.raw })}>
               Raw text
             </button>
-            <RequestButton {...{ context, version }} />
+            <RequestButton context={context} moment={place} window={window} />
             <TrialButton context={context} onChanged={conversation.reload} />
           </div>
         )}
@@ -120,7 +119,7 @@ export function Reader({ place, onPlace }: Props) {
       {error && !isMissing(error) && (
         <p role="alert">
           {error.message}{" "}
-          {version !== null || place.branch !== null ? (
+          {answer || version || place.branch ? (
             <button onClick={() => onVersion(null)}>Show the present window</button>
           ) : (
             !isPassing(error) && <button onClick={conversation.reload}>Try again</button>
@@ -143,7 +142,7 @@ export function Reader({ place, onPlace }: Props) {
         {version === null && <ClearedNotice id={id} />}
         <Branches.Provider value={branches}>
           {window && window.last_seq > 0 && (
-            <History {...{ conversation, onJump, onVersion, ranges }} />
+            <History {...{ conversation, onAnswer, onVersion, ranges }} />
           )}
         </Branches.Provider>
       </ClearedSeq.Provider>
@@ -155,10 +154,10 @@ interface HistoryProps {
   conversation: Conversation;
   ranges: Range[];
   onVersion: (version: number) => void;
-  onJump: MessageProps["onJump"];
+  onAnswer: (seq: number) => void;
 }
 
-function History({ conversation, ranges, onJump, onVersion }: HistoryProps) {
+function History({ conversation, ranges, onAnswer, onVersion }: HistoryProps) {
   const { arrived, context, error, goTo, loadNewer, loadOlder, span, window } = conversation;
   const { messages, next, previous } = span;
   const scroll = useRef<HTMLDivElement>(null);
@@ -176,15 +175,18 @@ function History({ conversation, ranges, onJump, onVersion }: HistoryProps) {
     if (document.activeElement !== document.body) scroll.current!.focus({ preventScroll: true });
   }, []);
   // Elements are kept, so that a new page does not render the others again.
-  const elements = useMemo(() => new WeakMap<Message, VNode>(), [onJump]);
+  const elements = useMemo(() => new WeakMap<Message, VNode>(), [onAnswer]);
   const elementsOf = (message: Message) => {
     const { id } = context!;
     const element = elements.get(message) ?? (
-      <OneMessage key={message.seq} id={id} message={message} onJump={onJump} />
+      <OneMessage key={message.seq} id={id} message={message} onAnswer={onAnswer} />
     );
     elements.set(message, element);
-    const block = blocks.get(message.seq);
-    return block ? [<RecalledBlock key={-message.seq} {...{ id, block }} />, element] : [element];
+    const before = blocks.get(message.seq) ?? [];
+    return [
+      ...before.map((block, at) => <Block key={`${message.seq} ${at}`} {...{ id, block }} />),
+      element,
+    ];
   };
   useEffect(() => {
     if (error) return;

@@ -3,19 +3,21 @@
 import { useState } from "preact/hooks";
 
 import { type Format, parseWindow } from "../../../clients/typescript/src/window.js";
-import { type ContextResponse, getRequest } from "../api.ts";
+import { type ContextResponse, getRequest, type Moment, type WindowResponse } from "../api.ts";
 import { DialogButton, useAction } from "../dialog.tsx";
 import { Failure, usePolled } from "../polling.tsx";
 import { number } from "../words.ts";
 
-const FORMATS: Partial<Record<Format, string>> = {
+const FORMATS: Record<Format, string> = {
   openai: "OpenAI",
   "openai-responses": "OpenAI Responses",
   anthropic: "Anthropic",
   gemini: "Gemini",
   bedrock: "Bedrock",
   "ai-sdk-model": "AI SDK",
+  "ai-sdk": "AI SDK, as UI messages",
   langchain: "LangChain",
+  parts: "Context Store",
 };
 /** Files make a request too long for a page. */
 const SHOWN_CHARS_MAX = 500_000;
@@ -24,29 +26,35 @@ const REFRESH_MS = 60_000;
 
 interface Props {
   context: ContextResponse;
-  version: number | null;
+  moment: Moment;
+  window?: WindowResponse;
 }
 
 export function RequestButton(props: Props) {
-  const [format, setFormat] = useState<Format>("openai");
-  const title = props.version ? `The request at version ${number(props.version)}` : "The request";
+  const { answer, version } = props.moment;
+  const which = answer
+    ? ` for answer #${number(answer)}`
+    : version
+      ? ` at version ${number(version)}`
+      : "";
   return (
-    <DialogButton label="Request" title={title}>
-      {() => <Request {...props} {...{ format, setFormat }} />}
+    <DialogButton label="Request" title={`The request${which}`}>
+      {() => <Request {...props} />}
     </DialogButton>
   );
 }
 
-type RequestProps = Props & { format: Format; setFormat: (format: Format) => void };
-
-function Request({ context: { id, revision }, version, format, setFormat }: RequestProps) {
+function Request({ context: { id, revision }, moment, window }: Props) {
+  const [chosen, setFormat] = useState<Format>();
+  const ofApp = window?.sent?.format as Format | undefined;
+  const format = chosen ?? ofApp ?? "openai";
   const read = async () => {
-    const body = await getRequest(id, format, version);
+    const body = await getRequest(id, moment, format);
     // The AI SDK's schemas are objects with functions, so these stay plain JSON Schema.
-    const tools = format === "ai-sdk-model" && { tools: body.tools };
+    const tools = format.startsWith("ai-sdk") && { tools: body.tools };
     return JSON.stringify({ ...parseWindow(format, body).request, ...tools }, null, 2);
   };
-  const polled = usePolled(read, [revision, version, format], REFRESH_MS);
+  const polled = usePolled(read, [revision, moment, format], REFRESH_MS);
   const text = polled.isCurrent ? polled.value : undefined;
   const [copied, setCopied] = useState<string>();
   const { alert, run } = useAction();
@@ -63,6 +71,7 @@ function Request({ context: { id, revision }, version, format, setFormat }: Requ
             {Object.entries(FORMATS).map(([value, name]) => (
               <option key={value} value={value}>
                 {name}
+                {value === ofApp && " (as your app read it)"}
               </option>
             ))}
           </select>
@@ -72,6 +81,10 @@ function Request({ context: { id, revision }, version, format, setFormat }: Requ
       </form>
       {alert}
       <Failure of={polled} />
+      <p class="quiet">
+        This is what the store gives your app, which may add to it.{" "}
+        {window?.sent && window.warnings?.join(" ")}
+      </p>
       <pre class="request" tabIndex={0} aria-busy={!polled.isCurrent}>
         {polled.value?.slice(0, SHOWN_CHARS_MAX)}
       </pre>

@@ -59,7 +59,7 @@ export interface Conversation {
 
 /** If the version of the place is gone, the window is the nearest one on this `side` of it. */
 export function useConversation(
-  { id, version, branch, message }: Place,
+  { id, answer, version, branch, message }: Place,
   side: Side,
   jump?: Jump,
 ): Conversation {
@@ -74,12 +74,12 @@ export function useConversation(
   const isLoading = useRef(false);
   const latest = useRef(span);
   latest.current = span;
-  const wanted = useRef({ version, side });
-  const isNew = wanted.current.version !== version;
-  if (isNew) wanted.current = { version, side };
+  const wanted = useRef({ answer, version, side });
+  const isNew = wanted.current.version !== version || wanted.current.answer !== answer;
+  if (isNew) wanted.current = { answer, version, side };
   /** The newest message on the branch of an earlier window, if that branch is not active. */
   const [pastHead, setPastHead] = useState<number | null>(null);
-  const chosen = branch ?? (version === null ? null : pastHead);
+  const chosen = branch ?? answer ?? (version === null ? null : pastHead);
   /** The newest message on the branch of the span, if that branch is not active. */
   const [through, setThrough] = useState<number | null>(null);
 
@@ -90,10 +90,7 @@ export function useConversation(
     // The user may have chosen another version in the meantime.
     const ifWanted = (show: () => void) => () => asked === wanted.current && show();
     try {
-      const [present, response] = await Promise.all([
-        getContext(id),
-        getWindow(id, asked.version, asked.side),
-      ]);
+      const [present, response] = await Promise.all([getContext(id), getWindow(id, asked)]);
       const other = asked.version === null ? null : await otherHead(id, response.head_seq, present);
       const show = ifWanted(() => {
         setContext(present);
@@ -137,7 +134,7 @@ export function useConversation(
       const other = present ? await otherHead(id, chosen!, present) : null;
       const page = await getPage(id, { limit: PAGE, through: other });
       // An earlier window opens where it ends, unless the address names a message.
-      const ending = version !== null && (message ?? read.head);
+      const ending = (answer || version) && (message ?? answer ?? read.head);
       const seq = jump !== followed.current ? jump?.seq : ending;
       const around = seq && (await spanAround(id, seq, other));
       if (isOver) return;
@@ -180,7 +177,7 @@ export function useConversation(
       clearTimeout(timer);
       end();
     };
-  }, [id, chosen, attempt, jump]);
+  }, [id, answer, chosen, attempt, jump]);
 
   useEffect(() => {
     if (!isNew) return;

@@ -1,11 +1,12 @@
 /** The size of the window, what it has besides messages, and its versions. */
 
-import { useState } from "preact/hooks";
+import { useContext, useState } from "preact/hooks";
 
+import { Here } from "../address.ts";
 import type { ContextResponse, Side, WindowResponse } from "../api.ts";
 import { isGatewayChat } from "../gateway.ts";
 import { count, number } from "../words.ts";
-import { Listed, recalledCount, ProfileBlock } from "./additions.tsx";
+import { Listed, recalledCount, ProfileBlock, Remark } from "./additions.tsx";
 import { Chart, useSizes } from "./chart.tsx";
 import { branchLength, lacksOf } from "./ranges.ts";
 
@@ -27,6 +28,7 @@ interface Props {
 
 export function WindowBar({ context, window, version, onVersion }: Props) {
   const { token_budget, used_tokens } = window;
+  const { answer } = useContext(Here);
   const isOfGateway = isGatewayChat(context.id);
   const length = branchLength(window, isOfGateway);
   const seen = window.messages.filter(({ seq }) => seq !== null).length;
@@ -39,9 +41,12 @@ export function WindowBar({ context, window, version, onVersion }: Props) {
   const summaries = new Set(covered).size;
   const recalled = recalledCount(window);
   const { compaction } = context;
+  const ofContext = isOfGateway ? [] : context.warnings;
+  const warnings = version === null ? ofContext : window.warnings;
   return (
     <div class="window-bar">
       <p>
+        {window.sent && `For answer #${number(answer ?? window.sent.seq)}: `}
         {version === null ? "The model gets " : "The model got "}
         <b>{share}</b>
         {lacks.length > 0 && ` (${lacks.join(", ")})`}
@@ -55,12 +60,11 @@ export function WindowBar({ context, window, version, onVersion }: Props) {
           <span class="unwell">. The last summary failed: {compaction.last_error}</span>
         )}
       </p>
-      {!isOfGateway &&
-        context.warnings?.map((warning) => (
-          <p key={warning} class="setting">
-            {warning}
-          </p>
-        ))}
+      {warnings?.map((warning) => (
+        <p key={warning} class="setting">
+          {warning}
+        </p>
+      ))}
       {(["instructions", "tools"] as const).map(
         (name) =>
           Boolean(window[`${name}_tokens`]) && (
@@ -75,6 +79,7 @@ export function WindowBar({ context, window, version, onVersion }: Props) {
       <Correction window={window} />
       <ProfileBlock id={context.id} window={window} />
       <Listed window={window} />
+      <Remark window={window} />
       <Versions {...{ context, window, version, onVersion }} />
     </div>
   );
