@@ -59,6 +59,8 @@ def recording(ref: ContextRef, last: Handed | None, change: TurnChange) -> TurnC
     seq, old = change.replaces_seq, change.old
     if old is not None and seq == old.draft_seq > 0 and (last is None or last.token != old.token):
         last = None if sent_for(ref, None, seq) else _presumed(ref, seq)
+    if last is not None and seq and seq not in last.sent.without and sent_for(ref, None, seq):
+        last = None  # That read had the step itself, as after an approval, so it did not cause it.
     if last is None or last.draft_seq != seq or not seq:
         return _with_prompt(ref, change, None)[0]
     change, prompt_version = _with_prompt(ref, change, last)
