@@ -46,7 +46,7 @@ test("a real turn is watched, and each earlier request is the one that the model
   await page.getByText("There are no messages yet.").waitFor();
   const article = (hasText) => page.locator("article", { hasText });
   const tools = {
-    track: tool("Say where an order is.", async () => assert.fail("The carrier is down.")),
+    track: tool("Say where an order is.", () => Promise.reject(new Error("The carrier is down."))),
     refund: tool("Pay an order back.", async () => "Paid back.", { needsApproval: true }),
   };
   const first = { instructions: "You help with orders." };
@@ -145,18 +145,24 @@ test("a call that waits for a person and a tool's error stand out in any format"
   await page.locator("summary", { hasText: "pay waits for an approval" }).waitFor();
 });
 
-test("a failed answer without text has its request, which lacks a question that waited", async () => {
+test("a failed answer without text has its request, which lacks another's question", async () => {
   const path = "/contexts/busy/turns";
   const asked = (id, content) => ({ message: { id, role: "user", content } });
   const settings = { instructions: "Be kind." };
   const first = { ...asked("a", "Where is it?"), token: "t", window: { format: "openai" } };
-  await node.call("POST", `${path}?create=true`, { ...first, settings });
-  await node.call("POST", path, { ...asked("b", "Hello?"), settings: { model: "gpt-4" } });
+  await node.call("PUT", "/contexts/busy", { metadata: { user: "ann" } });
+  await node.call("PUT", "/contexts/busy/members", { add: ["bob"] });
+  await node.call("POST", `${path}?user=ann`, { ...first, settings });
+  await node.call("POST", `${path}?user=bob`, asked("b", "Hello?"));
+  const call = { id: "c", type: "function", function: { name: "track", arguments: "{}" } };
+  const write = (message, more) =>
+    node.call("POST", `${path}/t/messages`, { messages: [message], ...more });
+  await write({ role: "assistant", tool_calls: [call] });
+  await write({ role: "tool", tool_call_id: "c", content: "Lost." }, { window: first.window });
   await node.call("POST", `${path}/t/messages`, { ending: "failed", cause: "No credit." });
   const page = await open(browser, `${node.url}/#/busy`);
   await page.locator("article", { hasText: "No credit." }).getByRole("button", SAW).click();
-  await page.getByText("For answer #").waitFor();
-  await picture(page, "busy");
+  await page.getByText("For answer #5: The model got 3 of 4 messages").waitFor();
   await page.locator(".unseen", { hasText: "Hello?" }).waitFor();
   await page.getByRole("button", { name: "Request" }).click();
   await page.locator(".request", { hasText: "Be kind." }).waitFor();

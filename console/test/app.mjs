@@ -41,13 +41,14 @@ export async function startApp(url, id) {
         ai.streamText({ model, stopWhen: ai.isStepCount(9), onError() {}, ...window });
       return (await respond(chat, { message }, ask, options)).text();
     },
-    /** Send a window that was copied as JSON. Returns the request that the model has got. */
-    async resend({ tools = {}, ...window }) {
+    /** Send UI messages that were copied as JSON. Returns the request that the model has got. */
+    async resend({ tools = {}, messages: copied }) {
       for (const each of Object.values(tools)) {
         each.inputSchema = ai.jsonSchema(each.inputSchema);
       }
       script.push(says("Again."));
-      await ai.streamText({ model, tools, ...window }).consumeStream();
+      const messages = await ai.convertToModelMessages(copied);
+      await ai.streamText({ model, tools, messages, allowSystemInMessages: true }).consumeStream();
       return requests.pop();
     },
     /** The newest answer, in which the user has approved the call that waits. */

@@ -7,7 +7,7 @@ import { number } from "../words.ts";
 export interface Range {
   from: number;
   to: number;
-  state: Explained["state"] | "later";
+  state: Explained["state"] | "later" | "left_out";
   messages: Message[];
   why: string;
   /** These messages as the window has them. */
@@ -37,6 +37,7 @@ const TITLES: Record<Range["state"], string> = {
   other_branch: "Not on the branch of this window",
   hidden: "The model does not get these",
   later: "Not written yet",
+  left_out: "Not in this request",
 };
 
 const REASONS: Record<string, string> = {
@@ -62,7 +63,10 @@ const REASONS: Record<string, string> = {
  */
 export function rangesOf(messages: Message[], window: WindowResponse, isNow: boolean): Range[] {
   const ranges: Range[] = [];
-  const states = window.explanation ?? [];
+  // In a step's request, its own draft and the questions of other turns also count as blank.
+  const states = (window.explanation ?? []).map((each) =>
+    window.sent && each.state === "blank" ? { ...each, state: "left_out" as const } : each,
+  );
   let index = 0;
   for (const message of messages) {
     if (isRecord(message)) continue;
@@ -118,7 +122,7 @@ export function rangesOf(messages: Message[], window: WindowResponse, isNow: boo
   return ranges;
 }
 
-function whyOf({ state, reason = "" }: Explained): string {
+function whyOf({ state, reason = "" }: Pick<Range, "state"> & Pick<Explained, "reason">): string {
   if (state === "hidden") return "A user or your app has hidden or cleared this part.";
   return state === "skipped" ? "The policy leaves out such parts." : (REASONS[reason] ?? "");
 }
@@ -140,13 +144,17 @@ export function titleOf({ excerpts, from, state, to }: Range): string {
   return from === to ? title.replace("these", "this") : title;
 }
 
-/** The number of messages on the branch of a window. Records of responses are blank. */
+/**
+ * The number of messages on the branch of a window. Records of responses are blank, and the
+ * answer that a request was made for does not count.
+ */
 export function branchLength(window: WindowResponse, hasRecords: boolean): number {
-  const { explanation = [], last_seq } = window;
+  const { explanation = [], last_seq, sent } = window;
   const others = explanation.filter(
     ({ state }) => state === "other_branch" || (hasRecords && state === "blank"),
   );
-  return others.reduce((left, { from_seq, to_seq }) => left - (to_seq - from_seq + 1), last_seq);
+  const all = sent && sent.seq <= last_seq ? last_seq - 1 : last_seq;
+  return others.reduce((left, { from_seq, to_seq }) => left - (to_seq - from_seq + 1), all);
 }
 
 const LACKS: Partial<Record<Range["state"], string>> = {
