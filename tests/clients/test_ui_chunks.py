@@ -48,7 +48,8 @@ def ended(part: Json, ending: str) -> Json:
     if part.get("state") == "streaming":
         return part | {"state": "done"}
     if part.get("state") == "input-streaming" and ending != "paused":
-        return part | {"state": "output-error", "errorText": "It was cancelled."}
+        closed = {"state": "output-error", "errorText": "It was cancelled."}
+        return part | closed | {"toolMetadata": {"outcome": "cancelled"}}
     return part
 
 

@@ -328,3 +328,45 @@ def test_a_page_asks_for_the_next_step_once_the_last_calls_are_settled_on_both_s
     assert not browser.asks_next_step([STEP, done], [STEP, waiting])
     for parts in [STEP, waiting], [STEP, done, STEP, text], [STEP, hosted]:
         assert not browser.asks_next_step(parts, parts)
+
+
+async def calls_shown(chat: Chat) -> list[tuple[str, str | None]]:
+    calls = [part for part in (await shown(chat))["parts"] if "toolCallId" in part]
+    return [(part["state"], part.get("toolMetadata", {}).get("outcome")) for part in calls]
+
+
+@in_virtual_time
+async def test_an_approved_call_says_so_while_another_is_undecided(chat: Chat) -> None:
+    calls = [ModelCall("a", "pay"), ModelCall("b", "pay")]
+    await chat.ask("A", hold_calls=True)
+    await chat.write("A", MODEL.tool_step("", calls), pause=["a", "b"])
+
+    await post(chat, "first", await decided(chat, a=True))
+
+    assert await calls_shown(chat) == [("approval-responded", None), ("approval-requested", None)]
+
+
+async def fail_in_the_first_of_two_calls(chat: Chat, output: Any) -> None:
+    calls = [ModelCall("a", "pay"), ModelCall("b", "pay")]
+    await chat.write("A", output.tool_step("", calls), start=["a"])
+    await chat.write("A", ending="failed")
+
+
+@in_virtual_time
+async def test_a_page_tells_a_started_call_from_one_that_never_ran(chat: Chat) -> None:
+    await chat.ask("A", hold_calls=True)
+
+    await fail_in_the_first_of_two_calls(chat, MODEL)
+
+    assert await calls_shown(chat) == [("output-error", "unknown"), ("output-error", "cancelled")]
+    assert "may have taken effect" in (await shown(chat))["metadata"]["error"]
+
+
+@in_virtual_time
+async def test_the_calls_of_a_ui_message_have_their_outcomes_too(chat: Chat) -> None:
+    answer = AiSdk("answer")
+    await chat.ask("A", answer=answer.first_form(), hold_calls=True)
+
+    await fail_in_the_first_of_two_calls(chat, answer)
+
+    assert await calls_shown(chat) == [("output-error", "unknown"), ("output-error", "cancelled")]

@@ -5,6 +5,7 @@ An app's server checks who may read the chat, and passes these responses on unch
 
 from collections.abc import AsyncIterator
 from contextlib import closing
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -111,7 +112,8 @@ async def stream_ui_chunks(
         if view is not None and view.status == "active":
             with await slot.memory.turn():
                 reads, viewer = call.service.reads, viewer_of(call, query)
-                found = await follow_answer(reads, context_id, viewer, body.position)
+                is_own = partial(_is_sender, call)
+                found = await follow_answer(reads, context_id, viewer, body.position, is_own)
         if view is None or found is None:
             return web.Response(status=204)
         answer, after_seq = found
@@ -138,6 +140,13 @@ async def _tree_pieces(
             yield piece
         before = b","
     yield b"]}"
+
+
+def _is_sender(call: Call, sender: str) -> bool:
+    """Whether the request's user has this `Sender.user`. Call `find_chat` first."""
+    if call.user is None:
+        return True
+    return call.role != "visitor" and sender == ("" if call.role == "owner" else call.user.id)
 
 
 async def _is_same_chat(call: Call, context_id: str, incarnation: str) -> bool:

@@ -183,7 +183,7 @@ def closed_parts(
 def reopened(message: NewMessage) -> NewMessage:
     """Return a message in which the tool parts that its ending has closed wait again."""
     parts = list(message.parts)
-    for position, tool in _newest(parts, Marks.of(message.metadata).outcomes).items():
+    for position, tool in newest(parts, Marks.of(message.metadata).outcomes).items():
         parts[position] = tool.reopened()
     return replace(message, parts=parts)
 
@@ -192,7 +192,7 @@ def with_results(message: NewMessage, results: Sequence[Part]) -> NewMessage:
     """Return a message whose tool parts have these `results`, in place of any earlier ones."""
     by_id = {calls.call_id(part): part for part in results if part_kind(part) == kinds.RESULT}
     parts = list(message.parts)
-    for position, tool in _newest(parts, by_id).items():
+    for position, tool in newest(parts, by_id).items():
         result = by_id[tool.id]
         output = result.get(kinds.output_field(result))
         ended = tool.with_result(output, is_error=result.get("is_error") is True)
@@ -202,7 +202,7 @@ def with_results(message: NewMessage, results: Sequence[Part]) -> NewMessage:
 
 def results_in(parts: Sequence[Part], ids: Collection[str]) -> list[Part]:
     """Return the results that the tool parts with these ids have, as parts of their own."""
-    return [result for tool in _newest(parts, ids).values() if (result := tool.result())]
+    return [result for tool in newest(parts, ids).values() if (result := tool.result())]
 
 
 def are_results_for(draft: NewMessage, parts: Sequence[Part]) -> bool:
@@ -214,7 +214,7 @@ def are_results_for(draft: NewMessage, parts: Sequence[Part]) -> bool:
 def finished_parts(parts: Sequence[Part], marks: Marks) -> list[Part]:
     """Return the parts of a broken answer that a retry must keep: all up to the last tool part that
     may have had an effect. Without that part, the model would make the call again."""
-    never_ran = _newest(parts, {*marks.calls_with("cancelled"), *marks.calls_with("rejected")})
+    never_ran = newest(parts, {*marks.calls_with("cancelled"), *marks.calls_with("rejected")})
     for position in reversed(range(len(parts))):
         if ToolPart.of(parts[position]) is not None and position not in never_ran:
             # The data parts after it are what the tools have shown, such as a sub-agent's work.
@@ -230,7 +230,7 @@ def _with_output(part: Part) -> Part:
     return {**own, **files_of(part)}
 
 
-def _newest(parts: Sequence[Part], ids: Collection[str]) -> dict[int, ToolPart]:
+def newest(parts: Sequence[Part], ids: Collection[str]) -> dict[int, ToolPart]:
     """Return the last tool part with each of these ids, by position and in order. Some providers
     use the same id in every step, and the calls of the earlier steps have their results."""
     tools = {position: tool for position, part in enumerate(parts) if (tool := ToolPart.of(part))}

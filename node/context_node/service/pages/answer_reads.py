@@ -4,6 +4,7 @@ A *position* says which answer a page is following, and what it has of it. It is
 `ChunkWriter`, so any node can go on from it.
 """
 
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -12,13 +13,16 @@ from context_node.service.lookups import seq_named_by
 from context_node.service.pages.answer_chunks import AnswerChunks
 from context_node.service.pages.page_reads import Viewer, read_page
 from context_node.service.pages.rows import read_row
-from context_node.service.pages.ui_chunks import Chunk, ChunkWriter
+from context_node.service.pages.ui_chunks import ONLY_SHOWS, Chunk, ChunkWriter
 from context_node.service.pages.ui_messages import Group, UiMessage, is_answer, ui_message
 from context_node.service.reads.reads import Reads
 from context_node.state.api.errors import InvalidRequest, MessageNotFound
 from context_node.state.api.fields import Seq
+from context_windows.formats.senders import sender_of
 
 Position = dict[str, Any]
+IsOwn = Callable[[str], bool]
+"""Whether the page's user is this `Sender.user`."""
 
 RESUMED_MAX = 10
 """Among how many of the newest messages an answer is looked for."""
@@ -36,7 +40,7 @@ async def position_after(reads: Reads, context_id: str, shown: UiMessage) -> Pos
 
 
 async def follow_answer(
-    reads: Reads, context_id: str, viewer: Viewer, position: Position
+    reads: Reads, context_id: str, viewer: Viewer, position: Position, is_own: IsOwn
 ) -> tuple[AnswerChunks, int] | None:
     """Prepare the chunks from a position on. An empty one means the newest answer.
 
@@ -44,9 +48,12 @@ async def follow_answer(
     resume. Raises `MessageNotFound` and `InvalidRequest`.
     """
     if not position:
-        if (group := await _newest_answer(reads, context_id, viewer)) is None:
+        groups = (await read_page(reads, context_id, viewer, RESUMED_MAX)).groups
+        if (group := _newest_answer(groups)) is None:
             return None
         position = {FIRST_SEQ: group[0].seq}
+        if not is_own(_sender_before(groups, group[0].seq)):
+            position[ONLY_SHOWS] = True  # A tool of the browser is for the question's sender.
     try:
         first_seq, writer = msgspec.convert(position.get(FIRST_SEQ), Seq), ChunkWriter(position)
     except msgspec.ValidationError:
@@ -66,13 +73,18 @@ async def chunks_so_far(reads: Reads, context_id: str, last_seq: int) -> list[Ch
     return list(ChunkWriter({}).catch_up(ui_message(groups[0], None))) if groups else []
 
 
-async def _newest_answer(reads: Reads, context_id: str, viewer: Viewer) -> Group | None:
+def _newest_answer(groups: list[Group]) -> Group | None:
     """Return the answer that is being written, or else the one that ends the chat. A page may have
     lost its connection at any time before."""
-    groups = (await read_page(reads, context_id, viewer, RESUMED_MAX)).groups
     answers = [each for each in groups if is_answer(each) and (each[0].key or each[0].is_ui)]
     if not answers:
         return None
     newest = max(answers, key=lambda each: each[-1].seq)
     has_ended = newest[-1].marks.ending is not None or newest[0].key is None
     return newest if newest is groups[-1] or not has_ended else None
+
+
+def _sender_before(groups: list[Group], seq: int) -> str:
+    """Return the `Sender.user` of the last question before a message."""
+    questions = [each[0] for each in groups if each[0].is_question and each[0].seq < seq]
+    return sender_of({"metadata": questions[-1].metadata}).user if questions else ""

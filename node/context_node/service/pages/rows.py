@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from context_node.service.answers.messages import name_of
-from context_node.service.answers.tool_parts import parsed, shown_input
+from context_node.service.answers.tool_parts import newest, parsed, shown_input
 from context_node.state.api.marks import MARKS, AnswerKey, Marks, Outcome
 from context_windows.formats.senders import SENT_BY, sender_of
 from context_windows.formats.writing.grouping import shown_pieces
@@ -17,6 +17,7 @@ from context_windows.messages.file_fields import stub_in
 from context_windows.messages.media import UNKNOWN_TYPE, Media
 from context_windows.messages.outputs import text_and_media
 from context_windows.messages.parts import Piece, read_part
+from context_windows.messages.shapes import object_or_empty
 from context_windows.messages.whole_results import without_whole_results
 
 Part = dict[str, Any]
@@ -111,6 +112,8 @@ def read_row(
                 _add_piece(row, piece)
         if row.parts and row.parts[-1]["type"] == part["type"] and "text" in part:
             row.texts[position] = row.parts[-1]
+    for position, tool in newest(row.parts, row.marks.outcomes).items():
+        row.parts[position] = with_outcome(tool.json, row.marks.outcomes[tool.id])
     if parts and not row.is_ui:
         for piece in shown_pieces(stored):
             _add_piece(row, piece)
@@ -120,6 +123,15 @@ def read_row(
         for part in [*row.parts, *[file for result in row.results for file in result.files]]:
             _link_file(part, row.file_key, files_url)
     return row
+
+
+def with_outcome(part: Part, outcome: Outcome | None) -> Part:
+    """Return a tool part that says why it has no real result. `useChat` refuses a state that it
+    does not know, but keeps `toolMetadata`."""
+    if outcome is None or part.get("state") != "output-error":
+        return part
+    shown = "unknown" if outcome == "unknown" else "cancelled"
+    return part | {"toolMetadata": object_or_empty(part.get("toolMetadata")) | {"outcome": shown}}
 
 
 def _is_for_pages(part: Part) -> bool:
@@ -175,7 +187,7 @@ def _result(piece: Piece, outcome: Outcome | None) -> Result:
     if outcome == "denied":
         fields = {"state": "output-denied", "approval": {"id": piece.call_id, "approved": False}}
     elif outcome is not None or piece.is_error:
-        fields = {"state": "output-error", "errorText": text}
+        fields = with_outcome({"state": "output-error", "errorText": text}, outcome)
     else:
         is_object = isinstance(piece.value, dict) and not media
         fields = {

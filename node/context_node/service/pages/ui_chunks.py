@@ -22,6 +22,9 @@ from context_windows.messages.parts import STEP_START, encode_json
 
 Chunk = dict[str, Any]
 
+ONLY_SHOWS: Final = "only_shows"
+"""Set in `sent` for a page that must not run the calls that it sees."""
+
 _TEXTS: Final = "reasoning", "text"
 
 
@@ -144,7 +147,7 @@ class ChunkWriter:
                 yield {"type": f"{kind}-end", "id": sent.open_id}
 
     def _step_chunks(self, number: int, parts: Sequence[Part]) -> Iterator[Chunk]:
-        starts = dict.fromkeys(_TEXTS, 0)
+        starts, only_shows = dict.fromkeys(_TEXTS, 0), ONLY_SHOWS in self.sent
         for part, name in zip(parts, _names(number, parts), strict=True):
             if (kind := part["type"]) in _TEXTS:
                 if number == self._step:
@@ -157,7 +160,7 @@ class ChunkWriter:
                 continue
             self.sent[name] = version
             # Files, sources and data are the same as parts and as chunks.
-            for chunk in _tool_chunks(tool, str(old or "")) if tool else [part]:
+            for chunk in _tool_chunks(tool, str(old or ""), only_shows) if tool else [part]:
                 self.sent["has_news"] = True
                 yield chunk
 
@@ -249,7 +252,7 @@ def _result_sum(tool: ToolPart) -> str:
     )
 
 
-def _tool_chunks(tool: ToolPart, old_version: str) -> Iterator[Chunk]:
+def _tool_chunks(tool: ToolPart, old_version: str, only_shows: bool) -> Iterator[Chunk]:
     old_state, *known = old_version.split(" ")
     part, id, approval = tool.json, tool.id, tool.approval
     common = _given(
@@ -259,7 +262,7 @@ def _tool_chunks(tool: ToolPart, old_version: str) -> Iterator[Chunk]:
         dynamic=part["type"] == "dynamic-tool" or None,
     )
     if old_state in ("", "input-streaming"):
-        yield from _call_chunks(tool, common, is_begun=bool(old_state))
+        yield from _call_chunks(tool, common, bool(old_state), only_shows)
     if approval and "requested" not in known:
         yield _chunk(
             "tool-approval-request",
@@ -291,7 +294,9 @@ def _result_chunks(tool: ToolPart, common: Chunk) -> Iterator[Chunk]:
         yield {"type": "tool-output-denied", "toolCallId": id}
 
 
-def _call_chunks(tool: ToolPart, common: Chunk, is_begun: bool) -> Iterator[Chunk]:
+def _call_chunks(
+    tool: ToolPart, common: Chunk, is_begun: bool, only_shows: bool
+) -> Iterator[Chunk]:
     part, state = tool.json, tool.state
     arguments = part.get("input", part.get("rawInput"))
     call = common | _given(
@@ -302,7 +307,7 @@ def _call_chunks(tool: ToolPart, common: Chunk, is_begun: bool) -> Iterator[Chun
     if state == "input-streaming":
         if not is_begun:  # The input comes when it is complete.
             yield {"type": "tool-input-start", **call}
-    elif state == "output-available":
+    elif state == "output-available" or (only_shows and state != "output-error"):
         # `tool-input-available` would run a tool of the browser again.
         yield {"type": "tool-input-start", **call}
         text = encode_json(arguments).decode()

@@ -1,12 +1,12 @@
 """Joins the stored messages of each answer into one UI message. This module is pure."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from context_node.service.answers import calls, tool_parts
 from context_node.service.answers.responses import FINISH_REASON
 from context_node.service.answers.tool_parts import ToolPart
-from context_node.service.pages.rows import Part, Row
+from context_node.service.pages.rows import Part, Row, with_outcome
 from context_node.state.api.marks import ENDING, ERROR, MARKS, STORED, UNFINISHED, AnswerKey
 from context_node.state.api.views import TurnView
 from context_windows.messages import parts as kinds
@@ -86,8 +86,8 @@ def ui_message(
         metadata.pop(UNFINISHED, None)
         metadata |= {ENDING: "failed", ERROR: reason, WITHDRAWN: True}
         return {"id": first.id, "role": "assistant", "metadata": metadata, "parts": []}
-    undecided = turn.undecided or () if turn is not None and _is_of(group, turn) else ()
-    parts = _answer_parts(group, undecided, UNFINISHED in metadata)
+    own_turn = turn if turn is not None and _is_of(group, turn) else None
+    parts = _answer_parts(group, own_turn, UNFINISHED in metadata)
     return {"id": first.id, "role": "assistant", "metadata": metadata, "parts": parts}
 
 
@@ -109,7 +109,7 @@ def with_calls_closed(message: UiMessage, group: Group, turn: TurnView | None) -
     for part in message["parts"]:
         tool = ToolPart.of(part)
         if tool is not None and tool.is_waiting and not tool.is_hosted:
-            part = dict(tool.with_result(calls.TEXTS["unknown"], is_error=True))
+            part = with_outcome(tool.with_result(calls.TEXTS["unknown"], is_error=True), "unknown")
         parts.append(part)
     return message | {"parts": parts}
 
@@ -139,19 +139,21 @@ def _metadata(group: Group, turn: TurnView | None) -> dict[str, Any]:
     # A completed answer looks as it would without a store.
     if (ending := last.get(ENDING, "completed")) != "completed":
         metadata[ENDING] = ending
-    if error := last.get(ERROR) or _default_error(ending, last.get(FINISH_REASON)):
+    if error := last.get(ERROR) or _default_error(group, ending, last.get(FINISH_REASON)):
         metadata[ERROR] = error
     return metadata
 
 
-def _default_error(ending: object, finish_reason: object) -> str | None:
-    if ending == "abandoned":
-        return "The server that wrote this answer has stopped. Try again."
-    if ending != "failed":
+def _default_error(group: Group, ending: object, finish_reason: object) -> str | None:
+    if ending not in ("abandoned", "failed"):
         return None
+    has_unknown = any(row.marks.calls_with("unknown") for row in group)
+    advice = "A call may have taken effect, so check that first." if has_unknown else "Try again."
+    if ending == "abandoned":
+        return f"The server that wrote this answer has stopped. {advice}"
     if finish_reason:
         return f"The model's provider has ended the answer: {finish_reason}."
-    return "The answer has failed. Try again."
+    return f"The answer has failed. {advice}"
 
 
 def _position(group: Group, siblings: Mapping[int, list[int]]) -> dict[str, Any]:
@@ -166,7 +168,7 @@ def _position(group: Group, siblings: Mapping[int, list[int]]) -> dict[str, Any]
     return position
 
 
-def _answer_parts(group: Group, undecided: Collection[str], is_unfinished: bool) -> list[Part]:
+def _answer_parts(group: Group, turn: TurnView | None, is_unfinished: bool) -> list[Part]:
     answer = _AnswerParts()
     # A message that was appended alone is shown as it is.
     has_steps = len(group) > 1 or group[0].key is not None
@@ -181,10 +183,18 @@ def _answer_parts(group: Group, undecided: Collection[str], is_unfinished: bool)
             answer.add_result(result.call_id, result.name, result.fields)
             answer.parts += result.files
     for id, index in answer.waiting.items():
-        if id in undecided and answer.parts[index]["state"] == "input-available":
-            asking = {"state": "approval-requested", "approval": {"id": id}}
-            answer.parts[index] = answer.parts[index] | asking
+        if turn is not None and answer.parts[index]["state"] == "input-available":
+            answer.parts[index] = answer.parts[index] | _approval_of(id, turn)
     return [_unwrapped(part, is_unfinished) for part in answer.parts]
+
+
+def _approval_of(id: str, turn: TurnView) -> Part:
+    """Return the fields that a pause adds to a call that is stored without them."""
+    if id in (turn.undecided or ()):
+        return {"state": "approval-requested", "approval": {"id": id}}
+    if id in (turn.approved or ()):
+        return {"state": "approval-responded", "approval": {"id": id, "approved": True}}
+    return {}
 
 
 def _unwrapped(part: Part, is_unfinished: bool) -> Part:

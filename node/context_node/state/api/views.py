@@ -57,6 +57,8 @@ class TurnView(msgspec.Struct, frozen=True):
     undecided: tuple[str, ...] | UnsetType = UNSET
     """While it is paused: the ids of the tool calls that wait for a decision. For a tool part of
     a UI message, that is the id of its approval."""
+    approved: tuple[str, ...] | UnsetType = UNSET
+    """While it is paused: the ids of the approved calls that wait for the other decisions."""
 
 
 def shown_setting(json: bytes) -> Any:

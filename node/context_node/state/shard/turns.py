@@ -251,6 +251,7 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
             self.last_seq,
             len(self.waiting),
             self.awaited_calls or msgspec.UNSET,
+            (self.state == "paused" and self.approved) or msgspec.UNSET,
         )
 
 
