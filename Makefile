@@ -107,6 +107,7 @@ generate: setup console/node_modules/.installed clients/typescript/node_modules/
 	@mkdir -p build
 	$(BIN)/python -c "from context_node.http import app, openapi; print(openapi.document(app.all_routes(), '').decode())" > build/openapi.json
 	$(WITH) node npm --prefix clients/typescript run --silent types < build/openapi.json > clients/typescript/src/api.ts
+	$(WITH) node npm --prefix clients/typescript run --silent bundle > clients/python/contextstore/browser.js
 	$(WITH) node npm --prefix console run --silent build
 
 lock: $(VENV)/.python ## Renew all lock files (ARGS=--upgrade for newer versions)
@@ -255,7 +256,7 @@ chat-nextjs:
 	@$(STEPS) $(VENV)/.node clients/typescript/node_modules/.installed examples/chat-nextjs/node_modules/.installed
 	$(WITH) node npm --prefix clients/typescript run --silent build
 	@$(CHAT_NODE) \
-	PORT=$(PORT) $(WITH) node npm --prefix examples/chat-nextjs run dev
+	CONTEXTSTORE_PUBLIC_URL=$$CONTEXTSTORE_URL PORT=$(PORT) $(WITH) node npm --prefix examples/chat-nextjs run dev
 
 chat-python: setup-node
 	@$(STEPS) $(VENV)/.node examples/chat-python/node_modules/.installed

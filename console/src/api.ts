@@ -13,7 +13,7 @@ import type {
   WindowResponse,
 } from "../../clients/typescript/src/api.js";
 import { changed } from "../../clients/typescript/src/deltas.js";
-import { Events } from "../../clients/typescript/src/following.js";
+import { Events } from "../../clients/typescript/src/sse.js";
 
 export type { ContextResponse, Message, PolicyPreviewResponse, WindowResponse };
 export type { ContextsResponse, KeyResponse, SearchResponse, SearchResult };

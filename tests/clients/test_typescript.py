@@ -12,7 +12,7 @@ import pytest
 from context_node.base.security.api_keys import create_key
 from context_node.http import openapi
 from context_node.http.app import all_routes
-from contextstore import Context, history_tools
+from contextstore import BROWSER_JS, Context, history_tools
 from support.clients.history_calls import MISTAKES, fill
 from support.clients.typescript_client import CLIENT, INSTALLED, build_client, npm
 from support.fault_runs.machines import logs_on_error
@@ -164,6 +164,13 @@ def test_the_types_are_those_of_the_api() -> None:
     made = npm("run", "--silent", "types", stdin=document.decode())
     assert made.returncode == 0, made.stdout
     assert made.stdout == (CLIENT / "src/api.ts").read_text("utf-8"), "run `make generate`"
+
+
+def test_the_python_package_has_the_current_client_for_browsers() -> None:
+    made = npm("run", "--silent", "bundle")
+    assert made.returncode == 0, made.stdout
+    assert made.stdout == BROWSER_JS.read_text("utf-8"), "run `make generate`"
+    assert "node_modules" not in made.stdout
 
 
 @pytest.mark.crash

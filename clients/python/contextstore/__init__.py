@@ -33,7 +33,7 @@ from contextstore.core.errors import (
 )
 from contextstore.core.history_tools import history_tools
 from contextstore.core.items import Data, Reasoning, Usage
-from contextstore.core.pages import SSE_HEADERS, ChatRequest, Served
+from contextstore.core.pages import BROWSER_JS, SSE_HEADERS, ChatRequest, Served
 from contextstore.core.privacy import AuditEvent, Receipt
 from contextstore.core.profiles import ProfileEntry
 from contextstore.core.responses import (
@@ -60,6 +60,7 @@ from contextstore.responding import AsyncReply, Reply
 from contextstore.store import Context, Store, Turn
 
 __all__ = [
+    "BROWSER_JS",
     "SSE_HEADERS",
     "AccessDenied",
     "Answer",

@@ -601,6 +601,8 @@ export interface components {
             waiting: number;
             /** @description While it is paused: the ids of the tool calls that wait for a decision. For a tool part of a UI message, that is the id of its approval. */
             undecided?: string[];
+            /** @description While it is paused: the ids of the approved calls that wait for the other decisions. */
+            approved?: string[];
         };
         /**
          * ContextsResponse

@@ -5,10 +5,9 @@ import { changed, type Delta } from "./deltas.js";
 import { Unavailable } from "./errors.js";
 import { type Exchange, lost, RetryBudget, responseError, retryAfterMs } from "./exchange.js";
 import { withBytes } from "./messages.js";
+import { Events, SILENCE_MS } from "./sse.js";
 import type { Format, Formatted } from "./window.js";
 
-/** Time without a byte after which a stream is opened again. Nodes send a heartbeat after 15 s. */
-export const SILENCE_MS = 40_000;
 /** Maximum number of growing messages whose revisions are tracked. A node resends at most 100. */
 const REVISIONS_MAX = 256;
 
@@ -208,29 +207,4 @@ function report<T>(callback: ((event: T) => void) | undefined, event: T): void {
 /** Wraps an error that reconnecting would not fix. */
 class Fatal {
   constructor(readonly reason: Error) {}
-}
-
-/** Parses server-sent events (https://html.spec.whatwg.org/multipage/server-sent-events.html). */
-export class Events {
-  private readonly decoder = new TextDecoder();
-  private rest = "";
-  private fields: Record<string, string> = {};
-
-  /** The name, data and id, if it has one, of each event that these bytes complete. */
-  *in(bytes: Uint8Array): Generator<[string, string, string | undefined]> {
-    // Only the new text is searched: a line with a file has thousands of chunks.
-    const lines = this.decoder.decode(bytes, { stream: true }).split("\n");
-    lines[0] = this.rest + lines[0];
-    this.rest = lines.pop()!;
-    for (const line of lines) {
-      const [, name, value] = /^([^:\r]*)(?:: ?(.*?))?\r?$/s.exec(line)!;
-      if (name) {
-        this.fields[name] = value ?? "";
-      } else if (value === undefined) {
-        const { event = "message", data, id } = this.fields;
-        this.fields = {};
-        if (data !== undefined) yield [event, data, id];
-      }
-    }
-  }
 }

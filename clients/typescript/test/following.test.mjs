@@ -5,7 +5,8 @@ import { test } from "node:test";
 
 import { AccessDenied } from "contextstore-client";
 import { Exchange } from "../dist/esm/exchange.js";
-import { Events, follow } from "../dist/esm/following.js";
+import { follow } from "../dist/esm/following.js";
+import { Events } from "../dist/esm/sse.js";
 import { take } from "./support.mjs";
 
 const GONE = '{"error":"context_not_found","message":"","details":{}}';

@@ -7,6 +7,7 @@ import { test } from "node:test";
 import { useChat } from "@ai-sdk/react";
 import { DefaultChatTransport, jsonSchema, streamText } from "ai";
 import { follow, openChat, respond, resume, stop } from "contextstore-client/ai-sdk";
+import { callState } from "contextstore-client/browser";
 import { useLiveChat } from "contextstore-client/react";
 
 import { mockModel } from "./models.mjs";
@@ -15,6 +16,7 @@ import { ANSWER, newChat, QUESTION, store } from "./support.mjs";
 const inputSchema = jsonSchema({ type: "object" });
 const tools = {
   pay: { inputSchema, needsApproval: true, execute: async () => "Paid." },
+  place: { inputSchema },
   track: { inputSchema, execute: async () => "In Oslo." },
 };
 
@@ -22,8 +24,9 @@ const tools = {
  * @param {import("node:test").TestContext} context
  * @param {any} chat
  * @param {any} [model]
+ * @param {string[]} [formTools]
  */
-async function openTab(context, chat, model, status = 200) {
+async function openTab(context, chat, model, status = 200, formTools = []) {
   /** `cut` breaks the response to the newest question off. Requests wait for `delay`. */
   const network = { isDown: false, cut: () => {}, delay: Promise.resolve() };
   /** @type {typeof globalThis.fetch} */
@@ -44,7 +47,7 @@ async function openTab(context, chat, model, status = 200) {
   const transport = new DefaultChatTransport({ fetch });
   const statuses = new Set();
   const tab = render(
-    () => useLiveChat(useChat({ transport }), "/live", { fetch }),
+    () => useLiveChat(useChat({ transport }), "/live", { fetch, formTools }),
     ({ status }) => void statuses.add(status),
   );
   context.after(tab.close);
@@ -101,6 +104,28 @@ test("a tab shows the next approval, although its call has an earlier one's id",
     await until(() => `${states(page)}` === "output-available,approval-requested");
   }
 });
+
+for (const [formTools, state] of [
+  [[], "unknown"],
+  [["place"], "waiting"],
+]) {
+  test(`the call of a page that has gone is ${state}, with formTools [${formTools}]`, async (context) => {
+    const chat = newChat();
+    const asker = await openTab(context, chat, mockModel([{ toolName: "place" }]));
+    await asker.current.sendMessage({ text: "Where am I?" });
+    await until(() => asker.current.messages[1]?.metadata?.stored);
+    assert.equal((await chat.info()).turn?.state, "paused");
+
+    asker.close();
+    window.dispatchEvent(new window.Event("pagehide"));
+    const reloaded = await openTab(context, chat, undefined, 200, /** @type {any} */ (formTools));
+
+    const call = () => reloaded.current.messages[1]?.parts.at(-1);
+    await until(call);
+    await chat.patchMessageMetadata(1, { rating: "up" }); // The page has had its time to stop.
+    await until(() => reloaded.current.messages[0].metadata.rating && callState(call()) === state);
+  });
+}
 
 test("edits, ratings, erasures and a delete reach every tab", async (context) => {
   const [chat, model] = [newChat(), mockModel(["Cold.", "Warm."])];

@@ -255,3 +255,33 @@ for (const isRemoved of [false, true]) {
     assert.equal((await staff.info()).turn.state, isRemoved ? "abandoned" : "completed");
   });
 }
+
+test("only the page of the question's sender gets the call of a tool in the browser", async () => {
+  const id = randomUUID();
+  const chat = await openChat(store, id, "ann", "create");
+  await chat.addMember("bob");
+  await chat.update({ metadata: { visibility: "public" } });
+  const ask = askWith(mockModel([{ toolName: "place" }]));
+  const options = { tools: { place: { inputSchema } } };
+  const bobs = await openChat(store, id, "bob", "write");
+  await (await respond(bobs, { message: question("Where am I?") }, ask, options)).text();
+
+  const getsCall = async (user) => {
+    const chunks = await (await resume(await openChat(store, id, user, "read"))).text();
+    return chunks.includes("tool-input-available");
+  };
+
+  assert.deepEqual(await Promise.all(["bob", "ann", "eve"].map(getsCall)), [true, false, false]);
+});
+
+test("the live route tells a page whom it serves, and whether the chat exists", async () => {
+  const id = randomUUID();
+  const check = async () => {
+    const chat = await openChat(store, id, "Zoë", "follow");
+    const { headers } = await follow(chat, new Request("http://page/live?check"));
+    return [headers.get("Chat-User"), headers.get("Chat-Exists")];
+  };
+  assert.deepEqual(await check(), ["Zo%C3%AB", "false"]);
+  await openChat(store, id, "Zoë", "create");
+  assert.deepEqual(await check(), ["Zo%C3%AB", "true"]);
+});

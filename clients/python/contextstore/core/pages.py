@@ -7,8 +7,9 @@ import json
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, NamedTuple, Protocol
-from urllib.parse import parse_qsl, urlencode, urlsplit
+from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 
 from contextstore.core.contexts import ContextCalls
 from contextstore.core.errors import ContextStoreError, InvalidRequest, NotFound, ServerError
@@ -22,6 +23,9 @@ SSE_HEADERS = {
     "X-Vercel-AI-UI-Message-Stream": "v1",
 }
 """The headers for a response whose body is `reply.sse()`."""
+
+BROWSER_JS = Path(__file__).parents[1] / "browser.js"
+"""The client for pages, as one ES module. Serve this file to your page."""
 
 _FILE_HEADERS = (
     *("Content-Type", "Content-Disposition", "Content-Security-Policy", "Content-Range"),
@@ -198,6 +202,8 @@ def serve(
     given = {name.lower(): value for name, value in headers.items()}
     files = asked.get("files", f"{address.path}?file=")[:2048]
     query: JsonObject = {"files": files} if files else {}
+    if "check" in asked:
+        return Served(b"{}", 200, _JSON_HEADERS | _reader_headers(context))
     try:
         if "file" in asked:
             return (yield from _file(context, asked["file"], given))
@@ -209,9 +215,16 @@ def serve(
     except (InvalidRequest, NotFound) as error:
         return Served(encode({"error": error.code}), error.status, dict(_JSON_HEADERS))
     query |= {"limit": limit, "duration_s": duration_s}
-    return Served(
-        EventRelay(context, query, given.get("last-event-id", "")), 200, dict(SSE_HEADERS)
-    )
+    events = EventRelay(context, query, given.get("last-event-id", ""))
+    return Served(events, 200, SSE_HEADERS | _reader_headers(context))
+
+
+def _reader_headers(context: ContextCalls) -> dict[str, str]:
+    """Tell a page what `open_chat` has found: whom the app serves, and whether the chat exists."""
+    if not (view := context.view):
+        return {}
+    exists = view.get("incarnation") != "none"
+    return {"Chat-User": quote(view["user"], safe=""), "Chat-Exists": json.dumps(exists)}
 
 
 def _json(context: ContextCalls, path: str, query: JsonObject) -> Steps[Served]:

@@ -17,7 +17,7 @@ export interface FollowRouteOptions {
 const JSON_HEADERS = { "Content-Type": "application/json", "Cache-Control": "no-store" };
 
 /**
- * Respond to the hooks `useLiveChat` and `useMessages`: with the chat's events, older messages, all
+ * Respond to a `LivePage` or a React hook: with the chat's events, older messages, all
  * branches, or a file. The protocol is that of docs/api/pages.md.
  *
  *     export const GET = async (request) => follow(await openChat(request), request);
@@ -39,6 +39,9 @@ export async function follow(
     const { text } = await readUi(chat, name, { files, ...query }, timeoutMs);
     return new Response(text, { headers: JSON_HEADERS });
   };
+  if (asked.has("check")) {
+    return new Response("{}", { headers: { ...JSON_HEADERS, ...readerHeaders(chat) } });
+  }
   try {
     if (asked.has("file")) return await file(chat, asked.get("file")!, request);
     if (asked.has("tree")) return await json("tree", {});
@@ -53,7 +56,13 @@ export async function follow(
   const given = request.headers.get("Last-Event-ID") ?? "";
   const lastEventId = /^[\d-]{1,60}$/.test(given) ? given : "";
   const events = await relayEvents(chat, { files, limit }, lastEventId, timeoutMs);
-  return new Response(events, { headers: SSE_HEADERS });
+  return new Response(events, { headers: { ...SSE_HEADERS, ...readerHeaders(chat) } });
+}
+
+/** Tell a page what `openChat` has found: whom the app serves, and whether the chat exists. */
+function readerHeaders({ view: { user, incarnation } }: Context): Record<string, string> {
+  if (user === undefined) return {};
+  return { "Chat-User": encodeURIComponent(user), "Chat-Exists": `${incarnation !== "none"}` };
 }
 
 /**

@@ -4,16 +4,6 @@ import { isToolUIPart, type UIMessage } from "ai";
 
 type Part = UIMessage["parts"][number];
 
-/** Add a query to a URL, which may have one already. */
-export function withQuery(url: string, query: string): string {
-  return `${url}${url.includes("?") ? "&" : "?"}${query}`;
-}
-
-/** The beginning of the links by which a route with `follow` serves files. */
-export function fileLinks(url: string): string {
-  return withQuery(url, "file=");
-}
-
 /** A message without these fields of its metadata. */
 export function without(message: UIMessage, ...names: string[]): UIMessage {
   const { metadata, ...others } = message;

@@ -6,7 +6,7 @@ import type { Context } from "../context.js";
 import { NotFound } from "../errors.js";
 import { read, type Received } from "../exchange.js";
 import { checkOptions } from "../options.js";
-import { fileLinks } from "./forms.js";
+import { fileLinks } from "./links.js";
 import { uiPath } from "./relay.js";
 
 /** Number of messages that are read at once. */

@@ -1,145 +1,322 @@
-/** Keeps a page of messages current in a browser, through the app's route (docs/api/pages.md). */
+/** One chat in a browser: what the store has, and what its user has typed (docs/api/pages.md). */
 
 import type { UIMessage } from "ai";
-import { Events, SILENCE_MS } from "../following.js";
-import { fileLinks, withQuery } from "./forms.js";
+import { checkOptions } from "../options.js";
+import { SILENCE_MS } from "../sse.js";
+import { type Call, callState } from "./call-states.js";
+import { Connection } from "./connection.js";
 import type { ChatPage } from "./history.js";
 import { EMPTY, oldestSeq, withEvent, withOlder } from "./page-events.js";
+import { type Access, NO_CONNECTION, refusal, Route, RouteError } from "./route.js";
+import { lateMs, type Pending, read, Typed, USER_KEY, write } from "./unsent.js";
 
-/** The pause after a stream has ended, and the longest one after a failure. */
-const RECONNECT_MS = 250;
-const RETRY_MS = 3_000;
-/** One failure is no outage, because a deploy causes it too. */
-const FAILURES_UNTIL_OFFLINE = 2;
+/** The timeout of a check and of a stop. */
+const TIMEOUT_MS = 10_000;
+/** The time in which a stored question comes as an event, unless it has left the branch. */
+const ECHO_MS = 3_000;
 
-export interface LiveState {
-  page: ChatPage;
+export interface LivePageOptions<M extends UIMessage = UIMessage> {
+  /**
+   * The id that your server gives `openChat` for this page's user. Without it, the page asks its
+   * route, so drafts and unsent questions come back only once that responds.
+   */
+  user?: string | number;
+  /** The route that passes a `POST` to `respond`; by default the live route. */
+  postUrl?: string;
+  /** What `loadPage` has returned on your server. It is shown until the route responds. */
+  first?: ChatPage<M>;
+  /** Your own `fetch`, for example to add a token. */
+  fetch?: typeof fetch;
+}
+
+export interface LiveState<M extends UIMessage = UIMessage> extends ChatPage<M> {
+  /** The questions that are not among `messages` yet, oldest first. */
+  pending: Pending[];
+  /** The texts of `setDraft`, by the id of the edited question, or "" for a new one. */
+  drafts: Record<string, string>;
+  access: Access;
   /** Whether the page has followed the route without a gap since it was read. */
   isCurrent: boolean;
   isOffline: boolean;
 }
 
-export class LivePage {
-  state: LiveState;
-  private readonly listeners = new Set<() => void>();
-  /** Names the state of the chat while `page` has exactly that. */
-  private lastEventId = "";
+export class LivePage<M extends UIMessage = UIMessage> {
+  /** It is replaced at each change. A message that has not changed stays the same object. */
+  state: LiveState<M>;
+  /** @internal */
+  readonly typed: Typed;
+  private page: ChatPage;
+  private user: string | undefined;
+  private hasAnnouncedUser = false;
+  private readonly route: Route;
+  private readonly connection: Connection;
+  private readonly listeners = new Set<(state: LiveState<M>) => void>();
+  /** Ends with the newest question's request, so that questions arrive in order. */
+  private sending = Promise.resolve();
+  /** The requests for another answer, so that a double click makes only one. */
+  private readonly regenerations = new WeakMap<UIMessage, Promise<void>>();
 
-  constructor(
-    private readonly url: string,
-    first: ChatPage,
-    private readonly fetch: typeof globalThis.fetch,
-  ) {
-    this.state = { page: first, isCurrent: false, isOffline: false };
+  /** @param url - Your live route, whose `GET` calls `follow`, or `serve` in Python. */
+  constructor(url: string, options: LivePageOptions<M> = {}) {
+    checkOptions(options, ["user", "postUrl", "first", "fetch"]);
+    this.page = options.first ?? EMPTY;
+    this.user = options.user?.toString();
+    this.route = new Route(url, options.postUrl ?? url, (...call) =>
+      (options.fetch ?? fetch)(...call),
+    );
+    this.typed = new Typed(url, () => this.set({}));
+    this.connection = new Connection({
+      open: (init) => this.enter("", init),
+      apply: (event, data, signal) => this.apply(event, data, signal),
+      report: (isOffline) => isOffline !== this.state.isOffline && this.set({ isOffline }),
+      rest: () => this.set({ isCurrent: this.state.access !== "open" }),
+    });
+    const flags = { access: "open", isCurrent: false, isOffline: false } as const;
+    this.state = { ...(this.page as ChatPage<M>), pending: [], drafts: {}, ...flags };
   }
 
-  readonly subscribe = (listener: () => void) => {
+  /** Call `listener` after each change. Returns a function that ends this. */
+  readonly subscribe = (listener: (state: LiveState<M>) => void) => {
     this.listeners.add(listener);
     return () => void this.listeners.delete(listener);
   };
 
-  /** Follow the chat in the background. Returns a function that ends this. */
+  /** Load what was typed, and follow the chat. Returns a function that ends this. */
   connect(): () => void {
-    const closed = new AbortController();
-    this.lastEventId = "";
-    void this.keepFollowing(closed.signal);
+    const onStorage = (event: StorageEvent) => this.noteStorage(event);
+    // Somebody may have signed in in another window.
+    const onFocus = () => void this.checkAccess().catch(() => {});
+    window.addEventListener("storage", onStorage);
+    window.addEventListener("focus", onFocus);
+    if (this.user !== undefined) this.typed.open(this.user);
+    const disconnect = this.connection.start();
+    this.set({});
     return () => {
-      closed.abort();
-      this.set({ isCurrent: false });
+      window.removeEventListener("storage", onStorage);
+      window.removeEventListener("focus", onFocus);
+      disconnect();
     };
   }
 
-  /** Add the messages before the oldest one, and return them. Throws if the route fails. */
-  readonly loadOlder = async (): Promise<UIMessage[]> => {
-    const { previous } = this.state.page;
-    if (previous === null) return [];
-    const older = await this.read(previous);
-    if (this.state.page.previous !== previous) return [];
-    this.set({ page: withOlder(this.state.page, older) });
-    return older.messages;
+  /** @internal While it is paused, the page holds no connection. */
+  setPaused(isPaused: boolean): void {
+    this.connection.setPaused(isPaused);
+  }
+
+  /** Keep the text of the field for a new question, or for the edit of this one. */
+  readonly setDraft = (text: string, editedId = "") => this.typed.setDraft(editedId, text);
+
+  /**
+   * Send a question, or an edit of the one with this id, and clear its draft. It is in `pending`
+   * until the store has it, so this never throws.
+   */
+  readonly send = (content: string | UIMessage["parts"], editedId = ""): Promise<void> => {
+    const parts =
+      typeof content === "string" ? [{ type: "text", text: content } as const] : content;
+    const id = editedId || crypto.getRandomValues(new BigUint64Array(2)).join("-");
+    const message: UIMessage = { id, role: "user", parts };
+    const sent = this.enqueue({ message, isEdit: Boolean(editedId), at: Date.now() });
+    this.setDraft("", editedId);
+    return sent;
   };
 
-  private async keepFollowing(closed: AbortSignal): Promise<void> {
-    let failures = 0;
-    let refusals = 0;
-    while (!closed.aborted) {
-      const outcome = await this.follow(closed).catch(() => "failed" as const);
-      if (closed.aborted || outcome === "deleted") return;
-      failures = outcome === "failed" ? failures + 1 : 0;
-      refusals = outcome === "refused" ? refusals + 1 : 0;
-      if (failures >= FAILURES_UNTIL_OFFLINE) this.set({ isOffline: true });
-      const backoffMs = Math.min(RETRY_MS, RECONNECT_MS * 2 ** failures);
-      const pauseMs = refusals ? RETRY_MS * Math.min(refusals, 10) : backoffMs;
-      await new Promise((done) => setTimeout(done, pauseMs));
+  /** Send an unsent question again. It keeps its id, so it is answered only once. */
+  readonly resend = async (id: string): Promise<void> => {
+    const question = this.typed.find(id);
+    if (question?.status === "unsent") await this.enqueue(question);
+  };
+
+  /** Remove an unsent question. If the store has got it after all, it is still answered. */
+  readonly discard = (id: string) => this.typed.remove(id);
+
+  /**
+   * Retry an answer that has failed or was cut, and otherwise ask for another. `message` is that
+   * answer or its question. With `isAfresh`, a cut answer is replaced too. Throws `RouteError`.
+   */
+  readonly regenerate = (message: M, isAfresh = false): Promise<void> => {
+    const request = this.regenerations.get(message) ?? this.askAgain(message, isAfresh);
+    this.regenerations.set(message, request);
+    request.catch(() => this.regenerations.delete(message));
+    return request;
+  };
+
+  /** Approve or deny the call with this `approval.id`. Throws `RouteError`. */
+  readonly decide = async (answer: M, id: string, approved: boolean): Promise<void> => {
+    const index = answer.parts.findLastIndex((part: any) => part.approval?.id === id);
+    const call: any = answer.parts[index];
+    const decided = { ...call, state: "approval-responded", approval: { id, approved } };
+    await this.checkAccess();
+    await this.post({ message: { ...answer, parts: answer.parts.with(index, decided) } });
+    // The store ignores a second decision, so only the stored call tells which has counted.
+    const newest = await this.read("").catch(() => EMPTY as ChatPage);
+    const stored = newest.messages.find((each) => each.id === answer.id)?.parts[index];
+    if (stored && (callState(stored as Call) === "denied") === approved) {
+      throw new RouteError(`This call was already ${approved ? "denied" : "approved"}.`);
+    }
+  };
+
+  /** End the answer for all tabs, by a `DELETE` to the live route. Throws `RouteError`. */
+  readonly stop = () => this.route.stop(AbortSignal.timeout(TIMEOUT_MS));
+
+  /** Add the messages before the oldest one, and return them. Throws `RouteError`. */
+  readonly loadOlder = async (): Promise<M[]> => {
+    const { previous } = this.page;
+    if (previous === null) return [];
+    const older = await this.read(previous);
+    if (this.page.previous !== previous) return [];
+    this.page = withOlder(this.page, older);
+    this.set({});
+    return older.messages as M[];
+  };
+
+  /**
+   * @internal Throw a `RouteError` unless the route still serves this user and this chat. Otherwise
+   * a request could go out as another user's, or bring a deleted chat back.
+   */
+  async checkAccess(): Promise<void> {
+    const hasExisted = this.typed.chatExists;
+    const { access } = this.state;
+    try {
+      const response = await this.enter("check&", { signal: AbortSignal.timeout(TIMEOUT_MS) });
+      void response.body?.cancel();
+    } catch (error) {
+      // A route that opens its chat for `read` denies one that has not begun.
+      if ((error as RouteError).access !== "denied" || hasExisted) throw error;
+    } finally {
+      if (this.state.access !== access) this.connection.renew();
+    }
+    if (hasExisted && !this.typed.chatExists) throw refusal("deleted");
+  }
+
+  /** @internal The store has a question. It stays on the page until its event comes. */
+  noteSent(id: string): void {
+    this.typed.markSent(id);
+    const sent = this.typed.find(id);
+    if (!sent) return;
+    if (this.state.access !== "open") this.connection.renew(); // The question has begun the chat.
+    const isMissed = () => this.state.isCurrent && !this.state.isOffline;
+    setTimeout(() => sent === this.typed.find(id) && isMissed() && this.typed.remove(id), ECHO_MS);
+  }
+
+  private enqueue(question: Omit<Pending, "status">): Promise<void> {
+    this.typed.keep(question);
+    return (this.sending = this.sending.then(() => this.deliver(question)));
+  }
+
+  private async deliver({ message, isEdit }: Omit<Pending, "status">): Promise<void> {
+    try {
+      await this.checkAccess();
+      if (!this.typed.isWanted(message)) return;
+      await this.post({ message, messageId: isEdit ? message.id : undefined });
+      this.noteSent(message.id);
+    } catch (error) {
+      this.typed.markUnsent(message.id, (error as RouteError).message);
     }
   }
 
-  /** Apply the events of one connection. Throws if it brings nothing, or if a read fails. */
-  private async follow(closed: AbortSignal): Promise<"ended" | "refused" | "deleted"> {
-    const connection = new AbortController();
-    const signal = AbortSignal.any([closed, connection.signal]);
-    const watch = () => setTimeout(() => connection.abort(), SILENCE_MS);
-    let timer = watch();
+  private async askAgain(shown: UIMessage, isAfresh: boolean): Promise<void> {
+    const { messages } = this.page;
+    const earlier = messages.slice(0, messages.findIndex(({ id }) => id === shown.id) + 1);
+    const message = earlier.findLast(({ role }) => role === "user");
+    if (!message) throw new RouteError("Load the question of this answer first.");
+    await this.checkAccess();
+    const messageId = isAfresh ? shown.id : undefined;
+    await this.post({ message, trigger: "regenerate-message", messageId });
+  }
+
+  /** Post what the AI SDK's `useChat` would. */
+  private post(body: object): Promise<void> {
+    return this.route.post(JSON.stringify(body), AbortSignal.timeout(10 * lateMs(body)));
+  }
+
+  private async read(before: number | "", signal = AbortSignal.timeout(SILENCE_MS)) {
+    const response = await this.route.get(`before=${before}&`, { signal });
+    const page: ChatPage = await response.json().catch(() => {
+      throw new RouteError(NO_CONNECTION);
+    });
+    return page;
+  }
+
+  /** Send a `GET`, and note what its response says about the user and the chat. */
+  private async enter(query: string, init: RequestInit): Promise<Response> {
+    const hasExisted = this.typed.chatExists;
     try {
-      const headers = this.lastEventId ? { "Last-Event-ID": this.lastEventId } : undefined;
-      const response = await this.send("", { headers, signal });
-      signal.throwIfAborted();
-      if ([403, 404].includes(response.status)) {
-        // It has not begun, is deleted, or is not this user's.
-        this.lastEventId = "";
-        this.set({ page: EMPTY, isCurrent: true, isOffline: false });
-        return "refused";
-      }
-      if (!response.ok || !response.headers.get("Content-Type")?.includes("text/event-stream")) {
-        throw new Error(`GET ${this.url} gives no events. Its status is ${response.status}.`);
-      }
-      const reader = response.body!.pipeThrough(new TransformStream(), { signal }).getReader();
-      const events = new Events();
-      // Hosts cut long responses, which is no failure.
-      const next = () => reader.read().catch(() => ({ value: undefined }));
-      let { value } = await next();
-      if (!value) throw new Error(`GET ${this.url} has ended without an event.`);
-      for (; value; { value } = await next()) {
-        clearTimeout(timer);
-        timer = watch();
-        if (this.state.isOffline) this.set({ isOffline: false });
-        for (const [event, data, id] of events.in(value)) {
-          await this.apply(event, JSON.parse(data), signal);
-          this.lastEventId = id ?? this.lastEventId;
-          if (event === "deleted") return "deleted";
-        }
-      }
-      return "ended";
-    } finally {
-      clearTimeout(timer);
-      connection.abort();
+      const response = await this.route.get(query, init);
+      init.signal?.throwIfAborted();
+      const [user, exists] = ["Chat-User", "Chat-Exists"].map((name) => response.headers.get(name));
+      if (typeof user === "string") this.noteUser(decodeURIComponent(user));
+      if (exists === "true") this.typed.chatExists = true;
+      if (exists === "false" && hasExisted) this.noteDeleted();
+      const staysDeleted = this.state.access === "deleted" && exists === "false";
+      if (!staysDeleted && this.state.access !== "open") this.set({ access: "open" });
+      return response;
+    } catch (error) {
+      const { access } = error as RouteError;
+      if (!access) throw error;
+      // To another user, the route denies this user's chat.
+      const newest = read(USER_KEY);
+      const isReplaced = access === "denied" && newest && newest !== (this.user ?? newest);
+      const staysDeleted = access === "denied" && this.state.access === "deleted";
+      this.empty(isReplaced ? "other-user" : staysDeleted ? "deleted" : access);
+      throw isReplaced ? refusal("other-user") : error;
     }
+  }
+
+  private noteUser(user: string): void {
+    if (!user && this.user) throw refusal("signed-out"); // Anybody may read a public chat.
+    if (!user) return;
+    this.user ??= user;
+    if (user !== this.user) throw refusal("other-user");
+    if (this.hasAnnouncedUser) return;
+    this.hasAnnouncedUser = true;
+    this.typed.open(user);
+    write(USER_KEY, user);
+  }
+
+  private noteDeleted(): void {
+    this.typed.clear();
+    this.empty("deleted");
+  }
+
+  private noteStorage({ key, newValue }: StorageEvent): void {
+    if (key !== USER_KEY) return this.typed.noteItem(key ?? "", "sending");
+    if (!newValue) {
+      this.hasAnnouncedUser = false;
+      this.empty("signed-out");
+    }
+    this.connection.renew(); // Only the route knows whom it serves now.
+  }
+
+  private empty(access: Access): void {
+    this.page = EMPTY;
+    this.connection.forgetPosition();
+    this.set({ access, isCurrent: true, isOffline: false });
   }
 
   private async apply(event: string, data: unknown, signal: AbortSignal): Promise<void> {
-    let page = withEvent(this.state.page, event, data);
+    if (event === "deleted") return this.noteDeleted();
+    let page = withEvent(this.page, event, data);
     // A new page has only the newest messages, and none that is shown may vanish.
-    while (event === "page" && (page.previous ?? 0) > oldestSeq(this.state.page)) {
+    while (event === "page" && (page.previous ?? 0) > oldestSeq(this.page)) {
       page = withOlder(page, await this.read(page.previous!, signal));
     }
     signal.throwIfAborted();
-    this.set({ page, isCurrent: true });
+    this.page = page;
+    this.typed.settle(page.messages);
+    if (event === "page" && page.messages.length) {
+      // A sent question that a whole page lacks is on another branch.
+      const sent = this.typed.pending.filter(({ status }) => status === "sent");
+      for (const { message } of sent) this.typed.remove(message.id);
+    }
+    this.set({ isCurrent: true });
   }
 
-  private async read(before: number, signal?: AbortSignal): Promise<ChatPage> {
-    const response = await this.send(`before=${before}&`, { signal });
-    if (!response.ok) throw new Error(`GET ${this.url} has the status ${response.status}.`);
-    return response.json();
-  }
-
-  private send(query: string, init: RequestInit): Promise<Response> {
-    // Behind a proxy, the server may know its route under another URL.
-    const files = `files=${encodeURIComponent(fileLinks(this.url))}`;
-    return this.fetch(withQuery(this.url, query + files), init);
-  }
-
-  private set(change: Partial<LiveState>): void {
-    this.state = { ...this.state, ...change };
-    this.listeners.forEach((listener) => listener());
+  private set(change: Partial<LiveState<M>>): void {
+    const state = { ...this.state, ...(this.page as ChatPage<M>), ...change };
+    const { pending, drafts } = state.access === "other-user" ? NOTHING_TYPED : this.typed;
+    this.state = { ...state, pending, drafts };
+    this.listeners.forEach((listener) => listener(this.state));
   }
 }
+
+const NOTHING_TYPED = { pending: [], drafts: {} };

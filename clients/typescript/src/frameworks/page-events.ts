@@ -29,8 +29,6 @@ export function withEvent(page: ChatPage, event: string, data: any): ChatPage {
       return { ...page, turn: data.turn };
     case "chat":
       return { ...page, chat: data.chat };
-    case "deleted":
-      return EMPTY;
     default:
       return page; // A newer node may send more.
   }

@@ -7,11 +7,15 @@
  */
 
 import type { ChatStatus, UIMessage } from "ai";
-import { useCallback, useEffect, useMemo, useRef, useState } from "react";
+import { useCallback, useEffect, useMemo, useRef } from "react";
+import { checkOptions } from "../options.js";
 import { markOf } from "./forms.js";
 import { ENDING, STORED, UNFINISHED } from "./marks.js";
 import type { ChatPage } from "./history.js";
-import { hasUnsentDecisions, Unsent } from "./unsent.js";
+import { hasUnsentDecisions, merged } from "./own-messages.js";
+import type { LivePage, LiveState } from "./live-page.js";
+import { NO_CONNECTION, refusal, type RouteError } from "./route.js";
+import { useBrowserCalls } from "./browser-calls.js";
 import { type MessagesOptions, useMessages } from "./use-messages.js";
 
 export type { ChatPage } from "./history.js";
@@ -24,6 +28,13 @@ export interface ChatHelpers {
   messages: any[];
   clearError(): void;
   setMessages(update: (messages: any[]) => any[]): void;
+  sendMessage(...request: any[]): Promise<void>;
+  regenerate(options?: { messageId?: string }): Promise<void>;
+}
+
+export interface LiveChatOptions extends Pick<MessagesOptions, "user" | "fetch"> {
+  /** The tools without `execute` that a person answers. Their calls still wait after a reload. */
+  formTools?: readonly string[];
 }
 
 /**
@@ -35,44 +46,64 @@ export interface ChatHelpers {
  *
  * @param url - Your route. `GET` calls `follow`, and `DELETE` calls `stop`.
  * @returns The result of `useChat`. Its `status` is also `streaming` for another tab's answer, and
- *   its `stop` ends the answer for all tabs. `hasOlder`, `loadOlder`, `isLoading` and
- *   `isOffline` are new. So is `unsent`, the questions that have not reached the store. They stay
- *   until `regenerate({ messageId })` sends them, or `discard(id)` removes them. `canGoOn` says
- *   that the limit on steps has cut the newest answer, which `regenerate()` then goes on with.
+ *   its `stop` ends the answer for all tabs. `hasOlder`, `loadOlder`, `isLoading`, `isOffline`,
+ *   `access`, `draft` and `setDraft` are new. So is `unsent`, the questions that have not reached
+ *   the store. They stay until `regenerate({ messageId })` sends them, or `discard(id)` removes
+ *   them. `canGoOn` says that the limit on steps has cut the newest answer, which `regenerate()`
+ *   then goes on with.
  */
 export function useLiveChat<Chat extends ChatHelpers>(
   chat: Chat,
   url: string,
-  options: Pick<MessagesOptions, "fetch"> = {},
+  options: LiveChatOptions = {},
 ) {
+  checkOptions(options, ["user", "fetch", "formTools"]);
+  const { formTools = [], ...ofPage } = options;
   const isAsking = chat.status === "submitted" || chat.status === "streaming";
-  const live = useMessages(url, { ...options, isPaused: isAsking });
-  const { isCurrent } = live;
+  const live = useMessages(url, { ...ofPage, isPaused: chat.status === "streaming" });
+  const { page, pending, access } = live;
+  const isCurrent = live.isCurrent && !isAsking;
   const hasFailed = chat.status === "error";
-  const questions = useMemo(() => new Unsent(), [url]);
-  const [unsent, setUnsent] = useState<Chat["messages"]>([]);
+  /** The questions that the page has been given to keep, or has given to `useChat`. */
+  const known = useMemo(() => new WeakSet<UIMessage>(), [page]);
+  const unsent: Chat["messages"] = useMemo(
+    () => pending.filter(({ status }) => status === "unsent").map(({ message }) => message),
+    [pending],
+  );
+  const idleTurn = useRef(live.turn);
   /** The failed request: the message with which it has left the page, and the turn before it. */
-  const failed = useMemo(() => ({ last: chat.messages.at(-1), turn: live.turn }), [chat.error]);
+  const failed = useMemo(
+    () => ({ last: chat.messages.at(-1), turn: idleTurn.current }),
+    [chat.error],
+  );
+  if (!isAsking) idleTurn.current = live.turn;
 
-  const synchronize = (stored: UIMessage[] | undefined) => {
-    chat.setMessages((shown) => {
-      questions.note(shown);
-      return stored ? questions.merge(stored, shown, hasFailed) : shown;
-    });
-    const now = questions.messages;
-    setUnsent((old) => (isSameList(old, now) ? old : now));
-  };
   useEffect(() => {
-    // Without a connection, a failed question is still noted, before a retry takes it off the page.
-    if (isCurrent || hasFailed) synchronize(isCurrent ? live.messages : undefined);
-    if (isCurrent && hasFailed && hasRecovered(live, failed, questions.messages)) chat.clearError();
-  }, [live.messages, live.turn, isCurrent, chat.error]);
+    keepQuestions(page, chat.messages, known);
+    const { id } = chat.messages.findLast(({ role }) => role === "user") ?? {};
+    const last = chat.messages.at(-1);
+    if (isAsking && last?.role === "assistant" && !markOf(last, STORED)) page.noteSent(id);
+  }, [page, chat.messages.length, chat.status]);
+  useEffect(() => {
+    if (!hasFailed) return;
+    const sending = page.state.pending.filter(({ status }) => status === "sending");
+    for (const { message } of sending) page.typed.markUnsent(message.id, NO_CONNECTION);
+  }, [chat.error]);
+  useEffect(() => {
+    if (isAsking) return;
+    chat.setMessages((shown) => {
+      keepQuestions(page, shown, known); // `sendMessage` may have run since this render.
+      const { pending: own, messages } = page.state;
+      const isStored = (each: UIMessage, index: number) =>
+        !known.has(each) || shown[index + 1]?.role === "assistant";
+      const others = shown.filter(isStored);
+      for (const { message } of own) known.add(message);
+      return merged(isCurrent ? messages : others, own, shown, hasFailed);
+    });
+    if (isCurrent && hasFailed && hasRecovered(page.state, failed)) chat.clearError();
+  }, [live.messages, live.turn, pending, isCurrent, chat.error]);
+  useBrowserCalls(url, chat, { ...live, isCurrent }, formTools);
 
-  const discard = (id: string) => {
-    questions.discard(id);
-    chat.setMessages((shown) => shown.filter((each) => each.id !== id || markOf(each, STORED)));
-    synchronize(isCurrent ? live.messages : undefined);
-  };
   const loadOlder = async () => {
     const older = await live.loadOlder();
     // While the page's own answer streams, nothing else would add them.
@@ -87,12 +118,30 @@ export function useLiveChat<Chat extends ChatHelpers>(
   const isCut = hasFailed && chat.error instanceof TypeError && last?.role === "assistant";
   const mayGoOn = (isCut || (last && markOf(last, UNFINISHED))) && !live.isOffline;
   // The answer has ended well, but the effect above clears the error only after this render.
-  const isAboutToClear = isCut && isCurrent && hasRecovered(live, failed, questions.messages);
+  const isAboutToClear = isCut && isCurrent && hasRecovered(live, failed);
   const isWritten = isCurrent ? isRunning(live) || isAboutToClear : mayGoOn && !isAsking;
   const status: ChatStatus = isWritten ? "streaming" : chat.status;
   const error = isWritten && isCut ? undefined : chat.error;
-  const latest = useRef({ status, options, wantsStop: false });
-  Object.assign(latest.current, { status, options });
+  const mayBeOutdated = !isCurrent || live.isOffline;
+  const latest = useRef({ chat, status, options, mayBeOutdated, wantsStop: false });
+  Object.assign(latest.current, { chat, status, options, mayBeOutdated });
+  const sendMessage: Chat["sendMessage"] = useCallback(
+    async (...request) => {
+      if (page.state.access === "other-user") throw refusal("other-user");
+      await latest.current.chat.sendMessage(...request);
+    },
+    [page],
+  );
+  const regenerate: Chat["regenerate"] = useCallback(
+    async (request) => {
+      const { chat, mayBeOutdated } = latest.current;
+      const question = page.typed.find(request?.messageId ?? chat.messages.at(-1)?.id);
+      if (question) page.typed.keep(question);
+      if ((question || mayBeOutdated) && (await isRefused(page))) return;
+      if (!question || page.typed.isWanted(question.message)) await chat.regenerate(request);
+    },
+    [page],
+  );
   // Aborting the request would leave the page with less text than the store. The stream ends itself.
   const stop = useCallback(async () => {
     // Apps also call it when they open another chat, whose answer must go on.
@@ -111,8 +160,36 @@ export function useLiveChat<Chat extends ChatHelpers>(
   const hasOlder = live.previous !== null;
   const isLoading = !isCurrent && !isAsking && !live.messages.length;
   const canGoOn = status === "ready" && Boolean(last) && markOf(last, ENDING) === "step_limit";
-  const added = { hasOlder, loadOlder, isOffline, isLoading, unsent, discard, canGoOn };
-  return { ...chat, status, error, stop, ...added };
+  const typed = {
+    unsent,
+    discard: page.discard,
+    draft: live.drafts[""] ?? "",
+    setDraft: page.setDraft,
+  };
+  const added = { hasOlder, loadOlder, isOffline, isLoading, access, canGoOn, ...typed };
+  return { ...chat, status, error, sendMessage, regenerate, stop, ...added };
+}
+
+/** Give the page the questions of `useChat` that are not from the store, and lack an answer. */
+function keepQuestions(page: LivePage, shown: UIMessage[], known: WeakSet<UIMessage>): void {
+  for (const [index, message] of shown.entries()) {
+    if (message.role !== "user" || markOf(message, STORED) || known.has(message)) continue;
+    if (shown[index + 1]?.role === "assistant") continue;
+    known.add(message);
+    const isEdit = page.state.messages.some(({ id }) => id === message.id);
+    const after = shown[index - 1]?.id;
+    // React may not have rendered the failure of the question before.
+    if (after) page.typed.markUnsent(after, NO_CONNECTION);
+    page.typed.keep({ message, isEdit, after, at: Date.now() });
+  }
+}
+
+/** Whether the page has lost its user or its chat. If the route is away, `useChat` reports that. */
+function isRefused(page: LivePage): Promise<boolean> {
+  return page.checkAccess().then(
+    () => false,
+    (error: RouteError) => Boolean(error.access),
+  );
 }
 
 function isRunning({ turn, messages }: ChatPage): boolean {
@@ -122,9 +199,8 @@ function isRunning({ turn, messages }: ChatPage): boolean {
 
 /** Whether the store has all of a failed request, and its answer has not failed too. */
 function hasRecovered(
-  page: ChatPage,
+  page: LiveState,
   { last, turn }: { last?: UIMessage; turn: ChatPage["turn"] },
-  unsent: UIMessage[],
 ): boolean {
   const newest = page.messages.at(-1);
   if (!last || !newest || ["failed", "abandoned"].includes(markOf(newest, ENDING))) return false;
@@ -132,9 +208,5 @@ function hasRecovered(
   if (last.role === "assistant") return Boolean(stored) && !hasUnsentDecisions(stored!, last);
   // A question that is asked again is stored anyway, so only a new turn shows that it has arrived.
   if (markOf(last, STORED)) return page.turn?.seq !== turn?.seq;
-  return !unsent.some(({ id }) => id === last.id);
-}
-
-function isSameList(one: unknown[], other: unknown[]): boolean {
-  return one.length === other.length && one.every((each, index) => each === other[index]);
+  return !page.pending.some(({ message }) => message.id === last.id);
 }

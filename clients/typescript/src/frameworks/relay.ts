@@ -4,7 +4,7 @@ import { UI_MESSAGE_STREAM_HEADERS, type UIMessageChunk } from "ai";
 import { buildQuery, type Context } from "../context.js";
 import { type ContextStoreError, Unavailable } from "../errors.js";
 import { lost, responseError, retryAfterMs, RetryBudget } from "../exchange.js";
-import { Events, SILENCE_MS } from "../following.js";
+import { Events, SILENCE_MS } from "../sse.js";
 
 /** Says which answer a page follows, and what it has of it. Only a node can read it. */
 export type Position = Record<string, unknown>;

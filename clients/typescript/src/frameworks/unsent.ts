@@ -1,88 +1,251 @@
-/** Keeps on a page what its user has written, but the store does not have. */
+/**
+ * Keeps what a user has typed until the store has it: drafts, and questions on their way.
+ *
+ * Each has an item of its own in `localStorage`, so tabs share them and none overwrites another's.
+ * The item's key names the user and the chat.
+ */
 
 import type { UIMessage } from "ai";
-import { isWaiting, markOf } from "./forms.js";
-import { STORED } from "./marks.js";
+import { NO_CONNECTION } from "./route.js";
 
-/** The questions of one page whose requests have failed. `useChat` itself forgets which they are. */
-export class Unsent {
-  /** By id, each question and the id of the message that it followed. */
-  private readonly questions = new Map<string, { message: UIMessage; after?: string }>();
+const PREFIX = "contextstore:";
+/** The item that has the user whom a route has last served in this browser. */
+export const USER_KEY = `${PREFIX}user`;
 
-  get messages(): UIMessage[] {
-    return [...this.questions.values()].map(({ message }) => message);
-  }
+/** A question counts as unsent after this time, and 1 ms more for each 100 characters. */
+const LATE_MS = 4_000;
+const FILES_LOST = "Its files were too large to keep, so it would be sent without them.";
 
-  /** Note the questions among the page's messages that are not from the store and lack an answer. */
-  note(shown: UIMessage[]): void {
-    for (const [index, message] of shown.entries()) {
-      if (message.role !== "user" || markOf(message, STORED)) continue;
-      if (shown[index + 1]?.role === "assistant") this.questions.delete(message.id);
-      else this.questions.set(message.id, { message, after: shown[index - 1]?.id });
-    }
-  }
-
-  discard(id: string): void {
-    this.questions.delete(id);
-  }
-
-  /** Return the stored messages with all that only the page has. `hasFailed`: its last request has. */
-  merge(stored: UIMessage[], shown: UIMessage[], hasFailed: boolean): UIMessage[] {
-    const own = new Map(shown.map((each) => [each.id, each]));
-    const merged = stored.map((each) => withDecisions(each, own.get(each.id)));
-    for (const [id, { message, after }] of this.questions) {
-      const index = merged.findIndex((each) => each.id === id);
-      if (index < 0) {
-        merged.splice(placeAfter(merged, after), 0, message);
-      } else if (contentOf(merged[index]!) === contentOf(message)) {
-        this.questions.delete(id); // Only the response was lost.
-      } else if (hasFailed && shown.at(-1)?.id === id) {
-        // An edit has the id of the old question. The page stays as it is, ready for a retry.
-        merged.splice(index, Infinity, message);
-      }
-    }
-    return merged;
-  }
+/** A question that is not among a page's stored messages yet. */
+export interface Pending {
+  message: UIMessage;
+  /** Whether it replaces the stored question with its id. */
+  isEdit: boolean;
+  /** The id of the message that it followed. */
+  after?: string;
+  /** When it was written, in Unix milliseconds. */
+  at: number;
+  /** With `sent`, the store has it, and its event is still to come. */
+  status: "sending" | "unsent" | "sent";
+  /** Why it is unsent, in words for its user. */
+  error?: string;
 }
 
-/** Whether a page's copy of an answer has a result or an approval that the stored one lacks. */
-export function hasUnsentDecisions(stored: UIMessage, own: UIMessage): boolean {
-  const stateOf = (part: any) => part.state;
-  const { parts } = withDecisions(stored, own);
-  return parts.some((part, index) => stateOf(part) !== stateOf(stored.parts[index]));
+/** The value of an item: a question, or the text of a draft. */
+interface Item {
+  question?: Pending;
+  text?: string;
+  chatExists: boolean;
 }
 
-/** Add the tool results and approvals that only the browser has so far to a stored message. */
-function withDecisions(message: UIMessage, own: UIMessage | undefined): UIMessage {
-  // The same object lets React skip the messages that have not changed.
-  if (!own || own === message || !message.parts.some(isWaiting)) return message;
-  const parts = message.parts.map((part: any) => {
-    const given = isWaiting(part) ? copyOf(part, message, own) : undefined;
-    const isResult = given?.state?.startsWith("output-") && !given.preliminary;
-    const isDecision = given?.state === "approval-responded" && part.state === "approval-requested";
-    return isResult || isDecision ? given : part;
+type Name = [user: string, url: string, kind: "draft" | "question", id: string];
+
+/** Remove all that a user has typed in this browser, and empty their open pages. */
+export function signOut(user: string | number): void {
+  for (const [key] of itemsOf(`${user}`)) announce(key, null);
+  announce(USER_KEY, "");
+}
+
+/** Remove what a user has typed in the chat with this live route. Call it after a delete. */
+export function forgetChat(user: string | number, url: string): void {
+  for (const [key, name] of itemsOf(`${user}`)) if (name[1] === url) announce(key, null);
+}
+
+/**
+ * By the URL of its live route, a text that a user has typed in each chat. The store does not know a
+ * new chat before its first question, so add those to your list of chats.
+ */
+export function typedChats(user: string | number): Map<string, string> {
+  const entries = itemsOf(`${user}`).map(([key, [, url]]) => {
+    const { text, question }: Partial<Item> = JSON.parse(read(key) ?? "{}");
+    const texts = question?.message.parts.flatMap((part) => ("text" in part ? part.text : []));
+    return [url, text ?? texts?.join(" ") ?? ""] as const;
   });
-  return { ...message, parts };
+  return new Map(entries);
 }
 
-/** Find a stored tool part in the page's `own` copy. Some providers give every call the same id. */
-function copyOf(part: any, stored: UIMessage, own: UIMessage): any {
-  const hasSameId = (each: any) => each.toolCallId === part.toolCallId;
-  const index = stored.parts.filter(hasSameId).indexOf(part);
-  const copy: any = own.parts.filter(hasSameId)[index];
-  // A decision under an id that the node has replaced counts for nothing, so the page asks again.
-  return copy?.approval?.id === part.approval?.id ? copy : undefined;
+/** What one user has typed in one chat. Until `open` names that user, it is only in memory. */
+export class Typed {
+  /** By the id of the edited question, or "" for a new one. */
+  drafts: Record<string, string> = {};
+  pending: Pending[] = [];
+  /** Whether the chat was known to exist. If it is then missing, it was deleted. */
+  chatExists = false;
+  private user: string | undefined;
+  /** The ids of the questions that have an item. */
+  private readonly saved = new Set<string>();
+
+  constructor(
+    private readonly url: string,
+    private readonly onChange: () => void,
+  ) {}
+
+  /** Save what is only in memory, and load what this user has left. Nothing is sent. */
+  open(user: string): void {
+    if (this.user === undefined) {
+      this.user = user;
+      for (const [id, text] of Object.entries(this.drafts)) this.setDraft(id, text);
+      for (const each of this.pending) if (each.status !== "sent") this.save(each);
+    }
+    const known = this.pending.filter((each) => this.saved.has(each.message.id));
+    for (const { message } of known) this.noteItem(this.keyOf("question", message.id), "unsent");
+    for (const [key] of itemsOf(user)) this.noteItem(key, "unsent");
+  }
+
+  /** Take over an item that a tab has written or removed. A new question gets this `status`. */
+  noteItem(key: string, status: "sending" | "unsent"): void {
+    const [user, url, kind, id = ""] = nameOf(key) ?? [];
+    if (user === undefined || user !== this.user || url !== this.url) return;
+    const item: Item | null = JSON.parse(read(key) ?? "null");
+    this.chatExists ||= Boolean(item?.chatExists);
+    if (kind === "draft") {
+      this.drafts = { ...this.drafts, [id]: item?.text ?? "" };
+      this.onChange();
+    } else if (!item?.question) {
+      this.remove(id);
+    } else if (this.find(id)?.at !== item.question.at) {
+      this.saved.add(id);
+      this.put({ ...item.question, status });
+    }
+  }
+
+  setDraft(id: string, text: string): void {
+    this.drafts = { ...this.drafts, [id]: text };
+    this.write("draft", id, text ? { text } : null);
+    this.onChange();
+  }
+
+  find(id: string): Pending | undefined {
+    return this.pending.find(({ message }) => message.id === id);
+  }
+
+  /** Keep a question that is about to be sent. */
+  keep(question: Omit<Pending, "status">): void {
+    const sending: Pending = { ...question, status: "sending", error: undefined };
+    this.save(sending);
+    this.put(sending);
+  }
+
+  /** Whether a question is still to be sent. Another page may have discarded it just now. */
+  isWanted({ id }: UIMessage): boolean {
+    if (this.saved.has(id)) this.noteItem(this.keyOf("question", id), "unsent");
+    return ["sending", "unsent"].includes(this.find(id)?.status ?? "");
+  }
+
+  markUnsent(id: string, error: string): void {
+    const question = this.find(id);
+    if (question && question.status !== "sent") this.put({ ...question, status: "unsent", error });
+  }
+
+  markSent(id: string): void {
+    const question = this.find(id);
+    if (!question) return;
+    this.unsave(id);
+    this.put({ ...question, status: "sent", error: undefined });
+  }
+
+  remove(id: string): void {
+    this.unsave(id);
+    this.pending = this.pending.filter(({ message }) => message.id !== id);
+    this.onChange();
+  }
+
+  /** Remove the questions that are among these stored messages. Their responses may be lost. */
+  settle(stored: UIMessage[]): void {
+    for (const { message, isEdit } of this.pending) {
+      const found = stored.findLast(({ id }) => id === message.id);
+      // A new question may have lost its files here, but an edit may change only those.
+      const isSame = found && contentOf(found, isEdit) === contentOf(message, isEdit);
+      if (isSame) this.remove(message.id);
+    }
+  }
+
+  clear(): void {
+    this.chatExists = false;
+    for (const id of Object.keys(this.drafts)) this.setDraft(id, "");
+    for (const { message } of this.pending) this.remove(message.id);
+  }
+
+  private put(question: Pending): void {
+    const { id } = question.message;
+    const others = this.pending.filter(({ message }) => message.id !== id);
+    this.pending = [...others, question].sort((one, other) => one.at - other.at);
+    this.onChange();
+    if (question.status !== "sending") return;
+    const markLate = () => this.find(id) === question && this.markUnsent(id, NO_CONNECTION);
+    setTimeout(markLate, lateMs(question.message));
+  }
+
+  private save(question: Pending): void {
+    const { message } = question;
+    // A browser has about 5 MB for an app, so a large file may have to stay in memory only.
+    const parts = message.parts.filter(({ type }) => type !== "file");
+    const withoutFiles = { ...question, message: { ...message, parts }, error: FILES_LOST };
+    const write = (form: Pending) => this.write("question", message.id, { question: form });
+    if (write(question) || write(withoutFiles)) this.saved.add(message.id);
+  }
+
+  private unsave(id: string): void {
+    if (this.saved.delete(id)) this.write("question", id, null);
+  }
+
+  private write(kind: Name[2], id: string, value: Omit<Item, "chatExists"> | null): boolean {
+    if (this.user === undefined) return false;
+    const item = value && JSON.stringify({ ...value, chatExists: this.chatExists });
+    return write(this.keyOf(kind, id), item);
+  }
+
+  private keyOf(kind: Name[2], id: string): string {
+    return PREFIX + JSON.stringify([this.user, this.url, kind, id]);
+  }
 }
 
-/** Return the index after a message and its answer, or the end if that message is gone. */
-function placeAfter(messages: UIMessage[], id: string | undefined): number {
-  let index = messages.findIndex((each) => each.id === id) + 1;
-  if (id !== undefined && !index) return messages.length;
-  while (messages[index]?.role === "assistant") index++;
-  return index;
+/** The time in which a request with this body should have its response. */
+export function lateMs(body: unknown): number {
+  return LATE_MS + Math.round(JSON.stringify(body).length / 100);
 }
 
 /** A stored file has another URL, so only its name counts. */
-function contentOf({ parts }: UIMessage): string {
-  return JSON.stringify(parts.map(({ type, text, filename }: any) => [type, text, filename]));
+function contentOf({ parts }: UIMessage, withFiles: boolean): string {
+  const compared = parts.filter(({ type }) => withFiles || type !== "file");
+  return JSON.stringify(compared.map(({ type, text, filename }: any) => [type, text, filename]));
+}
+
+/** Returns null also if the user has blocked the storage. */
+export function read(key: string): string | null {
+  try {
+    return window.localStorage.getItem(key);
+  } catch {
+    return null;
+  }
+}
+
+/** Set an item, or remove it with null. Returns false if the storage is full or blocked. */
+export function write(key: string, value: string | null): boolean {
+  try {
+    if (value === null) window.localStorage.removeItem(key);
+    else window.localStorage.setItem(key, value);
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+/** Write an item, and tell the pages of this tab. A browser tells only the other tabs. */
+function announce(key: string, newValue: string | null): void {
+  write(key, newValue);
+  window.dispatchEvent(new window.StorageEvent("storage", { key, newValue }));
+}
+
+function itemsOf(user: string): [key: string, name: Name][] {
+  try {
+    const items = Object.keys(window.localStorage).map((key) => [key, nameOf(key)] as const);
+    return items.flatMap(([key, name]) => (name?.[0] === user ? [[key, name]] : []));
+  } catch {
+    return [];
+  }
+}
+
+function nameOf(key: string): Name | undefined {
+  return key.startsWith(`${PREFIX}[`) ? JSON.parse(key.slice(PREFIX.length)) : undefined;
 }

@@ -1,17 +1,11 @@
-/** A React hook that follows a chat through the app's own route, so all tabs show the same. */
+/** A React hook for a `LivePage`, which follows a chat through the app's own route. */
 
 import type { UIMessage } from "ai";
-import { useEffect, useMemo, useRef, useState, useSyncExternalStore } from "react";
+import { useEffect, useMemo, useRef, useState } from "react";
 import { checkOptions } from "../options.js";
-import type { ChatPage } from "./history.js";
-import { LivePage } from "./live-page.js";
-import { EMPTY } from "./page-events.js";
+import { LivePage, type LivePageOptions } from "./live-page.js";
 
-export interface MessagesOptions<M extends UIMessage = UIMessage> {
-  /** What `loadPage` has returned on your server. It is shown until the route responds. */
-  first?: ChatPage<M>;
-  /** Your own `fetch`, for example to add a token. */
-  fetch?: typeof fetch;
+export interface MessagesOptions<M extends UIMessage = UIMessage> extends LivePageOptions<M> {
   /** While it is true, the chat is not followed. */
   isPaused?: boolean;
 }
@@ -19,42 +13,31 @@ export interface MessagesOptions<M extends UIMessage = UIMessage> {
 /**
  * The stored messages of a chat, with the live text of its answers, for a page without `useChat`.
  *
- *     const { messages, previous, loadOlder } = useMessages(`/api/chat/${id}/live`);
+ *     const { messages, pending, page } = useMessages(`/api/chat/${id}/live`);
  *
  * @param url - Your route, whose `GET` calls `follow`, or `serve` in Python. After the status 403
  *   or 404, the chat is empty.
- * @returns The fields of a page, and `isOffline`. `isCurrent` is false until the route has
- *   responded. `loadOlder` adds earlier messages, if `previous` is not null, and returns them.
+ * @returns The state of a `LivePage`, and that as `page`, to send with. `isCurrent` is false until
+ *   the route has responded. `loadOlder` adds earlier messages, if `previous` is not null.
  */
 export function useMessages<M extends UIMessage = UIMessage>(
   url: string,
   options: MessagesOptions<M> = {},
 ) {
-  checkOptions(options, ["first", "fetch", "isPaused"]);
-  // A browser has only six connections to a host over HTTP/1.1, so hidden tabs give theirs up.
-  const isHidden = useSyncExternalStore(
-    onVisibility,
-    () => document.visibilityState === "hidden",
-    () => false,
-  );
-  const isPaused = isHidden || Boolean(options.isPaused);
+  checkOptions(options, ["user", "postUrl", "first", "fetch", "isPaused"]);
+  const { user, postUrl, first, isPaused = false } = options;
   const own = useRef(options.fetch);
   own.current = options.fetch;
-  const live = useMemo(
-    () => new LivePage(url, options.first ?? EMPTY, (...call) => (own.current ?? fetch)(...call)),
-    [url],
-  );
+  const page = useMemo(() => {
+    const send: typeof fetch = (...call) => (own.current ?? fetch)(...call);
+    return new LivePage<M>(url, { user, postUrl, first, fetch: send });
+  }, [url, user, postUrl]);
   // An external store would be rendered at once for each word. State lets React batch them.
-  const [seen, setSeen] = useState({ live, state: live.state });
-  useEffect(() => live.subscribe(() => setSeen({ live, state: live.state })), [live]);
-  useEffect(() => (isPaused ? undefined : live.connect()), [live, isPaused]);
+  const [seen, setSeen] = useState({ page, state: page.state });
+  useEffect(() => page.subscribe((state) => setSeen({ page, state })), [page]);
+  useEffect(() => page.setPaused(isPaused), [page, isPaused]);
+  useEffect(() => page.connect(), [page]);
 
-  const { page, isCurrent, isOffline } = seen.live === live ? seen.state : live.state;
-  const loadOlder = live.loadOlder as () => Promise<M[]>;
-  return { ...(page as ChatPage<M>), isCurrent: isCurrent && !isPaused, isOffline, loadOlder };
-}
-
-function onVisibility(notify: () => void): () => void {
-  document.addEventListener("visibilitychange", notify);
-  return () => document.removeEventListener("visibilitychange", notify);
+  const state = seen.page === page ? seen.state : page.state;
+  return { ...state, isCurrent: state.isCurrent && !isPaused, loadOlder: page.loadOlder, page };
 }

@@ -1,0 +1,706 @@
+// `make generate` writes this file from clients/typescript. docs/clients/browser.md explains it.
+
+// src/frameworks/call-states.ts
+function callState(call, isWritten = false) {
+  const outcome = call.toolMetadata?.outcome;
+  if (call.state === "output-denied" || call.approval?.approved === false) return "denied";
+  if (call.state === "approval-requested") return "asking";
+  if (call.state === "output-available" && !call.preliminary) return "done";
+  if (call.state !== "output-error") return isWritten ? "running" : "waiting";
+  return outcome === "unknown" || outcome === "cancelled" ? outcome : "failed";
+}
+
+// src/options.ts
+function checkOptions(options, names) {
+  if (typeof options !== "object") {
+    throw new TypeError(`Give the options as an object, with any of: ${names.join(", ")}.`);
+  }
+  const unknown = Object.keys(options ?? {}).find((name) => !names.includes(name));
+  if (unknown === void 0) return;
+  const nearest = names.reduce(
+    (best, name) => similarity(unknown, name) > similarity(unknown, best) ? name : best
+  );
+  throw new TypeError(
+    `Unknown option "${unknown}". Did you mean "${nearest}"? The options are: ${names.join(", ")}.`
+  );
+}
+function similarity(one, other) {
+  const [first, second] = [letterPairs(one), letterPairs(other)];
+  return 2 * first.filter((pair) => second.includes(pair)).length / (first.length + second.length);
+}
+function letterPairs(name) {
+  const letters = ` ${name.toLowerCase().replaceAll("_", "")}`;
+  return [...letters].map((_, at) => letters.slice(at, at + 2));
+}
+
+// src/sse.ts
+var SILENCE_MS = 4e4;
+var Events = class {
+  decoder = new TextDecoder();
+  rest = "";
+  fields = {};
+  /** The name, data and id, if it has one, of each event that these bytes complete. */
+  *in(bytes) {
+    const lines = this.decoder.decode(bytes, { stream: true }).split("\n");
+    lines[0] = this.rest + lines[0];
+    this.rest = lines.pop();
+    for (const line of lines) {
+      const [, name, value] = /^([^:\r]*)(?:: ?(.*?))?\r?$/s.exec(line);
+      if (name) {
+        this.fields[name] = value ?? "";
+      } else if (value === void 0) {
+        const { event = "message", data, id } = this.fields;
+        this.fields = {};
+        if (data !== void 0) yield [event, data, id];
+      }
+    }
+  }
+};
+
+// src/frameworks/links.ts
+function withQuery(url, query) {
+  return `${url}${url.includes("?") ? "&" : "?"}${query}`;
+}
+function fileLinks(url) {
+  return withQuery(url, "file=");
+}
+
+// src/frameworks/route.ts
+var RouteError = class extends Error {
+  /** @param access - Set if the page may not use its chat. */
+  constructor(message, access) {
+    super(message);
+    this.access = access;
+  }
+  access;
+  name = "RouteError";
+};
+var NO_CONNECTION = "There is no connection.";
+var REFUSALS = {
+  deleted: "This chat was deleted.",
+  denied: "This chat cannot be opened.",
+  "signed-out": "You are signed out.",
+  "other-user": "Another user has signed in."
+};
+var refusal = (access) => new RouteError(REFUSALS[access], access);
+var Route = class {
+  constructor(url, postUrl, fetch2) {
+    this.url = url;
+    this.postUrl = postUrl;
+    this.fetch = fetch2;
+  }
+  url;
+  postUrl;
+  fetch;
+  get(query, init) {
+    const files = `files=${encodeURIComponent(fileLinks(this.url))}`;
+    return this.request(withQuery(this.url, query + files), init);
+  }
+  async post(body, signal) {
+    const headers = { "Content-Type": "application/json" };
+    const response = await this.request(this.postUrl, { method: "POST", headers, body, signal });
+    void response.body?.cancel();
+  }
+  async stop(signal) {
+    await this.request(this.url, { method: "DELETE", signal });
+  }
+  /** Throws `RouteError` unless the request has succeeded. */
+  async request(url, init) {
+    const response = await this.fetch(url, init).catch(() => {
+      throw new RouteError(NO_CONNECTION);
+    });
+    const { ok, status, redirected } = response;
+    const type = response.headers.get("Content-Type") ?? "";
+    if (status === 401 || redirected && type.startsWith("text/html")) throw refusal("signed-out");
+    if (ok) return response;
+    if (status === 403 || status === 404) throw refusal("denied");
+    if (status === 413) throw new RouteError("This message is too large.");
+    if (status >= 500) throw new RouteError("The chat is not available at the moment.");
+    const reason = type.startsWith("text/plain") && await response.text().catch(() => "");
+    throw new RouteError(reason || `The request was refused with the status ${status}.`);
+  }
+};
+
+// src/frameworks/connection.ts
+var RECONNECT_MS = 250;
+var RETRY_MS = 3e3;
+var FAILURES_UNTIL_OFFLINE = 2;
+var WAIT_UNTIL_OFFLINE_MS = 4e3;
+var Connection = class {
+  constructor(page) {
+    this.page = page;
+  }
+  page;
+  running;
+  isStarted = false;
+  isPaused = false;
+  /** Names the state of the chat while the page has exactly that. */
+  lastEventId = "";
+  /** Follow the chat in the background. Returns a function that ends this. */
+  start() {
+    const renew = () => this.renew();
+    document.addEventListener("visibilitychange", renew);
+    window.addEventListener("online", renew);
+    this.isStarted = true;
+    renew();
+    return () => {
+      document.removeEventListener("visibilitychange", renew);
+      window.removeEventListener("online", renew);
+      this.isStarted = false;
+      renew();
+    };
+  }
+  setPaused(isPaused) {
+    if (isPaused === this.isPaused) return;
+    this.isPaused = isPaused;
+    this.renew();
+  }
+  /** Close the stream, and open another at once if the page needs one. */
+  renew() {
+    this.running?.abort();
+    this.forgetPosition();
+    const isHidden = document.visibilityState === "hidden";
+    if (!this.isStarted || this.isPaused || isHidden) return this.page.rest();
+    this.running = new AbortController();
+    void this.keepFollowing(this.running.signal);
+  }
+  /** Let the next stream begin with a whole page. */
+  forgetPosition() {
+    this.lastEventId = "";
+  }
+  async keepFollowing(closed) {
+    let failures = 0;
+    let refusals = 0;
+    while (!closed.aborted) {
+      const outcome = await this.follow(closed).catch(
+        (error) => error instanceof RouteError && error.access ? "refused" : "failed"
+      );
+      if (closed.aborted) return;
+      failures = outcome === "failed" ? failures + 1 : 0;
+      refusals = outcome === "refused" ? refusals + 1 : 0;
+      if (failures >= FAILURES_UNTIL_OFFLINE) this.page.report(true);
+      const backoffMs = Math.min(RETRY_MS, RECONNECT_MS * 2 ** failures);
+      const pauseMs = refusals ? RETRY_MS * Math.min(refusals, 10) : backoffMs;
+      await new Promise((done) => setTimeout(done, pauseMs));
+    }
+  }
+  /** Apply the events of one stream. Throws if it brings nothing, or if a read fails. */
+  async follow(closed) {
+    const stream = new AbortController();
+    const signal = AbortSignal.any([closed, stream.signal]);
+    const watch = () => setTimeout(() => stream.abort(), SILENCE_MS);
+    let silence = watch();
+    const wait = setTimeout(() => signal.aborted || this.page.report(true), WAIT_UNTIL_OFFLINE_MS);
+    try {
+      const headers = this.lastEventId ? { "Last-Event-ID": this.lastEventId } : void 0;
+      const response = await this.page.open({ headers, signal });
+      if (!response.headers.get("Content-Type")?.includes("text/event-stream")) {
+        throw new Error("The route gives no events.");
+      }
+      const reader = response.body.pipeThrough(new TransformStream(), { signal }).getReader();
+      const events = new Events();
+      const next = () => reader.read().catch(() => ({ value: void 0 }));
+      let { value } = await next();
+      if (!value) throw new Error("The stream has ended without an event.");
+      clearTimeout(wait);
+      this.page.report(false);
+      for (; value; { value } = await next()) {
+        clearTimeout(silence);
+        silence = watch();
+        for (const [event, data, id] of events.in(value)) {
+          await this.page.apply(event, JSON.parse(data), signal);
+          if (event === "deleted") return "refused";
+          this.lastEventId = id ?? this.lastEventId;
+        }
+      }
+      return "ended";
+    } finally {
+      clearTimeout(wait);
+      clearTimeout(silence);
+      stream.abort();
+    }
+  }
+};
+
+// src/frameworks/page-events.ts
+var EMPTY = {
+  messages: [],
+  previous: null,
+  turn: null,
+  chat: { title: null, visibility: null, cleared_seq: 0 }
+};
+function withEvent(page, event, data) {
+  switch (event) {
+    case "page":
+      return data;
+    case "message":
+      return withMessage(page, data.message, data.keep);
+    case "text":
+      return changed(page, data.id, ({ parts, ...fields }) => {
+        const part = parts[data.part];
+        return {
+          ...fields,
+          parts: parts.with(data.part, { ...part, text: part.text + data.text })
+        };
+      });
+    case "turn":
+      return { ...page, turn: data.turn };
+    case "chat":
+      return { ...page, chat: data.chat };
+    default:
+      return page;
+  }
+}
+function withOlder(page, older) {
+  return { ...page, messages: [...older.messages, ...page.messages], previous: older.previous };
+}
+function oldestSeq({ messages }) {
+  return messages[0]?.metadata?.stored.seq ?? Infinity;
+}
+function withMessage(page, message, keep) {
+  if (!page.messages.some(({ id }) => id === message.id)) {
+    return { ...page, messages: [...page.messages, message] };
+  }
+  return changed(page, message.id, ({ parts }) => ({
+    ...message,
+    parts: [...parts.slice(0, keep), ...message.parts]
+  }));
+}
+function changed(page, id, change) {
+  return { ...page, messages: page.messages.map((each) => each.id === id ? change(each) : each) };
+}
+
+// src/frameworks/unsent.ts
+var PREFIX = "contextstore:";
+var USER_KEY = `${PREFIX}user`;
+var LATE_MS = 4e3;
+var FILES_LOST = "Its files were too large to keep, so it would be sent without them.";
+function signOut(user) {
+  for (const [key] of itemsOf(`${user}`)) announce(key, null);
+  announce(USER_KEY, "");
+}
+function forgetChat(user, url) {
+  for (const [key, name] of itemsOf(`${user}`)) if (name[1] === url) announce(key, null);
+}
+function typedChats(user) {
+  const entries = itemsOf(`${user}`).map(([key, [, url]]) => {
+    const { text, question } = JSON.parse(read(key) ?? "{}");
+    const texts = question?.message.parts.flatMap((part) => "text" in part ? part.text : []);
+    return [url, text ?? texts?.join(" ") ?? ""];
+  });
+  return new Map(entries);
+}
+var Typed = class {
+  constructor(url, onChange) {
+    this.url = url;
+    this.onChange = onChange;
+  }
+  url;
+  onChange;
+  /** By the id of the edited question, or "" for a new one. */
+  drafts = {};
+  pending = [];
+  /** Whether the chat was known to exist. If it is then missing, it was deleted. */
+  chatExists = false;
+  user;
+  /** The ids of the questions that have an item. */
+  saved = /* @__PURE__ */ new Set();
+  /** Save what is only in memory, and load what this user has left. Nothing is sent. */
+  open(user) {
+    if (this.user === void 0) {
+      this.user = user;
+      for (const [id, text] of Object.entries(this.drafts)) this.setDraft(id, text);
+      for (const each of this.pending) if (each.status !== "sent") this.save(each);
+    }
+    const known = this.pending.filter((each) => this.saved.has(each.message.id));
+    for (const { message } of known) this.noteItem(this.keyOf("question", message.id), "unsent");
+    for (const [key] of itemsOf(user)) this.noteItem(key, "unsent");
+  }
+  /** Take over an item that a tab has written or removed. A new question gets this `status`. */
+  noteItem(key, status) {
+    const [user, url, kind, id = ""] = nameOf(key) ?? [];
+    if (user === void 0 || user !== this.user || url !== this.url) return;
+    const item = JSON.parse(read(key) ?? "null");
+    this.chatExists ||= Boolean(item?.chatExists);
+    if (kind === "draft") {
+      this.drafts = { ...this.drafts, [id]: item?.text ?? "" };
+      this.onChange();
+    } else if (!item?.question) {
+      this.remove(id);
+    } else if (this.find(id)?.at !== item.question.at) {
+      this.saved.add(id);
+      this.put({ ...item.question, status });
+    }
+  }
+  setDraft(id, text) {
+    this.drafts = { ...this.drafts, [id]: text };
+    this.write("draft", id, text ? { text } : null);
+    this.onChange();
+  }
+  find(id) {
+    return this.pending.find(({ message }) => message.id === id);
+  }
+  /** Keep a question that is about to be sent. */
+  keep(question) {
+    const sending = { ...question, status: "sending", error: void 0 };
+    this.save(sending);
+    this.put(sending);
+  }
+  /** Whether a question is still to be sent. Another page may have discarded it just now. */
+  isWanted({ id }) {
+    if (this.saved.has(id)) this.noteItem(this.keyOf("question", id), "unsent");
+    return ["sending", "unsent"].includes(this.find(id)?.status ?? "");
+  }
+  markUnsent(id, error) {
+    const question = this.find(id);
+    if (question && question.status !== "sent") this.put({ ...question, status: "unsent", error });
+  }
+  markSent(id) {
+    const question = this.find(id);
+    if (!question) return;
+    this.unsave(id);
+    this.put({ ...question, status: "sent", error: void 0 });
+  }
+  remove(id) {
+    this.unsave(id);
+    this.pending = this.pending.filter(({ message }) => message.id !== id);
+    this.onChange();
+  }
+  /** Remove the questions that are among these stored messages. Their responses may be lost. */
+  settle(stored) {
+    for (const { message, isEdit } of this.pending) {
+      const found = stored.findLast(({ id }) => id === message.id);
+      if (found && (!isEdit || contentOf(found) === contentOf(message))) this.remove(message.id);
+    }
+  }
+  clear() {
+    this.chatExists = false;
+    for (const id of Object.keys(this.drafts)) this.setDraft(id, "");
+    for (const { message } of this.pending) this.remove(message.id);
+  }
+  put(question) {
+    const { id } = question.message;
+    const others = this.pending.filter(({ message }) => message.id !== id);
+    this.pending = [...others, question].sort((one, other) => one.at - other.at);
+    this.onChange();
+    if (question.status !== "sending") return;
+    const markLate = () => this.find(id) === question && this.markUnsent(id, NO_CONNECTION);
+    setTimeout(markLate, lateMs(question.message));
+  }
+  save(question) {
+    const { message } = question;
+    const parts = message.parts.filter(({ type }) => type !== "file");
+    const withoutFiles = { ...question, message: { ...message, parts }, error: FILES_LOST };
+    const write2 = (form) => this.write("question", message.id, { question: form });
+    if (write2(question) || write2(withoutFiles)) this.saved.add(message.id);
+  }
+  unsave(id) {
+    if (this.saved.delete(id)) this.write("question", id, null);
+  }
+  write(kind, id, value) {
+    if (this.user === void 0) return false;
+    const item = value && JSON.stringify({ ...value, chatExists: this.chatExists });
+    return write(this.keyOf(kind, id), item);
+  }
+  keyOf(kind, id) {
+    return PREFIX + JSON.stringify([this.user, this.url, kind, id]);
+  }
+};
+function lateMs(body) {
+  return LATE_MS + Math.round(JSON.stringify(body).length / 100);
+}
+function contentOf({ parts }) {
+  return JSON.stringify(parts.map(({ type, text, filename }) => [type, text, filename]));
+}
+function read(key) {
+  try {
+    return window.localStorage.getItem(key);
+  } catch {
+    return null;
+  }
+}
+function write(key, value) {
+  try {
+    if (value === null) window.localStorage.removeItem(key);
+    else window.localStorage.setItem(key, value);
+    return true;
+  } catch {
+    return false;
+  }
+}
+function announce(key, newValue) {
+  write(key, newValue);
+  window.dispatchEvent(new window.StorageEvent("storage", { key, newValue }));
+}
+function itemsOf(user) {
+  try {
+    const items = Object.keys(window.localStorage).map((key) => [key, nameOf(key)]);
+    return items.flatMap(([key, name]) => name?.[0] === user ? [[key, name]] : []);
+  } catch {
+    return [];
+  }
+}
+function nameOf(key) {
+  return key.startsWith(`${PREFIX}[`) ? JSON.parse(key.slice(PREFIX.length)) : void 0;
+}
+
+// src/frameworks/live-page.ts
+var TIMEOUT_MS = 1e4;
+var ECHO_MS = 3e3;
+var LivePage = class {
+  /** It is replaced at each change. A message that has not changed stays the same object. */
+  state;
+  /** @internal */
+  typed;
+  page;
+  user;
+  hasAnnouncedUser = false;
+  route;
+  connection;
+  listeners = /* @__PURE__ */ new Set();
+  /** Ends with the newest question's request, so that questions arrive in order. */
+  sending = Promise.resolve();
+  /** The requests for another answer, so that a double click makes only one. */
+  regenerations = /* @__PURE__ */ new WeakMap();
+  /** @param url - Your live route, whose `GET` calls `follow`, or `serve` in Python. */
+  constructor(url, options = {}) {
+    checkOptions(options, ["user", "postUrl", "first", "fetch"]);
+    this.page = options.first ?? EMPTY;
+    this.user = options.user?.toString();
+    this.route = new Route(
+      url,
+      options.postUrl ?? url,
+      (...call) => (options.fetch ?? fetch)(...call)
+    );
+    this.typed = new Typed(url, () => this.set({}));
+    this.connection = new Connection({
+      open: (init) => this.enter("", init),
+      apply: (event, data, signal) => this.apply(event, data, signal),
+      report: (isOffline) => isOffline !== this.state.isOffline && this.set({ isOffline }),
+      rest: () => this.set({ isCurrent: this.state.access !== "open" })
+    });
+    const flags = { access: "open", isCurrent: false, isOffline: false };
+    this.state = { ...this.page, pending: [], drafts: {}, ...flags };
+  }
+  /** Call `listener` after each change. Returns a function that ends this. */
+  subscribe = (listener) => {
+    this.listeners.add(listener);
+    return () => void this.listeners.delete(listener);
+  };
+  /** Load what was typed, and follow the chat. Returns a function that ends this. */
+  connect() {
+    const onStorage = (event) => this.noteStorage(event);
+    const onFocus = () => void this.checkAccess().catch(() => {
+    });
+    window.addEventListener("storage", onStorage);
+    window.addEventListener("focus", onFocus);
+    if (this.user !== void 0) this.typed.open(this.user);
+    const disconnect = this.connection.start();
+    this.set({});
+    return () => {
+      window.removeEventListener("storage", onStorage);
+      window.removeEventListener("focus", onFocus);
+      disconnect();
+    };
+  }
+  /** @internal While it is paused, the page holds no connection. */
+  setPaused(isPaused) {
+    this.connection.setPaused(isPaused);
+  }
+  /** Keep the text of the field for a new question, or for the edit of this one. */
+  setDraft = (text, editedId = "") => this.typed.setDraft(editedId, text);
+  /**
+   * Send a question, or an edit of the one with this id, and clear its draft. It is in `pending`
+   * until the store has it, so this never throws.
+   */
+  send = (content, editedId = "") => {
+    const parts = typeof content === "string" ? [{ type: "text", text: content }] : content;
+    const id = editedId || crypto.getRandomValues(new BigUint64Array(2)).join("-");
+    const message = { id, role: "user", parts };
+    const sent = this.enqueue({ message, isEdit: Boolean(editedId), at: Date.now() });
+    this.setDraft("", editedId);
+    return sent;
+  };
+  /** Send an unsent question again. It keeps its id, so it is answered only once. */
+  resend = async (id) => {
+    const question = this.typed.find(id);
+    if (question?.status === "unsent") await this.enqueue(question);
+  };
+  /** Remove an unsent question. If the store has got it after all, it is still answered. */
+  discard = (id) => this.typed.remove(id);
+  /**
+   * Retry an answer that has failed or was cut, and otherwise ask for another. `message` is that
+   * answer or its question. With `isAfresh`, a cut answer is replaced too. Throws `RouteError`.
+   */
+  regenerate = (message, isAfresh = false) => {
+    const request = this.regenerations.get(message) ?? this.askAgain(message, isAfresh);
+    this.regenerations.set(message, request);
+    request.catch(() => this.regenerations.delete(message));
+    return request;
+  };
+  /** Approve or deny the call with this `approval.id`. Throws `RouteError`. */
+  decide = async (answer, id, approved) => {
+    const index = answer.parts.findLastIndex((part) => part.approval?.id === id);
+    const call = answer.parts[index];
+    const decided = { ...call, state: "approval-responded", approval: { id, approved } };
+    await this.checkAccess();
+    await this.post({ message: { ...answer, parts: answer.parts.with(index, decided) } });
+    const newest = await this.read("").catch(() => EMPTY);
+    const stored = newest.messages.find((each) => each.id === answer.id)?.parts[index];
+    if (stored && callState(stored) === "denied" === approved) {
+      throw new RouteError(`This call was already ${approved ? "denied" : "approved"}.`);
+    }
+  };
+  /** End the answer for all tabs, by a `DELETE` to the live route. Throws `RouteError`. */
+  stop = () => this.route.stop(AbortSignal.timeout(TIMEOUT_MS));
+  /** Add the messages before the oldest one, and return them. Throws `RouteError`. */
+  loadOlder = async () => {
+    const { previous } = this.page;
+    if (previous === null) return [];
+    const older = await this.read(previous);
+    if (this.page.previous !== previous) return [];
+    this.page = withOlder(this.page, older);
+    this.set({});
+    return older.messages;
+  };
+  /**
+   * @internal Throw a `RouteError` unless the route still serves this user and this chat. Otherwise
+   * a request could go out as another user's, or bring a deleted chat back.
+   */
+  async checkAccess() {
+    const hasExisted = this.typed.chatExists;
+    const { access } = this.state;
+    try {
+      const response = await this.enter("check&", { signal: AbortSignal.timeout(TIMEOUT_MS) });
+      void response.body?.cancel();
+    } catch (error) {
+      if (error.access !== "denied" || hasExisted) throw error;
+    } finally {
+      if (this.state.access !== access) this.connection.renew();
+    }
+    if (hasExisted && !this.typed.chatExists) throw refusal("deleted");
+  }
+  /** @internal The store has a question. It stays on the page until its event comes. */
+  noteSent(id) {
+    this.typed.markSent(id);
+    const sent = this.typed.find(id);
+    if (!sent) return;
+    if (this.state.access !== "open") this.connection.renew();
+    const isMissed = () => this.state.isCurrent && !this.state.isOffline;
+    setTimeout(() => sent === this.typed.find(id) && isMissed() && this.typed.remove(id), ECHO_MS);
+  }
+  enqueue(question) {
+    this.typed.keep(question);
+    return this.sending = this.sending.then(() => this.deliver(question));
+  }
+  async deliver({ message, isEdit }) {
+    try {
+      await this.checkAccess();
+      if (!this.typed.isWanted(message)) return;
+      await this.post({ message, messageId: isEdit ? message.id : void 0 });
+      this.noteSent(message.id);
+    } catch (error) {
+      this.typed.markUnsent(message.id, error.message);
+    }
+  }
+  async askAgain(shown, isAfresh) {
+    const { messages } = this.page;
+    const earlier = messages.slice(0, messages.findIndex(({ id }) => id === shown.id) + 1);
+    const message = earlier.findLast(({ role }) => role === "user");
+    if (!message) throw new RouteError("Load the question of this answer first.");
+    await this.checkAccess();
+    const messageId = isAfresh ? shown.id : void 0;
+    await this.post({ message, trigger: "regenerate-message", messageId });
+  }
+  /** Post what the AI SDK's `useChat` would. */
+  post(body) {
+    return this.route.post(JSON.stringify(body), AbortSignal.timeout(10 * lateMs(body)));
+  }
+  async read(before, signal = AbortSignal.timeout(TIMEOUT_MS)) {
+    const response = await this.route.get(`before=${before}&`, { signal });
+    const page = await response.json().catch(() => {
+      throw new RouteError(NO_CONNECTION);
+    });
+    return page;
+  }
+  /** Send a `GET`, and note what its response says about the user and the chat. */
+  async enter(query, init) {
+    const hasExisted = this.typed.chatExists;
+    try {
+      const response = await this.route.get(query, init);
+      init.signal?.throwIfAborted();
+      const [user, exists] = ["Chat-User", "Chat-Exists"].map((name) => response.headers.get(name));
+      if (typeof user === "string") this.noteUser(decodeURIComponent(user));
+      if (exists === "true") this.typed.chatExists = true;
+      if (exists === "false" && hasExisted) this.noteDeleted();
+      const staysDeleted = this.state.access === "deleted" && exists === "false";
+      if (!staysDeleted && this.state.access !== "open") this.set({ access: "open" });
+      return response;
+    } catch (error) {
+      const { access } = error;
+      if (!access) throw error;
+      const newest = read(USER_KEY);
+      const isReplaced = access === "denied" && newest && newest !== (this.user ?? newest);
+      const staysDeleted = access === "denied" && this.state.access === "deleted";
+      this.empty(isReplaced ? "other-user" : staysDeleted ? "deleted" : access);
+      throw isReplaced ? refusal("other-user") : error;
+    }
+  }
+  noteUser(user) {
+    if (!user && this.user) throw refusal("signed-out");
+    if (!user) return;
+    this.user ??= user;
+    if (user !== this.user) throw refusal("other-user");
+    if (this.hasAnnouncedUser) return;
+    this.hasAnnouncedUser = true;
+    this.typed.open(user);
+    write(USER_KEY, user);
+  }
+  noteDeleted() {
+    this.typed.clear();
+    this.empty("deleted");
+  }
+  noteStorage({ key, newValue }) {
+    if (key !== USER_KEY) return this.typed.noteItem(key ?? "", "sending");
+    if (!newValue) {
+      this.hasAnnouncedUser = false;
+      this.empty("signed-out");
+    }
+    this.connection.renew();
+  }
+  empty(access) {
+    this.page = EMPTY;
+    this.connection.forgetPosition();
+    this.set({ access, isCurrent: true, isOffline: false });
+  }
+  async apply(event, data, signal) {
+    if (event === "deleted") return this.noteDeleted();
+    let page = withEvent(this.page, event, data);
+    while (event === "page" && (page.previous ?? 0) > oldestSeq(this.page)) {
+      page = withOlder(page, await this.read(page.previous, signal));
+    }
+    signal.throwIfAborted();
+    this.page = page;
+    this.typed.settle(page.messages);
+    if (event === "page" && page.messages.length) {
+      const sent = this.typed.pending.filter(({ status }) => status === "sent");
+      for (const { message } of sent) this.typed.remove(message.id);
+    }
+    this.set({ isCurrent: true });
+  }
+  set(change) {
+    const state = { ...this.state, ...this.page, ...change };
+    const { pending, drafts } = state.access === "other-user" ? NOTHING_TYPED : this.typed;
+    this.state = { ...state, pending, drafts };
+    this.listeners.forEach((listener) => listener(this.state));
+  }
+};
+var NOTHING_TYPED = { pending: [], drafts: {} };
+export {
+  LivePage,
+  RouteError,
+  callState,
+  forgetChat,
+  signOut,
+  typedChats
+};

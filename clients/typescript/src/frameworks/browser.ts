@@ -1,0 +1,15 @@
+/**
+ * The client for a chat's page. It needs no framework, and loses nothing that was typed:
+ *
+ *     const page = new LivePage(`/chats/${id}`, { user });
+ *     page.subscribe(render);
+ *     page.connect();
+ *     page.send("Where is my order?");
+ *
+ * It imports no other package. `make generate` bundles it for the Python client.
+ */
+
+export { type CallState, callState } from "./call-states.js";
+export { LivePage, type LivePageOptions, type LiveState } from "./live-page.js";
+export { type Access, RouteError } from "./route.js";
+export { forgetChat, type Pending, signOut, typedChats } from "./unsent.js";
