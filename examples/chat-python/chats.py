@@ -20,9 +20,10 @@ async def refusal(request: Request, error: ContextStoreError):
 
 
 @chats.get("")
-async def list_chats(user: User):
-    page = await store.list_page(metadata={"user": user}, newest_first=True)
-    return [{"id": at.id, "title": at.metadata.get("title") or at.preview} for at in page.contexts]
+async def list_chats(user: User, cursor: str = ""):
+    page = await store.list_page(user=user, newest_first=True, cursor=cursor or None)
+    found = [{"id": at.id, "title": at.metadata.get("title") or at.preview} for at in page.contexts]
+    return {"chats": found, "cursor": page.next_cursor}
 
 
 @chats.put("/{chat_id}/title")

@@ -39,16 +39,18 @@ async def respond(request: httpx2.Request) -> httpx2.Response:
 
 
 async def events(messages: list[dict]) -> AsyncIterator[bytes]:
-    """Explain the example, or call a tool if the question names an order."""
+    """Explain the example, or call a tool for each order that the question names."""
     last = messages[-1]
-    order = re.search(r"\b[A-Z]+-\d+\b", last["content"])
+    orders = re.findall(r"\b[A-Z]+-\d+\b", last["content"])
     if last["role"] == "tool":
         deltas = words("content", f"Here is the news: {last['content']}")
-    elif order:
+    elif orders:
         name = "refund" if "refund" in last["content"].lower() else "track"
-        call = {"name": name, "arguments": json.dumps({"order": order[0]})}
-        call_id = f"call_{len(messages)}_{order[0]}"
-        calls = [{"index": 0, "id": call_id, "type": "function", "function": call}]
+        calls = []
+        for index, order in enumerate(orders):
+            call = {"name": name, "arguments": json.dumps({"order": order})}
+            call_id = f"call_{len(messages)}_{index}_{order}"
+            calls.append({"index": index, "id": call_id, "type": "function", "function": call})
         yield event({"role": "assistant", "tool_calls": calls}, "tool_calls")
         return
     else:

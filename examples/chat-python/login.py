@@ -1,14 +1,18 @@
 """A login that believes any name, and the two pages. Replace it with your own before you deploy."""
 
+from html import escape
 from pathlib import Path
 from typing import Annotated
 from urllib.parse import quote, unquote
 
 from fastapi import APIRouter, Body, Cookie, Depends, HTTPException, Response
-from fastapi.responses import FileResponse
+from fastapi.responses import FileResponse, HTMLResponse
+
+from contextstore import BROWSER_JS
 
 PAGES = Path(__file__).with_name("pages")
-ASSETS = {name: PAGES / name for name in ("style.css", "chat.js", "messages.js")}
+ASSETS = {file.name: file for file in [*PAGES.glob("*.js"), PAGES / "style.css"]}
+ASSETS["contextstore.js"] = BROWSER_JS
 MARKDOWN = "markdown-it/dist/browser/markdown-it.umd.min.js"
 ASSETS["markdown-it.js"] = PAGES.with_name("node_modules") / MARKDOWN
 pages = APIRouter()
@@ -25,8 +29,9 @@ User = Annotated[str, Depends(current_user)]
 
 @pages.get("/")
 async def home(user: Annotated[str, Cookie()] = ""):
-    page = PAGES / ("chat.html" if user else "login.html")
-    return FileResponse(page, headers={"Cache-Control": "no-store"})
+    page = (PAGES / ("chat.html" if user else "login.html")).read_text("utf-8")
+    page = page.replace("{{ user }}", escape(unquote(user)))
+    return HTMLResponse(page, headers={"Cache-Control": "no-store"})
 
 
 @pages.get("/assets/{name}")
@@ -34,11 +39,6 @@ async def asset(name: str):
     if name not in ASSETS:
         raise HTTPException(404)
     return FileResponse(ASSETS[name], headers={"Cache-Control": "no-cache"})
-
-
-@pages.get("/login")
-async def who(user: User):
-    return {"name": user}
 
 
 @pages.post("/login")

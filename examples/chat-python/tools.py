@@ -1,5 +1,7 @@
 """What the model can do."""
 
+import asyncio
+
 from contextstore import ToolCall, ToolError
 
 ORDER = {"type": "object", "properties": {"order": {"type": "string"}}, "required": ["order"]}
@@ -14,5 +16,18 @@ async def run_tool(call: ToolCall) -> str:
         case "track", {"order": order}:
             return f"{order} arrives tomorrow."
         case "refund", {"order": order}:
-            return f"{order} is refunded."
+            # A regenerated answer makes a new call with a new id, so the key names the order.
+            is_new = await pay_back(order, idempotency_key=f"refund-{order}")
+            return f"{order} is refunded." if is_new else f"{order} was refunded before."
     raise ToolError("There is no such tool, or an argument is missing.")
+
+
+_used_keys: set[str] = set()
+
+
+async def pay_back(order: str, idempotency_key: str) -> bool:
+    """Stands in for your payment provider, which pays once for a key. Returns whether it has."""
+    is_new = idempotency_key not in _used_keys
+    _used_keys.add(idempotency_key)
+    await asyncio.sleep(2)
+    return is_new

@@ -60,7 +60,7 @@ def test_a_repeated_question_is_answered_once(chat: Chat) -> None:
 
     roles = [message["role"] for message in tab.messages]
     assert roles == ["user", "assistant", "user", "assistant"]
-    assert chat.http.get("/chats").json() == [{"id": "c1", "title": "Where is A-17?"}]
+    assert chat.http.get("/chats").json()["chats"] == [{"id": "c1", "title": "Where is A-17?"}]
     assert not chat.provider.refused
 
 

@@ -4,9 +4,12 @@
 // of them to the current user's chats.
 
 import { type ContextResponse, InvalidRequest } from "contextstore-client";
-import { stop } from "contextstore-client/ai-sdk";
+import { loadInfo, stop } from "contextstore-client/ai-sdk";
+import { refresh } from "next/cache";
 import { cookies } from "next/headers";
 import { myChats, openChat } from "@/lib/store";
+
+const RESULTS_MAX = 20;
 
 /** A page of the sidebar. */
 export async function listChats(cursor?: string) {
@@ -16,12 +19,14 @@ export async function listChats(cursor?: string) {
 
 /** The chats that have some of these words, the best first, each with its best passage. */
 export async function searchChats(text: string) {
-  const results = await (await myChats()).search(`${text}`);
-  const found = results.map(async ({ context_id, snippet, highlights }) => {
-    const chat = await openChat(context_id, "write"); // It may have been deleted since.
-    return chat ? [{ ...listed(await chat.info()), snippet: snippet ?? "", highlights }] : [];
+  const results = await (await myChats()).search(`${text}`, RESULTS_MAX + 1);
+  const found = results.slice(0, RESULTS_MAX).map(async ({ context_id, snippet, highlights }) => {
+    const chat = await openChat(context_id, "follow");
+    const info = chat && (await loadInfo(chat)); // It may have been deleted since.
+    return info ? [{ ...listed(info), snippet: snippet ?? "", highlights }] : [];
   });
-  return { chats: (await Promise.all(found)).flat(), isComplete: results.complete };
+  const hasMore = results.length > RESULTS_MAX;
+  return { chats: (await Promise.all(found)).flat(), hasMore, isComplete: results.complete };
 }
 
 async function myChat(id: string) {
@@ -37,7 +42,8 @@ function listed({ id, metadata, preview }: ContextResponse) {
 /** Without a title, a chat is named by its first question. */
 export async function renameChat(id: string, title: string) {
   const chat = await myChat(id);
-  await chat.update({ metadata: { title: title.trim().slice(0, 200) || null } });
+  await chat.update({ metadata: { title: [...title.trim()].slice(0, 200).join("") || null } });
+  return listed(await chat.info());
 }
 
 export async function deleteChat(id: string) {
@@ -64,6 +70,7 @@ export async function listFacts() {
 export async function saveFact(text: string, id?: number) {
   try {
     await (await myChats()).remember(`${text}`, id ? [id] : []);
+    refresh(); // Otherwise the browser's Back button would show the old list.
   } catch (error) {
     if (error instanceof InvalidRequest) return error.message;
     throw error;
@@ -72,6 +79,7 @@ export async function saveFact(text: string, id?: number) {
 
 export async function forgetFact(id: number) {
   await (await myChats()).forget(id);
+  refresh();
 }
 
 /** Show another version of a message, with what followed it. */
@@ -96,11 +104,21 @@ export async function setHidden(id: string, messageId: string, isHidden: boolean
 export async function clearContext(id: string) {
   const chat = await myChat(id);
   await stop(chat);
+  // The store knows only the newest clear, so the chat's metadata has the ones before it.
+  const { metadata, cleared_seq = 0 } = await chat.info();
+  await chat.update({ metadata: { clears: [...clearsOf(metadata, cleared_seq), cleared_seq] } });
   await chat.clear();
 }
 
+/** Undo the newest clear. */
 export async function unclearContext(id: string) {
-  await (await myChat(id)).unclear();
+  const chat = await myChat(id);
+  const { metadata, cleared_seq = 0 } = await chat.info();
+  await chat.clear({ through: clearsOf(metadata, cleared_seq).at(-1) ?? 0 });
+}
+
+function clearsOf(metadata: ContextResponse["metadata"], beforeSeq: number): number[] {
+  return ((metadata.clears ?? []) as number[]).filter((seq) => seq < beforeSeq).slice(-20);
 }
 
 export async function eraseMessage(id: string, messageId: string) {
@@ -120,9 +138,10 @@ export async function inspect(id: string) {
     const labels = parts.map((part) =>
       part.type === "step-start" ? "" : (part.text ?? `[${part.type}]`),
     );
-    return { role, text: labels.join(" ").slice(0, 200), token_count };
+    return { role, text: labels.join(" "), token_count };
   });
-  return { messages, isCut, used_tokens, token_budget, usage };
+  const instructions = typeof window.instructions === "string" ? window.instructions : undefined;
+  return { instructions, messages, isCut, used_tokens, token_budget, usage };
 }
 
 /** Why the model gets nothing of a file of this message, if that is so. */

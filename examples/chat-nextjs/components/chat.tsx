@@ -1,16 +1,14 @@
 "use client";
 
-import type { UIMessage } from "ai";
-import type { ChatRequest } from "contextstore-client/ai-sdk";
 import { type ChatPage, useMessages } from "contextstore-client/react";
 import { ListRestart, Menu, PanelRight, Square } from "lucide-react";
+import { useRouter } from "next/navigation";
 import { Fragment, useEffect, useRef, useState } from "react";
 import { clearContext, unclearContext } from "@/app/actions";
-import { type Message, storedOf } from "@/lib/message";
+import { liveUrl, type Message, storedOf } from "@/lib/message";
 import { IconButton } from "./buttons";
 import { Composer } from "./composer";
-import { MessageView } from "./message";
-import { Parts } from "./parts";
+import { MessageView, PendingView } from "./message";
 import { useShell } from "./shell";
 import { Window } from "./window";
 
@@ -18,25 +16,30 @@ import { Window } from "./window";
 export function Chat({
   id,
   consoleUrl,
+  preview,
   first,
 }: {
   id: string;
   consoleUrl: string;
+  /** The start of its first question. */
+  preview: string | undefined;
   first: ChatPage<Message>;
 }) {
-  const live = useMessages(`/api/chats/${id}`, { first });
-  const { messages, previous, turn, isOffline, loadOlder } = live;
+  const { user, chats, refresh, attempt, setNotice } = useShell();
+  const live = useMessages(liveUrl(id), { user, first });
+  const { messages, pending, drafts, previous, turn, access, isOffline, loadOlder, page } = live;
   const isCleared = (message: Message) => storedOf(message).seq <= live.chat.cleared_seq;
-  const { chats, refresh, attempt, setNotice } = useShell();
-  const [isSending, setSending] = useState(false);
-  /** A new question, until it comes from the store. */
-  const [pending, setPending] = useState<UIMessage>();
+  const router = useRouter();
   const [showsWindow, setShowsWindow] = useState(false);
   const list = useRef<HTMLDivElement>(null);
   const top = useRef<HTMLDivElement>(null);
   const last = messages.at(-1);
   const lastCleared = messages.findLast(isCleared);
-  if (pending && messages.some((each) => each.id === pending.id)) setPending(undefined);
+
+  useEffect(() => {
+    if (access === "signed-out" || access === "other-user") location.assign("/");
+    if (access === "deleted") router.replace("/");
+  }, [access]);
 
   useEffect(() => {
     if (previous === null) return;
@@ -51,41 +54,21 @@ export function Chat({
     return () => observer.disconnect();
   }, [previous]);
 
-  /** Returns whether the request is stored. */
-  async function send(request: ChatRequest): Promise<boolean> {
+  async function ask(parts: Message["parts"]) {
     setNotice("");
-    setSending(true);
     list.current!.scrollTo(0, 0); // The list is reversed, so this is its end.
-    const response = await fetch(`/api/chats/${id}`, {
-      method: "POST",
-      headers: { "Content-Type": "application/json" },
-      body: JSON.stringify(request),
-      redirect: "error", // to the page for signing in
-    }).catch(() => undefined);
-    setSending(false);
-    if (response?.ok) {
-      response.body?.cancel(); // All tabs get the answer from the store, this one too.
-      refresh().catch(() => {}); // The next message mends the sidebar.
-      return true;
-    }
-    const isExplained = response?.headers.get("Content-Type")?.startsWith("text/plain");
-    setNotice(`Not sent. ${(isExplained && (await response?.text())) || "Try again."}`);
-    return false;
+    await page.send(parts);
   }
 
-  async function stop() {
-    const { ok } = await fetch(`/api/chats/${id}`, { method: "DELETE", redirect: "error" });
-    if (!ok) throw new Error("The answer was not stopped.");
-  }
+  // A question moves the chat to the top of the sidebar, and may name it.
+  const turnId = useRef(turn?.id);
+  useEffect(() => {
+    if (turnId.current !== turn?.id) refresh().catch(() => {}); // The next one mends the sidebar.
+    turnId.current = turn?.id;
+  }, [turn?.id]);
 
-  async function ask(question: UIMessage) {
-    setPending(question);
-    const isSent = await send({ message: question });
-    if (!isSent) setPending(undefined);
-    return isSent;
-  }
-
-  const title = chats.find((chat) => chat.id === id)?.title ?? (last ? "Chat" : "New chat");
+  const listed = chats.find((chat) => chat.id === id)?.title;
+  const title = `${live.chat.title || listed || (last ? (preview ?? "Chat") : "New chat")}`;
   return (
     <>
       <main>
@@ -115,7 +98,7 @@ export function Chat({
         <div className="messages" ref={list}>
           <div role="log" aria-label="Messages">
             <div ref={top} />
-            {!last && !pending && (
+            {!last && !pending.length && (
               <div className="welcome">
                 <h2>How can I help?</h2>
                 <p>Ask something, attach a photo, or ask for a refund.</p>
@@ -130,8 +113,8 @@ export function Chat({
                   before={messages[index - 1]}
                   isLast={message === last}
                   isCleared={isCleared(message)}
-                  isSending={isSending}
-                  send={send}
+                  page={page}
+                  draft={drafts[message.id]}
                 />
                 {message === lastCleared && (
                   <p className="divider">
@@ -147,23 +130,21 @@ export function Chat({
                 )}
               </Fragment>
             ))}
-            {pending && (
-              <div className="user pending">
-                <Parts message={pending} />
-              </div>
-            )}
+            {pending.map((question) => (
+              <PendingView key={question.message.id} question={question} page={page} />
+            ))}
           </div>
         </div>
         <p className="status" role="status">
-          {isOffline && "No connection to the store. Trying again…"}
+          {isOffline && "No connection. Trying again…"}
         </p>
-        <Composer onSend={ask}>
+        <Composer draft={drafts[""] ?? ""} onDraft={page.setDraft} onSend={ask}>
           {(turn?.state === "running" || turn?.state === "waiting") && (
             <IconButton
               label="Stop"
               icon={Square}
               className="icon stop"
-              onClick={() => attempt("stop the answer", stop)}
+              onClick={() => attempt("stop the answer", page.stop)}
             />
           )}
         </Composer>

@@ -1,6 +1,6 @@
 "use client";
 
-import { type FileUIPart, generateId, type UIMessage } from "ai";
+import { type FileUIPart, type UIMessage } from "ai";
 import { ArrowUp, Paperclip, X } from "lucide-react";
 import { type ReactNode, useEffect, useRef, useState } from "react";
 import { Attachment } from "./attachment";
@@ -13,27 +13,29 @@ const FILE_BYTES_MAX = 32 * 2 ** 20;
 interface Props {
   /** The question to edit. Without one, this writes a new question. */
   edited?: UIMessage;
-  /** Returns whether the question is stored. */
-  onSend: (question: UIMessage) => Promise<boolean>;
+  /** The text of the field. `LivePage` keeps it. */
+  draft: string;
+  onDraft: (text: string) => void;
+  onSend: (parts: UIMessage["parts"]) => void;
   onCancel?: () => void;
   /** More buttons. */
   children?: ReactNode;
 }
 
-/** A question with attachments. If it cannot be sent, it returns to the field. */
-export function Composer({ edited, onSend, onCancel, children }: Props) {
+/** A question with attachments. */
+export function Composer({ edited, draft, onDraft, onSend, onCancel, children }: Props) {
   const { setNotice } = useShell();
   const field = useRef<HTMLTextAreaElement>(null);
   const picker = useRef<HTMLInputElement>(null);
   const [files, setFiles] = useState(edited?.parts.filter((part) => part.type === "file") ?? []);
-  /** The number of sends and file reads in progress. Before its scripts run, the page is busy. */
+  /** The number of file reads in progress. Before its scripts run, the page is busy. */
   const [busy, setBusy] = useState(edited ? 0 : 1);
-  /** A question that has failed may be stored. With the same id, it is not stored twice. */
-  const failed = useRef<UIMessage>(undefined);
 
   useEffect(() => {
     setBusy(0);
-    if (edited) field.current!.selectionStart = field.current!.value.length;
+    const input = field.current!;
+    if (edited) input.selectionStart = input.value.length;
+    else if (input.value) onDraft(input.value); // It was typed before the scripts ran.
   }, []);
 
   async function whileBusy<T>(work: Promise<T>): Promise<T> {
@@ -54,24 +56,13 @@ export function Composer({ edited, onSend, onCancel, children }: Props) {
     }
   }
 
-  async function send() {
-    const input = field.current!;
-    const text = input.value.trim();
+  function send() {
+    const text = draft.trim();
     if (busy || (!text && !files.length)) return;
-    const parts = [...files, ...(text ? [{ type: "text", text } as const] : [])];
-    const isRetry = JSON.stringify(failed.current?.parts) === JSON.stringify(parts);
-    const id = edited?.id ?? (isRetry ? failed.current!.id : generateId());
-    const question: UIMessage = { id, role: "user", parts };
-    if (edited) return void (await whileBusy(onSend(question)));
-
-    // Before the request, so that what is typed during it stays.
-    input.value = "";
-    input.focus();
+    onSend([...files, ...(text ? [{ type: "text", text } as const] : [])]);
+    if (edited) return;
     setFiles([]);
-    failed.current = (await whileBusy(onSend(question))) ? undefined : question;
-    if (!failed.current) return;
-    input.value = [text, input.value].filter(Boolean).join("\n");
-    setFiles((added) => [...files, ...added]);
+    field.current!.focus();
   }
 
   // A file may be dropped anywhere. It goes to the edit if it lands there.
@@ -109,9 +100,8 @@ export function Composer({ edited, onSend, onCancel, children }: Props) {
         id={edited ? undefined : "question"}
         aria-label={edited ? "Edited message" : "Message"}
         placeholder="Ask something"
-        defaultValue={edited?.parts
-          .flatMap((part) => (part.type === "text" ? part.text : []))
-          .join("\n")}
+        value={draft}
+        onChange={({ target }) => onDraft(target.value)}
         autoFocus
         onKeyDown={(event) => {
           if (event.nativeEvent.isComposing) return;

@@ -1,7 +1,6 @@
 "use client";
 
-import { isToolUIPart, type UIMessage } from "ai";
-import type { ChatRequest } from "contextstore-client/ai-sdk";
+import type { LivePage, Pending } from "contextstore-client/browser";
 import {
   ChevronLeft,
   ChevronRight,
@@ -29,52 +28,56 @@ interface Props {
   isLast: boolean;
   /** Whether it stands above the line of "Clear context". */
   isCleared: boolean;
-  /** Whether a request is on its way. */
-  isSending: boolean;
-  send: (request: ChatRequest) => Promise<boolean>;
+  page: LivePage<Message>;
+  /** The text of an edit that has not been sent. */
+  draft: string | undefined;
 }
+
+const ENDINGS: Record<string, string> = {
+  stopped: "The answer was stopped.",
+  length: "The answer has reached the model's limit on length.",
+};
 
 /** One message with its buttons. */
 export function MessageView(props: Props) {
-  const { chatId, message, before, isLast, isCleared, isSending, send } = props;
+  const { chatId, message, before, isLast, isCleared, page, draft } = props;
   const { role, parts } = message;
-  const { stored, unfinished, ending, rating, usage } = message.metadata!;
+  const { stored, unfinished, ending, error, rating, usage } = message.metadata!;
   const { seq, siblings: versions, hidden } = stored;
   const { attempt, refresh } = useShell();
-  const [isEditing, setEditing] = useState(false);
+  const [isOpened, setOpened] = useState(false);
   const isWritten = Boolean(unfinished);
   // An answer takes no decision before its last form is stored.
-  const mayDecide = isLast && !isWritten && !isSending && !hidden;
+  const mayDecide = isLast && !isWritten && !hidden;
   const isCut = ending === "step_limit";
   const isEmpty = parts.every((part) => ("text" in part ? !part.text : part.type === "step-start"));
+  const note = isEmpty ? "No answer." : ENDINGS[ending ?? ""];
   const hasFile = role === "user" && !hidden && parts.some(({ type }) => type === "file");
   const text = parts.flatMap((part) => (part.type === "text" ? part.text : [])).join("\n\n");
   const question = role === "user" ? isLast && message : before?.role === "user" && before;
 
-  async function edit(edited: UIMessage) {
-    const isSent = await send({ message: edited, messageId: edited.id });
-    if (isSent) endEdit();
-    return isSent;
+  function keepEdit(next: string) {
+    page.setDraft(next, message.id);
+    setOpened(true);
   }
 
   function endEdit() {
-    setEditing(false);
+    page.setDraft("", message.id);
+    setOpened(false);
     document.getElementById("question")?.focus();
   }
 
-  function decide(id: string, approved: boolean) {
-    const decided = parts.map((part) =>
-      isToolUIPart(part) && part.approval?.id === id
-        ? { ...part, state: "approval-responded", approval: { id, approved } }
-        : part,
-    );
-    send({ message: { ...message, parts: decided } as UIMessage });
+  function sendEdit(edited: Message["parts"]) {
+    page.send(edited, message.id);
+    endEdit();
   }
 
-  /** Without a `messageId`, the store goes on with an answer that has failed or was cut. */
-  function askAgain(messageId?: string) {
-    if (question) send({ message: question, trigger: "regenerate-message", messageId });
-  }
+  const decide = (id: string, approved: boolean) =>
+    attempt("send your decision", () => page.decide(message, id, approved));
+
+  /** Unless `isAfresh`, the store goes on with an answer that has failed or was cut. */
+  const askAgain = (isAfresh: boolean) =>
+    attempt("ask again", () => page.regenerate(message, isAfresh));
 
   function rate(chosen: "up" | "down") {
     const next = rating === chosen ? null : chosen;
@@ -92,8 +95,9 @@ export function MessageView(props: Props) {
       await refresh(); // It may be the title.
     });
 
-  if (isEditing) {
-    return <Composer edited={message} onSend={edit} onCancel={endEdit} />;
+  if (isOpened || draft) {
+    const field = { draft: draft ?? "", onDraft: keepEdit };
+    return <Composer edited={message} {...field} onSend={sendEdit} onCancel={endEdit} />;
   }
   return (
     <article
@@ -101,19 +105,16 @@ export function MessageView(props: Props) {
       aria-label={role === "user" ? "You" : "Assistant"}
       aria-busy={isWritten}
     >
-      <Parts message={message} onDecide={mayDecide ? decide : undefined} />
+      <Parts message={message} isWritten={isWritten} onDecide={mayDecide ? decide : undefined} />
       {hasFile && <Unseen chatId={chatId} seq={seq} />}
       {hidden && !isCleared && <p className="note">Hidden from the model</p>}
-      {ending === "failed" || ending === "abandoned" ? (
-        <p className="note failed">The model has failed. Regenerate to try again.</p>
-      ) : (
-        isEmpty && !isWritten && <p className="note">No answer.</p>
-      )}
+      {error && <p className="note failed">{error}</p>}
+      {!error && !isWritten && note && <p className="note">{note}</p>}
       {isCut && (
         <p className="note">
           The answer has reached its limit on steps.{" "}
           {mayDecide && question && (
-            <button className="secondary" onClick={() => askAgain()}>
+            <button className="secondary" onClick={() => askAgain(false)}>
               Go on
             </button>
           )}
@@ -124,15 +125,10 @@ export function MessageView(props: Props) {
         {versions && <Switcher chatId={chatId} seq={seq} versions={versions} />}
         {text && !isWritten && <CopyButton label="Copy" getText={() => text} />}
         {role === "user" && (
-          <IconButton label="Edit" icon={Pencil} onClick={() => setEditing(true)} />
+          <IconButton label="Edit" icon={Pencil} onClick={() => keepEdit(text)} />
         )}
         {question && !storedOf(question).hidden && !isWritten && (
-          <IconButton
-            label="Regenerate"
-            icon={RefreshCw}
-            disabled={isSending}
-            onClick={() => askAgain(isCut ? message.id : undefined)}
-          />
+          <IconButton label="Regenerate" icon={RefreshCw} onClick={() => askAgain(isCut)} />
         )}
         {role === "assistant" && !isWritten && (
           <>
@@ -172,6 +168,27 @@ export function MessageView(props: Props) {
         )}
       </footer>
     </article>
+  );
+}
+
+/** A question that the store does not have yet. */
+export function PendingView({ question, page }: { question: Pending; page: LivePage<Message> }) {
+  const { message, status, error } = question;
+  return (
+    <div className={`user pending ${status}`}>
+      <Parts message={message} />
+      {status === "unsent" && (
+        <p role="alert">
+          <span className="note failed">Not sent. {error}</span>
+          <button className="secondary" onClick={() => page.resend(message.id)}>
+            Send again
+          </button>
+          <button className="secondary" onClick={() => page.discard(message.id)}>
+            Discard
+          </button>
+        </p>
+      )}
+    </div>
   );
 }
 

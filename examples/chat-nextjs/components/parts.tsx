@@ -1,4 +1,5 @@
 import { getToolName, isToolUIPart, type UIMessage } from "ai";
+import { type CallState, callState } from "contextstore-client/browser";
 import { Wrench } from "lucide-react";
 import { memo, useRef } from "react";
 import ReactMarkdown, { type Components } from "react-markdown";
@@ -12,19 +13,24 @@ import { CopyButton } from "./buttons";
 
 interface Props {
   message: UIMessage;
+  isWritten?: boolean;
   /** Allows or denies a tool call. Only the newest answer has it. */
   onDecide?: (approvalId: string, approved: boolean) => void;
 }
 
-const TOOL_STATES: Record<string, string> = {
-  "approval-requested": "needs your approval",
-  "output-available": "done",
-  "output-denied": "denied",
-  "output-error": "failed",
+const CALL_STATES: Record<CallState, string> = {
+  asking: "needs your approval",
+  waiting: "waiting",
+  running: "running",
+  done: "done",
+  failed: "failed",
+  denied: "denied",
+  cancelled: "not started",
+  unknown: "outcome unknown",
 };
 
 /** The content of a message. Add your own kinds of parts here. */
-export function Parts({ message, onDecide }: Props) {
+export function Parts({ message, isWritten, onDecide }: Props) {
   return message.parts.map((part, index) => {
     if (part.type === "file") return <Attachment key={index} file={part} />;
     if (part.type === "text") {
@@ -52,13 +58,16 @@ export function Parts({ message, onDecide }: Props) {
       );
     }
     if (!isToolUIPart(part)) return null;
+    const state = callState(part, isWritten);
     return (
       <div key={index} className="tool">
         <Wrench />
         <code>
           {getToolName(part)} {JSON.stringify(part.input)}
         </code>
-        <span>{TOOL_STATES[part.state] ?? "running"}</span>
+        <span>
+          {state === "waiting" && part.approval ? "approved, and waiting" : CALL_STATES[state]}
+        </span>
         {part.state === "approval-requested" && onDecide && (
           <>
             <button className="secondary" onClick={() => onDecide(part.approval.id, false)}>

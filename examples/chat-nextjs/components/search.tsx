@@ -49,7 +49,7 @@ export function Search({ children, onOpen }: { children: ReactNode; onOpen: () =
   );
 }
 
-function Results({ chats, isComplete, onOpen }: Found & { onOpen: () => void }) {
+function Results({ chats, hasMore, isComplete, onOpen }: Found & { onOpen: () => void }) {
   return (
     <>
       <ul>
@@ -64,6 +64,7 @@ function Results({ chats, isComplete, onOpen }: Found & { onOpen: () => void }) 
       </ul>
       <p role="status">
         {chats.length === 0 && "No chat has these words. "}
+        {hasMore && `These are the best ${chats.length}. Add a word to find others. `}
         {!isComplete && "Some chats were not searched."}
       </p>
     </>

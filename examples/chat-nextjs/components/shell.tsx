@@ -1,7 +1,8 @@
 "use client";
 
+import { RouteError } from "contextstore-client/browser";
 import { X } from "lucide-react";
-import { createContext, type ReactNode, use, useCallback, useState } from "react";
+import { createContext, type ReactNode, use, useCallback, useEffect, useState } from "react";
 import { listChats } from "@/app/actions";
 import { IconButton } from "./buttons";
 import { Sidebar } from "./sidebar";
@@ -9,14 +10,17 @@ import { Sidebar } from "./sidebar";
 type List = Awaited<ReturnType<typeof listChats>>;
 export type ListedChat = List["chats"][number];
 
+/** A chat has a new title, or with null is deleted. */
+type Change = { id: string; title: string | null };
+
 const ShellContext = createContext<ReturnType<typeof useShellState> | null>(null);
 
-/** The list of chats, and the notice for errors. */
+/** The user's id, the list of chats, and the notice for errors. */
 export const useShell = () => use(ShellContext)!;
 
 /** The sidebar and the open chat. */
-export function Shell(props: { name: string; first: List; children: ReactNode }) {
-  const shell = useShellState(props.first);
+export function Shell(props: { user: string; name: string; first: List; children: ReactNode }) {
+  const shell = useShellState(props.user, props.first);
   return (
     <ShellContext value={shell}>
       <Sidebar name={props.name} />
@@ -31,17 +35,16 @@ export function Shell(props: { name: string; first: List; children: ReactNode })
   );
 }
 
-function useShellState(first: List) {
+function useShellState(user: string, first: List) {
   const [{ chats, cursor }, setList] = useState(first);
   const [notice, setNotice] = useState("");
 
-  /** Read the newest chats again. The older pages stay, without the chat `deleted`. */
-  const refresh = useCallback(async (deleted?: string) => {
+  /** Read the newest chats again. The older pages stay. */
+  const refresh = useCallback(async () => {
     const newest = await listChats();
     setList((old) => {
       if (!newest.cursor) return newest;
-      const older = old.chats.filter(({ id }) => id !== deleted);
-      return { chats: joined(newest.chats, older), cursor: old.cursor };
+      return { chats: joined(newest.chats, old.chats), cursor: old.cursor };
     });
   }, []);
 
@@ -50,10 +53,20 @@ function useShellState(first: List) {
     setList((old) => ({ ...older, chats: joined(old.chats, older.chats) }));
   }
 
-  function setTitle(id: string, title: string) {
-    const renamed = (chat: ListedChat) => (chat.id === id ? { id, title } : chat);
-    setList((old) => ({ ...old, chats: old.chats.map(renamed) }));
-  }
+  useEffect(() => {
+    const tabs = new BroadcastChannel("chats");
+    tabs.onmessage = ({ data: { id, title } }: MessageEvent<Change>) => {
+      const changed = (chat: ListedChat) => (chat.id !== id ? chat : title ? { id, title } : []);
+      setList((old) => ({ ...old, chats: old.chats.flatMap(changed) }));
+    };
+    // Another device may have changed the list.
+    const onFocus = () => void refresh().catch(() => {});
+    addEventListener("focus", onFocus);
+    return () => {
+      tabs.close();
+      removeEventListener("focus", onFocus);
+    };
+  }, []);
 
   /** Run an action, and say so if it fails. Returns whether it has succeeded. */
   async function attempt(what: string, action: () => Promise<unknown>): Promise<boolean> {
@@ -61,14 +74,21 @@ function useShellState(first: List) {
     try {
       await action();
       return true;
-    } catch {
-      setNotice(`Could not ${what}. Try again.`);
+    } catch (error) {
+      setNotice(`Could not ${what}. ${error instanceof RouteError ? error.message : "Try again."}`);
       return false;
     }
   }
 
   const hasOlder = Boolean(cursor);
-  return { chats, hasOlder, refresh, loadOlder, setTitle, notice, setNotice, attempt };
+  return { user, chats, hasOlder, refresh, loadOlder, announce, notice, setNotice, attempt };
+}
+
+/** Show a change in the lists of all tabs, this one too. */
+function announce(change: Change) {
+  const tabs = new BroadcastChannel("chats");
+  tabs.postMessage(change);
+  tabs.close();
 }
 
 function joined(first: ListedChat[], second: ListedChat[]): ListedChat[] {

@@ -1,10 +1,12 @@
 "use client";
 
+import { forgetChat, signOut, typedChats } from "contextstore-client/browser";
 import { Brain, Download, Pencil, SquarePen, Trash2, UserRoundX } from "lucide-react";
 import Link from "next/link";
 import { useParams, useRouter } from "next/navigation";
-import { useState } from "react";
+import { useEffect, useState } from "react";
 import { deleteChat, eraseMyData, renameChat } from "@/app/actions";
+import { liveUrl } from "@/lib/message";
 import { ConfirmButton, IconButton } from "./buttons";
 import { Search } from "./search";
 import { type ListedChat, useShell } from "./shell";
@@ -14,10 +16,22 @@ const close = () => document.getElementById("sidebar")?.hidePopover();
 
 /** The user's chats, by their last message. */
 export function Sidebar({ name }: { name: string }) {
-  const { chats, hasOlder, loadOlder, attempt } = useShell();
+  const { user, chats, hasOlder, loadOlder, attempt } = useShell();
+  const openId = useParams().id;
+  // The store does not know a chat before its first question has arrived.
+  const [typed, setTyped] = useState<ListedChat[]>([]);
+  useEffect(() => {
+    const all = [...typedChats(user)].map(([url, title]) => ({
+      id: url.split("/").at(-1)!,
+      title,
+    }));
+    setTyped(all.filter(({ id }) => id !== openId && !chats.some((chat) => chat.id === id)));
+  }, [user, openId, chats]);
 
   async function erase() {
-    if (await attempt("erase your data", eraseMyData)) location.assign("/");
+    if (!(await attempt("erase your data", eraseMyData))) return;
+    signOut(user);
+    location.assign("/");
   }
 
   return (
@@ -26,8 +40,15 @@ export function Sidebar({ name }: { name: string }) {
         <SquarePen /> New chat
       </Link>
       <Search onOpen={close}>
-        {chats.length === 0 && <p>Your chats will be here.</p>}
+        {chats.length + typed.length === 0 && <p>Your chats will be here.</p>}
         <ul>
+          {typed.map(({ id, title }) => (
+            <li key={id}>
+              <Link href={`/chat/${id}`} prefetch={false} onClick={close}>
+                Draft: {title}
+              </Link>
+            </li>
+          ))}
           {chats.map((chat) => (
             <Item key={chat.id} {...chat} />
           ))}
@@ -43,9 +64,12 @@ export function Sidebar({ name }: { name: string }) {
         <Link className="row" href="/chat/memory" prefetch={false} onClick={close}>
           <Brain /> Memory
         </Link>
-        <a className="row" href="/api/export" download>
-          <Download /> Export my data
-        </a>
+        <IconButton
+          label="Export my data"
+          icon={Download}
+          className="row"
+          onClick={() => attempt("export your data", download)}
+        />
         <ConfirmButton
           label="Erase my data"
           icon={UserRoundX}
@@ -58,24 +82,32 @@ export function Sidebar({ name }: { name: string }) {
   );
 }
 
+/** A plain link would show nothing if the export fails. */
+async function download() {
+  const response = await fetch("/api/export", { redirect: "error" });
+  if (!response.ok) throw new Error(`The export has the status ${response.status}.`);
+  const href = URL.createObjectURL(await response.blob());
+  Object.assign(document.createElement("a"), { href, download: "my-chats.jsonl" }).click();
+  URL.revokeObjectURL(href);
+}
+
 function Item({ id, title }: ListedChat) {
-  const { refresh, setTitle, attempt } = useShell();
+  const { user, announce, attempt } = useShell();
   const [isRenaming, setRenaming] = useState(false);
   const isOpen = useParams().id === id;
   const router = useRouter();
 
   const rename = (next: string) =>
     attempt("rename the chat", async () => {
-      if (next !== title) await renameChat(id, next);
+      if (next !== title) announce(await renameChat(id, next));
       setRenaming(false);
-      if (next.trim()) setTitle(id, next.trim());
-      else await refresh();
     });
 
   const remove = () =>
     attempt("delete the chat", async () => {
       await deleteChat(id);
-      await refresh(id);
+      forgetChat(user, liveUrl(id));
+      announce({ id, title: null });
       if (isOpen) router.replace("/");
     });
 

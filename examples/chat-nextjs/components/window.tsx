@@ -16,6 +16,13 @@ interface Props {
 
 const format = (count = 0) => count.toLocaleString("en");
 
+/** One line of a text. A click shows all of it. */
+const Line = ({ text }: { text: string }) => (
+  <details>
+    <summary>{text}</summary>
+  </details>
+);
+
 /** What the model sees, and what the chat has cost. It is for developers. */
 export function Window({ id, messages, consoleUrl, onClose }: Props) {
   const [seen, setSeen] = useState<Awaited<ReturnType<typeof inspect>>>();
@@ -43,10 +50,15 @@ export function Window({ id, messages, consoleUrl, onClose }: Props) {
               ". The last question stays, whatever its size."}
           </p>
           <ol tabIndex={0} aria-label="Messages in the window">
+            {seen.instructions && (
+              <li data-role="system">
+                <Line text={`Instructions: ${seen.instructions}`} />
+              </li>
+            )}
             {seen.isCut && <li className="gap">Older messages are left out</li>}
             {seen.messages.map(({ role, text, token_count }, index) => (
               <li key={index} data-role={role}>
-                <span>{text}</span>
+                <Line text={text} />
                 <small>{format(token_count)}</small>
               </li>
             ))}

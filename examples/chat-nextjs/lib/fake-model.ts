@@ -24,7 +24,8 @@ export const fakeModel: Model = {
     const order = nextOrder(prompt);
     if (order) return call(prompt, "track", { order });
     if (/refund|money back/i.test(question)) {
-      return call(prompt, "refund", { order: /\b[A-Z]+-\d+\b/.exec(question)?.[0] ?? "A-17" });
+      const orders = question.match(/\b[A-Z]+-\d+\b/g) ?? ["A-17"];
+      return call(prompt, "refund", ...orders.map((order) => ({ order })));
     }
     if (/^remember: /i.test(question) && tools?.some(({ name }) => name === "remember")) {
       return call(prompt, "remember", { text: question.slice("Remember: ".length) });
@@ -38,9 +39,10 @@ export const fakeModel: Model = {
   },
 };
 
-function call(prompt: Prompt, toolName: string, input: object) {
-  const named = { type: "tool-call", toolCallId: crypto.randomUUID(), toolName };
-  return toStream(prompt, [{ ...named, input: JSON.stringify(input) }], "tool-calls");
+function call(prompt: Prompt, toolName: string, ...inputs: object[]) {
+  const named = () => ({ type: "tool-call", toolCallId: crypto.randomUUID(), toolName });
+  const parts = inputs.map((input) => ({ ...named(), input: JSON.stringify(input) }));
+  return toStream(prompt, parts, "tool-calls");
 }
 
 /** "Track 30 orders" takes a step for each. They count down, so the newest result tells the next. */
@@ -57,6 +59,7 @@ function compose(prompt: Prompt): string {
   if (last?.role === "tool") {
     if (JSON.stringify(last).includes("[history: ")) return "Noted.";
     if (JSON.stringify(last).includes(" arrives ")) return "All of them arrive tomorrow.";
+    if (JSON.stringify(last).includes(" back before.")) return "That was refunded before.";
     const isDenied = /denied/.test(JSON.stringify(last));
     return isDenied ? "Then I leave it as it is." : "Done. The money is on its way.";
   }

@@ -6,8 +6,11 @@ export type Message = UIMessage<{
   stored: Stored;
   unfinished?: true;
   ending?: string;
+  error?: string;
   rating?: "up" | "down";
   usage?: { input: number; output: number };
 }>;
+
+export const liveUrl = (chatId: string) => `/api/chats/${chatId}`;
 
 export const storedOf = (message: Message) => message.metadata!.stored;

@@ -7,6 +7,7 @@ import type { Settings } from "contextstore-client";
 import type { ModelInput } from "contextstore-client/ai-sdk";
 import { z } from "zod";
 import { fakeModel } from "./fake-model";
+import { payBack } from "./fake-payments";
 
 const { OPENAI_BASE_URL, OPENAI_API_KEY, OPENAI_MODEL, AI_GATEWAY_API_KEY } = process.env;
 const instructions = "You help the customers of a shop. Be brief, and write Markdown.";
@@ -55,7 +56,11 @@ export const tools = {
     description: "Pay the price of an order back.",
     inputSchema: z.object({ order: z.string() }),
     needsApproval: true, // The chat stores this, so it holds on every route.
-    execute: async ({ order }) => `${order} is paid back.`,
+    async execute({ order }) {
+      // A regenerated answer makes a new call with a new id, so the key names the order.
+      const isNew = await payBack(order, { idempotencyKey: `refund-${order}` });
+      return isNew ? `${order} is paid back.` : `${order} was paid back before.`;
+    },
   }),
 };
 

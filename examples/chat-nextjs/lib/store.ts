@@ -33,7 +33,8 @@ export async function hasMemory() {
 export async function openChat(id: string, access: "follow" | "write" | "create") {
   if (typeof id !== "string" || !/^[\w-]{1,64}$/.test(id)) return undefined;
   const policy = { strategy: "auto", ...((await hasMemory()) && { recall }) } as const;
-  const { settings } = await chooseModel();
+  // Reading needs no model, so it works while the model's server is down.
+  const settings = access === "follow" ? {} : (await chooseModel()).settings;
   // With the tools, the window that a page shows is the one that the model gets.
   return openChatOf(store, id, (await currentUser()).id, access, {
     ...settings,
@@ -76,7 +77,7 @@ export async function myChats() {
   const metadata = { user };
   return {
     page: (cursor?: string) => store.listPage({ user, newestFirst: true, limit: 30, cursor }),
-    search: (text: string) => store.search(text, { metadata, perContext: 1, limit: 20 }),
+    search: (text: string, limit: number) => store.search(text, { metadata, perContext: 1, limit }),
     profile: () => store.profile(metadata),
     remember: (text: string, replaces: number[]) => store.remember(metadata, text, { replaces }),
     forget: (id: number) => store.forget(metadata, id),

@@ -2,31 +2,18 @@
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
-import { readFileSync } from "node:fs";
-import { createRequire } from "node:module";
 import { resolve } from "node:path";
 import { after, afterEach, before, test } from "node:test";
 
+import { bundlePage, HTML } from "./hooks/bundle.mjs";
 import { button, DEADLINE_MS, eventually, field, photo, picture, send } from "./page.mjs";
 import { start, twoFreePorts } from "./servers.mjs";
-
-const CLIENT = resolve("../../clients/typescript");
-const STYLE = `body { font: 16px sans-serif; max-width: 40em; margin: 1em auto; padding: 0 1em }
-  article { border: 1px solid #ccc; margin: 0.5em 0; padding: 0.5em } img { max-width: 50% }
-  .user { background: #eef } button, em { margin: 0.2em }`;
-const HTML = `<!doctype html><meta charset=utf-8><style>${STYLE}</style><div id=root></div>
-  <script type=module src=/page.js></script>`;
 
 let servers, script, profile;
 const [backends, errors] = [{}, []];
 
 before(async () => {
-  // The client's tests have the packages that this page needs.
-  const { buildSync } = createRequire(`${CLIENT}/`)("esbuild");
-  const contents = readFileSync("test/hooks/page.jsx", "utf8");
-  const stdin = { contents, loader: "jsx", resolveDir: CLIENT };
-  const built = buildSync({ stdin, bundle: true, jsx: "automatic", format: "esm", write: false });
-  script = built.outputFiles[0].text;
+  script = bundlePage();
   servers = await start();
   const [port] = await twoFreePorts();
   Object.assign(backends, { next: servers.chatUrl, python: `http://localhost:${port}` });
@@ -128,7 +115,7 @@ for (const backend of ["next", "python"]) {
     await send(tabs[0], "Eight");
     await show([tabs[0]], ["Six", "Eight", "Eight!"]);
     await picture(tabs[0], `hook-${backend}-unsent`);
-    await button(tabs[0].locator("article").first(), "Again").click();
+    await button(tabs[0], "Send again").click();
     await show(tabs, ["Eight", "Eight!", "Six", "Six!"]);
     await send(tabs[0], "Fail");
     for (const tab of tabs) await tab.locator("article.assistant em").waitFor();

@@ -253,6 +253,18 @@ test("a hidden message and a cleared context leave the model, until that is undo
   assert.equal(await oldest("Four"), "One");
 });
 
+test("an undo takes back only the newest clear", async () => {
+  const page = await open();
+  for (const text of ["One", "Two"]) {
+    await ask(page, text);
+    await button(page, "Clear context").click();
+    await page.locator("[role=log] > .divider:last-child").waitFor();
+  }
+  await button(page, "Undo").click();
+  await page.locator(".divider + article").waitFor();
+  assert.match(await (await ask(page, "Three")).innerText(), /oldest: “Two”/);
+});
+
 test("the next question waits for the answer above it, and a button stops both", async () => {
   const page = await open();
   await send(page, "Count");
@@ -330,6 +342,13 @@ test("the sidebar has the chats by last message, to rename and delete", async ()
   assert.equal((await titles(page)).length, 30);
   await button(page, "Older chats").click();
   await eventually(() => titles(page), [...more.reverse(), "Second"]);
+  await page.getByRole("searchbox").fill("Chat");
+  await page.getByText("These are the best 20.").waitFor();
+  await page.getByRole("searchbox").clear();
+  await page.getByRole("link", { name: "Chat 0", exact: true }).click();
+  await page.waitForURL(/more-100/);
+  await reload(page);
+  assert.equal(await page.locator("h1").innerText(), "Chat 0");
 });
 
 test("the search finds the words of this user's chats only", async () => {
@@ -383,8 +402,11 @@ test("a user reaches, exports and erases only their own chats", async () => {
   }
   assert.equal((await fetch(url, { redirect: "manual" })).status, 307);
 
+  await ada.route("**/api/export", (route) => route.fulfill({ status: 500 }), { times: 1 });
+  await button(ada, "Export my data").click();
+  await ada.getByText("Could not export your data.").waitFor();
   const download = ada.waitForEvent("download");
-  await ada.getByRole("link", { name: "Export my data" }).click();
+  await button(ada, "Export my data").click();
   const exported = readFileSync(await (await download).path(), "utf8");
   for (const text of ["I am Ada.", "I am Ada Lovelace.", "AQEB".repeat(1_000)]) {
     assert(exported.includes(text));
@@ -420,19 +442,15 @@ test("text that is typed during a send stays, and a failed send loses nothing", 
   await page.keyboard.type("Three");
   await (await held).abort();
   await page.getByText("Not sent.").waitFor();
-  await eventually(() => field(page).inputValue(), "Two\nThree");
+  assert.equal(await field(page).inputValue(), "Three");
   await picture(page, "error");
+  assert.deepEqual(await barriers(page), []);
 
-  // This time the question is stored, and only the response is lost.
-  await hold();
-  await send(page, "Two");
-  await (await held).fetch();
-  await (await held).abort();
-  await eventually(() => field(page).inputValue(), "Two");
-  await button(page, "Send").click();
+  await reload(page);
+  await button(page, "Send again").click();
   await answered(page, "Two");
   await send(page, "Fail");
-  await page.getByText("The model has failed.").waitFor();
+  await page.locator("article .failed").waitFor();
   await reload(page);
   assert.deepEqual(await questions(page), ["One", "Two", "Fail"]);
   await page.getByRole("link", { name: "note.txt" }).waitFor();
@@ -493,6 +511,7 @@ test("an answer goes on after a reload, until a button stops it or its chat is d
   await reload(page);
   await countsOn(page);
   await stop(page);
+  await page.getByText("The answer was stopped.").waitFor();
   const stopped = await counted(page);
   await ask(page, "Never mind.");
   assert.deepEqual(await counted(page), stopped);
@@ -562,6 +581,16 @@ test("with memory a new chat knows the facts that the user sees, edits and forge
   await confirm(page, facts.filter({ hasText: "peanuts" }), "Forget");
   await eventually(() => facts.locator("span").allInnerTexts(), ["I live in Oslo."]);
   assert(!(await knows()));
+  await newChat(page);
+  await page.goBack();
+  assert.deepEqual(await facts.locator("span").first().innerText(), "I live in Oslo.");
+
+  for (let number = 1; number <= 8; number++) {
+    await save(`Fact ${number}: https://example.com/${"long/path/".repeat(37)}`);
+    await facts.filter({ hasText: `Fact ${number}` }).waitFor();
+  }
+  await page.getByText("too long for the model").waitFor();
+  await picture(page, "memory-full");
 });
 
 test("an answer and an EventSource go on when the node dies and comes back", async () => {

@@ -7,7 +7,7 @@ import { json } from "node:stream/consumers";
 import { test } from "node:test";
 
 import { barriers, button, DEADLINE_MS, photo, ready, send } from "./page.mjs";
-import { start } from "./servers.mjs";
+import { start, twoFreePorts } from "./servers.mjs";
 
 const CODE = "def area(r):\n    return '\\(r\\)'\n";
 const ANSWER = `It costs $5 or $6, as \\(a^2\\) says.\n\n\`\`\`python\n${CODE}\`\`\``;
@@ -59,5 +59,13 @@ test("a served model answers with code and formulas, and cannot see a photo", as
   }
   await button(page, "What the model sees").click();
   await page.getByText("of 6,000 tokens").waitFor();
+  await page.getByText("Instructions: You help").waitFor();
   assert.deepEqual(await barriers(page), []);
+
+  // A server that starts while the model's is down still shows the chat.
+  model.close().closeAllConnections();
+  const [port] = await twoFreePorts();
+  await servers.startChat(port);
+  await page.goto(Object.assign(new URL(page.url()), { port }).href);
+  await answer.getByText("$5 or $6").waitFor();
 });

@@ -37,8 +37,19 @@ async function answers(url) {
   throw new Error(`${url} does not answer`);
 }
 
+export async function kill(process) {
+  const ended = once(process, "exit");
+  if (process.kill("SIGKILL")) await ended;
+}
+
 /** `variables` are added to the environment of the chat. */
 export async function start(variables = {}) {
+  const servers = await startNode(variables);
+  return { ...servers, chat: await servers.startChat(new URL(servers.chatUrl).port) };
+}
+
+/** As `start`, but without a server of the chat. */
+export async function startNode(variables = {}) {
   const executablePath = process.env.CHROMIUM ?? "/usr/bin/chromium";
   const browser = await chromium.launch({ executablePath });
   const data = mkdtempSync(join(tmpdir(), "chat-"));
@@ -64,10 +75,6 @@ export async function start(variables = {}) {
     processes.push(store);
     await answers(`${storeUrl}/health/ready`);
   }
-  async function kill(process) {
-    const ended = once(process, "exit");
-    if (process.kill("SIGKILL")) await ended;
-  }
 
   /** Start a server of the chat, or of another backend, and return its process. */
   async function startServer(program, command, url) {
@@ -90,13 +97,11 @@ export async function start(variables = {}) {
   }
 
   await startStore();
-  const chat = await startChat(chatPort);
   return {
     store: new Store({ baseUrl: storeUrl, apiKey: KEY, prefix: PREFIX }),
     storeUrl,
     chatUrl,
     browser,
-    chat,
     startChat,
     startServer,
     startStore,

@@ -1,15 +1,20 @@
 // Draws one message. Its parts have the same shape, whichever provider has written them.
 
+import { callState } from "./contextstore.js";
+
 // A picture in an answer would make the browser call any address that the model chooses.
 const markdown = markdownit({ linkify: true }).disable("image");
 
 const ENDINGS = { stopped: "Stopped", length: "The answer has reached its length limit." };
 const STATES = {
-  "input-available": "Running",
-  "approval-requested": "Needs your approval",
-  "output-available": "Done",
-  "output-error": "Failed",
-  "output-denied": "Denied",
+  asking: "Needs your approval",
+  waiting: "Waiting",
+  running: "Running",
+  done: "Done",
+  failed: "Failed",
+  denied: "Denied",
+  cancelled: "Not started",
+  unknown: "Outcome unknown",
 };
 
 export function element(name, properties, ...children) {
@@ -37,13 +42,49 @@ export function drawMessage(message, actions) {
   return view;
 }
 
+/** A question that the store does not have yet. */
+export function drawPending({ message, status, error }, actions) {
+  const text = element("p", { className: "text" }, textOf(message));
+  const footer = element("p", { className: "note actions" });
+  if (status === "unsent") {
+    const resend = action("Send again", () => actions.resend(message.id));
+    const discard = action("Discard", () => actions.discard(message.id));
+    footer.append(problem(`Not sent. ${error ?? ""}`), resend, discard);
+  }
+  return element("article", { className: "user" }, text, footer);
+}
+
+/** Show these views. One that replaces another takes over its focus and its opened details. */
+export function replaceViews(list, wanted) {
+  const old = [...list.children];
+  const focused = document.activeElement;
+  const focusedAt = old.findIndex((each) => each.contains(focused));
+  for (const [at, view] of old.entries()) {
+    if (wanted.includes(view)) continue;
+    const details = wanted[at]?.querySelectorAll("details") ?? [];
+    view.querySelectorAll("details").forEach((each, index) => {
+      if (details[index]) details[index].open = each.open;
+    });
+    view.remove();
+  }
+  // Elements that stay in place keep their selection.
+  for (const [at, view] of wanted.entries()) {
+    if (list.children[at] !== view) list.insertBefore(view, list.children[at]);
+  }
+  if (focused.isConnected) return;
+  const buttons = [...(wanted[focusedAt]?.querySelectorAll("button") ?? [])];
+  buttons.find((each) => each.textContent === focused.textContent)?.focus();
+}
+
 function drawPart(message, part, actions) {
   if (part.type === "text" && part.text)
     return element("div", { className: "text", innerHTML: markdown.render(part.text) });
   if (part.type === "reasoning" && part.text) {
-    const open = part.state === "streaming";
-    const summary = element("summary", {}, open ? "Thinking" : "Reasoning");
-    return element("details", { className: "reasoning", open }, summary, part.text);
+    const summary = element("summary", {}, part.state === "streaming" ? "Thinking" : "Reasoning");
+    // A click lasts longer than a view of a growing answer, so the press itself opens it.
+    summary.onpointerdown = () => summary.parentElement.toggleAttribute("open");
+    summary.onclick = (event) => event.pointerType && event.preventDefault();
+    return element("details", { className: "reasoning" }, summary, part.text);
   }
   if (part.type === "file" && part.mediaType.startsWith("image/"))
     return element("img", { src: part.url, alt: part.filename ?? "A picture" });
@@ -51,26 +92,27 @@ function drawPart(message, part, actions) {
 }
 
 function drawCall(message, part, actions) {
-  const { type, toolName = type.slice("tool-".length), state, input, output, errorText } = part;
+  const { type, toolName = type.slice("tool-".length), input, output, errorText } = part;
+  const state = callState(part, message.metadata.unfinished);
+  const label = state === "waiting" && part.approval ? "Approved, and waiting" : STATES[state];
   const result = errorText ?? (typeof output === "string" ? output : JSON.stringify(output));
   const values = Object.values(input ?? {}).map((each) => JSON.stringify(each));
-  const decide = (label, approved) =>
+  const decide = (text, approved) =>
     element(
       "button",
       {
         className: approved ? "primary" : "",
-        onclick: () => actions.decide(message, part, approved),
+        onclick: () => actions.decide(message, part.approval.id, approved),
       },
-      label,
+      text,
     );
   return element(
     "div",
     { className: `call ${state}` },
     element("code", {}, `${toolName}(${values.join(", ")})`),
-    element("span", { className: "note" }, STATES[state]),
+    element("span", { className: "note" }, label),
     result && element("p", { className: "note" }, result),
-    state === "approval-requested" &&
-      element("p", {}, decide("Approve", true), decide("Deny", false)),
+    state === "asking" && element("p", {}, decide("Approve", true), decide("Deny", false)),
   );
 }
 
@@ -82,12 +124,6 @@ function drawSource({ url, title }, index) {
 function drawFooter(message, actions) {
   const { stored, ending, error } = message.metadata;
   const footer = element("p", { className: "note actions" });
-  if (!stored) {
-    const discard = action("Discard", () => actions.discard(message));
-    if (message.isRefused)
-      footer.append(problem("Not sent."), action("Send again", actions.resend), discard);
-    return footer;
-  }
   if (error) footer.append(problem(error));
   if (ENDINGS[ending]) footer.append(element("em", {}, ENDINGS[ending]));
   if (stored.siblings) footer.append(drawVariants(stored, actions));
@@ -101,7 +137,8 @@ const problem = (text) => element("span", { className: "problem" }, text);
 function drawVariants({ seq, siblings }, actions) {
   const index = siblings.indexOf(seq);
   const step = (label, ariaLabel, other) =>
-    action(label, () => actions.showVariant(other), { ariaLabel, disabled: !other });
+    // Not `disabled`, which would lose the focus.
+    action(label, () => other && actions.showVariant(other), { ariaLabel, ariaDisabled: !other });
   return element(
     "span",
     { className: "variants" },

@@ -118,7 +118,7 @@ def travel(visitor: Visitor) -> None:
     visitor.look(page, "error")
     page.unroute("**/chats/*")
     page.route("**/chats/*", lambda route: route.fetch() and route.abort(), times=1)
-    press(page, "Send again")
+    page.get_by_role("button", name="Send again").first.click()
     expect(page.get_by_text("Not sent.")).to_have_count(1)
     press(page, "Send again")
     wait_for_end(page, "Here is the news: A-17 arrives tomorrow.")
@@ -162,7 +162,7 @@ def travel(visitor: Visitor) -> None:
     press(page, "Sign out")
     sign_in(page, "Bob")
     page.goto(first_chat)
-    expect(page.get_by_role("alert")).to_have_text("This chat cannot be opened.")
+    expect(page.get_by_role("status")).to_have_text("This chat cannot be opened.")
     expect(page.locator("nav a, article")).to_have_count(0)
     path = first_chat.replace("#", "chats/")
     question = {"id": "q", "role": "user", "parts": [{"type": "text", "text": "Hi"}]}

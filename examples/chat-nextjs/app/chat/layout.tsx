@@ -4,9 +4,9 @@ import { Shell } from "@/components/shell";
 import { currentUser } from "@/lib/user";
 
 export default async function Layout({ children }: { children: ReactNode }) {
-  const { name } = await currentUser();
+  const { id, name } = await currentUser();
   return (
-    <Shell name={name} first={await listChats()}>
+    <Shell user={id} name={name} first={await listChats()}>
       {children}
     </Shell>
   );

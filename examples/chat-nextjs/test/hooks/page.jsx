@@ -5,7 +5,6 @@ import * as aui from "@assistant-ui/react";
 import { useAISDKRuntime } from "@assistant-ui/react-ai-sdk";
 import * as ai from "ai";
 import { useLiveChat } from "contextstore-client/react";
-import { useState } from "react";
 import { createRoot } from "react-dom/client";
 
 const [, kind, id] = location.pathname.split("/");
@@ -37,7 +36,7 @@ function Part({ part, chat }) {
 
 function HookPage() {
   const chat = useOurChat();
-  const [text, setText] = useState("");
+  const { draft: text, setDraft: setText } = chat;
   const send = (fields) => (chat.sendMessage({ text, ...fields }), setText(""));
   return (
     <main>
@@ -48,14 +47,26 @@ function HookPage() {
             <Part key={index} part={part} chat={chat} />
           ))}
           {metadata?.error && <em>{metadata.error}</em>}
-          {chat.unsent.some((each) => each.id === id) && <em>Not sent</em>}
+          {chat.unsent.some((each) => each.id === id) && (
+            <>
+              <em>Not sent</em>
+              <button onClick={() => chat.regenerate({ messageId: id })}>Send again</button>
+              <button onClick={() => chat.discard(id)}>Discard</button>
+            </>
+          )}
           {role === "user" && <button onClick={() => send({ messageId: id })}>Edit</button>}
           <button onClick={() => chat.regenerate({ messageId: id })}>Again</button>
         </article>
       ))}
-      <input aria-label="Message" value={text} onChange={({ target }) => setText(target.value)} />
+      <input
+        aria-label="Message"
+        value={text}
+        onChange={({ target }) => setText(target.value)}
+        onKeyDown={({ key }) => key === "Enter" && send()}
+      />
       <button onClick={() => send()}>Send</button>
       <button onClick={chat.stop}>Stop</button>
+      {chat.isOffline && <em>No connection</em>}
       <input type="file" onChange={({ target }) => send({ files: target.files })} />
       <output>{chat.isLoading ? "loading" : chat.status}</output>
     </main>

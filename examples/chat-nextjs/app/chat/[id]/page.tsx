@@ -1,7 +1,7 @@
-import { loadPage } from "contextstore-client/ai-sdk";
+import { loadInfo, loadPage } from "contextstore-client/ai-sdk";
 import { notFound } from "next/navigation";
 import { Chat } from "@/components/chat";
-import type { Message } from "@/lib/message";
+import { liveUrl, type Message } from "@/lib/message";
 import { openChat, PAGE } from "@/lib/store";
 
 export default async function Page({ params }: PageProps<"/chat/[id]">) {
@@ -10,6 +10,7 @@ export default async function Page({ params }: PageProps<"/chat/[id]">) {
   const { CONTEXTSTORE_PUBLIC_URL = "http://127.0.0.1:4000", CONTEXTSTORE_PREFIX = "" } =
     process.env;
   const consoleUrl = `${CONTEXTSTORE_PUBLIC_URL}/#/${CONTEXTSTORE_PREFIX}${chat.id}`;
-  const first = await loadPage<Message>(chat, { ...PAGE, url: `/api/chats/${id}` });
-  return <Chat key={id} id={id} consoleUrl={consoleUrl} first={first} />;
+  const first = await loadPage<Message>(chat, { ...PAGE, url: liveUrl(id) });
+  const preview = (await loadInfo(chat))?.preview ?? undefined;
+  return <Chat key={id} id={id} consoleUrl={consoleUrl} preview={preview} first={first} />;
 }
