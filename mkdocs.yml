@@ -54,6 +54,7 @@ nav:
           - Users, teams and staff: using/users.md
           - Agent frameworks in Python: clients/python-agents.md
           - Agent frameworks in TypeScript: clients/typescript-agents.md
+          - A page without a framework: clients/browser.md
           - A React page on Python: clients/python-react.md
           - Python client: reference/python.md
           - TypeScript client: reference/typescript.md

@@ -32,7 +32,7 @@ from fastapi import Request
 
 def current_user(request: Request):
     return request.cookies["user"]
-""" + "".join(map(recipe, ["TOOLS = ", "FastAPI(", "def edit(", "def chats("]))
+""" + "".join(map(recipe, ["TOOLS = ", "FastAPI(", "def chats("]))
 
 FOR_CLAUDE = {
     "from openai": "from anthropic",
@@ -44,7 +44,8 @@ FOR_CLAUDE = {
 }
 
 SYNC = f"""
-from contextstore import NotFound, Store
+import json
+from contextstore import ChatRequest, NotFound, Store
 from openai import OpenAI
 
 MODEL, store, model = "gpt-5.2", Store(), OpenAI()
@@ -65,7 +66,7 @@ class Missing(MiddlewareMixin):
     def process_exception(self, request, error):
         return HttpResponse(status=404) if isinstance(error, NotFound) else None
 
-urlpatterns = [path("chats/<chat_id>", chat_view)]
+urlpatterns = [path("chats/<chat_id>/live", chat_view)]
 settings.configure(ROOT_URLCONF="recipe", ALLOWED_HOSTS=["*"], MIDDLEWARE=["recipe.Missing"])
 app = get_wsgi_application()
 """
@@ -91,19 +92,20 @@ def test_the_recipe_for_fastapi_runs_a_tool_with_either_sdk(
     (tmp_path / "recipe.py").write_text(code)
     environment = {"CONTEXTSTORE_URL": node.url, **provider.environment}
     with serving("uvicorn", "recipe:app", port, tmp_path, **environment), browser(port) as http:
-        http.post(path, json={"id": "q", "text": "Warm?"}).raise_for_status()
+        live = f"{path}/live"
+        http.post(live, json={"message": asking("q", "Warm?")}).raise_for_status()
 
-        with open_tab(http, path) as tab:
+        with open_tab(http, live) as tab:
             assert tab.read_ending(2) == ("It is 21 degrees and sunny.", "completed")
-        assert http.post(f"{path}/stop").is_success
+        assert http.delete(live).is_success
         with browser(port, "bob") as other:
-            assert other.get(path).status_code == other.post(f"{path}/stop").status_code == 404
+            assert other.get(live).status_code == other.delete(live).status_code == 404
 
-        edited = {"id": "q2", "text": "Cold?", "replaces": "q"}
-        http.post(f"{path}/edit", json=edited).raise_for_status()
-        http.post(f"{path}/regenerate", json={"id": "q2", "name": "again"}).raise_for_status()
+        edited = {"message": asking("q", "Cold?"), "messageId": "q"}
+        http.post(live, json=edited).raise_for_status()
+        http.post(live, json=edited | {"trigger": "regenerate-message"}).raise_for_status()
         assert http.get("/chats").json()["titles"][path.removeprefix("/chats/")] == "Cold?"
-        assert http.delete(path).is_success and http.get(path).status_code == 404
+        assert http.delete(path).is_success and http.get(live).status_code == 404
         deleted = httpx.get(f"{node.url}/v1/contexts/{path.removeprefix('/chats/')}").json()
         assert deleted["status"] == "tombstoned" and deleted["expires_at"]
         assert http.delete("/chats").is_success and not http.get("/chats").json()["titles"]
@@ -113,13 +115,13 @@ def test_the_recipe_for_fastapi_runs_a_tool_with_either_sdk(
 def test_an_answer_outlives_its_tab_and_a_shutdown_of_gunicorn(
     node: RunningNode, chat: Context, tmp_path: Path, code: str
 ) -> None:
-    port, path = free_port(), f"/chats/{chat.id}"
+    port, path = free_port(), f"/chats/{chat.id}/live"
     (tmp_path / "recipe.py").write_text(code)
     with running_puppet() as puppet, browser(port) as http, browser(port, "bob") as other:
         model = {"OPENAI_BASE_URL": f"{puppet.url}/v1", "OPENAI_API_KEY": "none"}
         environment = {"CONTEXTSTORE_URL": node.url, **model}
         with serving("gunicorn", "recipe:app", port, tmp_path, **environment) as server:
-            http.post(path, data={"id": "q", "text": "Oslo?"}).raise_for_status()
+            http.post(path, json={"message": asking("q", "Oslo?")}).raise_for_status()
             call = puppet.calls["", "model"].get(timeout=60)
             with open_tab(http, path) as closed:
                 call.say("Cold")
@@ -195,8 +197,8 @@ def post_as_use_chat(http: httpx.Client, id: str, *messages: Any) -> Iterator[di
     return chunks()
 
 
-def asking(id: str) -> dict[str, Any]:
-    return {"id": id, "role": "user", "parts": [{"type": "text", "text": "Pay!"}]}
+def asking(id: str, text: str = "Pay!") -> dict[str, Any]:
+    return {"id": id, "role": "user", "parts": [{"type": "text", "text": text}]}
 
 
 @pytest.mark.parametrize("framework", FOR_REACT)
