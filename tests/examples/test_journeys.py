@@ -1,0 +1,65 @@
+"""One suite of journeys for every page that we ship, in Chromium and behind nginx."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from support.clients.typescript_client import build_client, install, npm
+from support.clients.web_apps import EXAMPLE, install_servers
+from support.machine.environments import ROOT, WEB_APPS
+from support.machine.manual import block_with
+from support.machine.missing import skip_outside_ci
+
+pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.crash]
+
+NEXTJS = ROOT / "examples/chat-nextjs"
+JOURNEYS = Path(__file__).with_name("pages") / "journeys.mjs"
+
+
+def manual_app() -> str:
+    """The manual's backend and page, with the login and the model of the Python example."""
+    backend = [
+        block_with(words, "docs/clients/python.md", "python") for words in ("TOOLS = ", "FastAPI(")
+    ]
+    return f"""
+from fake_model import fake_model
+from fastapi.responses import HTMLResponse
+from login import current_user
+{"".join(backend)}
+
+@app.get("/")
+def home(user: User):
+    page = {block_with("LivePage", "docs/clients/browser.md", "html")!r}
+    return HTMLResponse(page.replace("{{{{ user }}}}", user))
+""".replace("AsyncOpenAI()", "fake_model()")
+
+
+@pytest.fixture(scope="module")
+def nextjs() -> None:
+    """The built example. Its packages also have the driver for the browser."""
+    if lacking := [name for name in ("chromium", "nginx") if not shutil.which(name)]:
+        skip_outside_ci(f"{lacking[0]} is not installed")
+    if missing := build_client() or install(NEXTJS) or install(EXAMPLE):
+        skip_outside_ci(missing)
+    built = npm("run", "build", folder=NEXTJS, NEXT_TELEMETRY_DISABLED="1")
+    assert built.returncode == 0, built.stdout
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("site", ["python", "manual", "nextjs", "useLiveChat"])
+def test_no_text_is_lost_or_sent_twice(nextjs: None, site: str, tmp_path: Path) -> None:
+    """To keep its screenshots, name a folder in SCREENSHOTS."""
+    install_servers()
+    (tmp_path / "manual.py").write_text(manual_app(), "utf-8")
+    result = npm(
+        *("exec", "--", "node", "--test", "--test-force-exit", str(JOURNEYS)),
+        folder=NEXTJS,
+        SITE=site,
+        FOLDER=str(tmp_path),
+        CHROMIUM=str(shutil.which("chromium")),
+        WEB_PYTHON=str(WEB_APPS.folder / "bin/python"),
+        PYTHONPATH=":".join(map(str, [tmp_path, EXAMPLE, ROOT / "clients/python"])),
+        OPENAI_API_KEY="",
+    )
+    assert result.returncode == 0, result.stdout
