@@ -370,7 +370,8 @@ var Typed = class {
   settle(stored) {
     for (const { message, isEdit } of this.pending) {
       const found = stored.findLast(({ id }) => id === message.id);
-      if (found && (!isEdit || contentOf(found) === contentOf(message))) this.remove(message.id);
+      const isSame = found && contentOf(found, isEdit) === contentOf(message, isEdit);
+      if (isSame) this.remove(message.id);
     }
   }
   clear() {
@@ -409,8 +410,9 @@ var Typed = class {
 function lateMs(body) {
   return LATE_MS + Math.round(JSON.stringify(body).length / 100);
 }
-function contentOf({ parts }) {
-  return JSON.stringify(parts.map(({ type, text, filename }) => [type, text, filename]));
+function contentOf({ parts }, withFiles) {
+  const compared = parts.filter(({ type }) => withFiles || type !== "file");
+  return JSON.stringify(compared.map(({ type, text, filename }) => [type, text, filename]));
 }
 function read(key) {
   try {
@@ -616,7 +618,7 @@ var LivePage = class {
   post(body) {
     return this.route.post(JSON.stringify(body), AbortSignal.timeout(10 * lateMs(body)));
   }
-  async read(before, signal = AbortSignal.timeout(TIMEOUT_MS)) {
+  async read(before, signal = AbortSignal.timeout(SILENCE_MS)) {
     const response = await this.route.get(`before=${before}&`, { signal });
     const page = await response.json().catch(() => {
       throw new RouteError(NO_CONNECTION);

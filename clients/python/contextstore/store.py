@@ -1244,8 +1244,8 @@ class Context:
     def serve(
         self, url: object, headers: Mapping[str, str], *, limit: int = 50, duration_s: float = 60.0
     ) -> Served:
-        """Respond to the `GET` of a page that shows this chat: our `useLiveChat`, or a browser's
-        `EventSource`. The same route serves its older messages and its files.
+        """Respond to the `GET` of a page that shows this chat: a `LivePage`, or one of our React
+        hooks. The same route serves its older messages and its files.
 
             chat = store.open_chat(chat_id, user, "follow")
             return StreamingResponse(*chat.serve(request.url, request.headers))
