@@ -1,22 +1,24 @@
-"""`make bench NAME=answers`: what a turn costs, compared with Postgres and Redis.
+"""`make bench NAME=answers`: the CPU time and the disk that a real app's turn takes.
 
-A turn stores a question, reads the window, and gets an answer of about 300 tokens in 50 pieces over
-five seconds. Its chat has 1 to 50 earlier turns, 10 on average, and is in no server's memory. Our
-side is the manual's recipe (recipe.py). The peer (peer.py) has the same features and sends text in
-the same batches. Against three nodes it has two standbys, of which one must confirm each write.
+Each side is an app with a web framework and a model's SDK, and its servers. Eight users ask at once,
+and a scripted model streams 300 tokens to each in three seconds. A turn of the kind `tools` first
+has five tool steps of 4 kB. The sides take turns, so compare only the figures of one run.
 
-Exits with 1 unless every answer was stored, and every tab has shown its answer.
+Fails unless every user has seen the model's answer, and the model gets it back in the next turn.
 
-    a first look, in a minute:  --nodes 1 --modes followed --warm-up-s 5 --seconds 5
-    against another commit:     --ref COMMIT --no-peer --nodes 3 --idle --rounds 2
-    until a node is full:       --capacity
+    in two minutes:            --sides agents python --sizes 200 --rounds 2
+    against another commit:    --ref COMMIT --sides python python-ref anthropic anthropic-ref
 """
 
 import argparse
+import asyncio
 import sys
-from collections.abc import Callable
-from functools import partial
+import tempfile
+from contextlib import AsyncExitStack
+from itertools import product
 from pathlib import Path
+
+import aiohttp
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "cluster"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "node"))
@@ -26,91 +28,96 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 import tables
 from machine import machine
-from processes import OUR_COMMAND
-from runs import Run, run
-from sides import Side, peer_side, store_side
-from support.formats.datasets import read_conversations, tau_bench
-from versions import set_up
-from workload import PIECE_S, Mode, Workload, build_workload
+from runs import SETTLE_S, Run
+from scripted_model import ScriptedModel
+from sides import Side, all_sides
+from support.formats.datasets import SAMPLE, read_conversations
+from workload import TOOL_STEPS, Texts
 
-OURS = store_side("Context Store", OUR_COMMAND)
-MODES = Mode.WHOLE, Mode.STREAMED, Mode.FOLLOWED
-CAPACITIES = [100, 200, 300, 400, 500, 600, 800, 1000]
-WINDOW_P99_MS = 100
-"""A node is full when one window in a hundred takes longer."""
+WARM_UP_SIZE = 2
+"""Other chats warm up the code of a tool step, so that the measured ones stay small."""
 
 
 def main() -> None:
-    options = parse_options()
-    build = partial(
-        build_workload,
-        read_conversations(options.data or tau_bench()),
-        pieces=options.pieces,
-        warm_up_s=options.warm_up_s,
-        measured_s=options.seconds,
-    )
-    print(machine(), flush=True)
-    if options.capacity is not None:
-        find_capacity(build, options.capacity or CAPACITIES, options.pieces * PIECE_S)
-        return
-    sides = [OURS]
-    if options.ref:
-        sides.append(store_side(options.ref, set_up(options.ref)))
-    if not options.no_peer:
-        sides.append(peer_side())
-    workload = build(options.modes, turns_per_s=options.turns_per_s)
-    results = {
-        nodes: compare(sides, nodes, workload, options.rounds, options.idle)
-        for nodes in options.nodes
-    }
-    tables.print_costs(results, options.modes)
-    if options.idle:
-        tables.print_idle(results)
-
-
-def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("--data", type=Path, help="make passes DATA; by default tau-bench")
-    add("--nodes", type=int, nargs="+", default=[1, 3], choices=(1, 3))
-    add("--modes", type=Mode, nargs="+", default=MODES, choices=MODES)
-    add("--seconds", type=float, default=20, help="measured time of each row")
-    # A node puts writes to SQLite off for up to 30 s, so its first turns seem too cheap.
-    add("--warm-up-s", type=float, default=25, help="with less, our turns seem cheaper")
-    add("--turns-per-s", type=float, default=10)
-    add("--pieces", type=int, default=50, help="of an answer: five words each, ten a second")
-    add("--rounds", type=int, default=1, help="runs of each side, in alternating order")
-    add("--ref", metavar="COMMIT", help="add the nodes and the client of this commit as a side")
-    add("--no-peer", action="store_true", help="leave Postgres and Redis out")
-    add("--idle", action="store_true", help="also measure idle servers; a minute for each run")
-    add("--capacity", type=int, nargs="*", help="numbers of followed answers at once on one node")
-    return parser.parse_args()
+    add("--sides", nargs="+", help=f"by default all: {', '.join(all_sides(None))}")
+    add("--ref", metavar="COMMIT", help="add the sides python-ref and anthropic-ref of this commit")
+    add("--sizes", type=at_least_4, nargs="+", default=[10, 200, 2000], help="messages in a chat")
+    add("--kinds", nargs="+", default=[*TOOL_STEPS], choices=TOOL_STEPS)
+    add("--rounds", type=int, default=3, choices=range(1, 10), help="waves for each figure")
+    add("--users", type=int, default=8, choices=range(1, 41), metavar="USERS")
+    add("--data", type=Path, default=SAMPLE, help="conversations, for their words; make's DATA")
+    options = parser.parse_args()
+    sides = all_sides(options.ref)
+    if unknown := set(options.sides or ()) - set(sides):
+        parser.error(f"unknown sides: {', '.join(unknown)}; choose from {', '.join(sides)}")
+    print(machine(), flush=True)
+    runs = asyncio.run(compare({name: sides[name] for name in options.sides or sides}, options))
+    for kind in options.kinds:
+        tables.print_cpu(runs, kind, options.sizes)
+    for kind in options.kinds:
+        tables.print_details(runs, kind)
 
 
-def compare(
-    sides: list[Side], nodes: int, workload: Workload, rounds: int, with_idle: bool
-) -> dict[str, list[Run]]:
-    """Run one side at a time. The order alternates, so that a drift of the machine's speed affects
-    all sides alike."""
-    runs: dict[str, list[Run]] = {side.name: [] for side in sides}
-    for number in range(rounds):
-        for side in reversed(sides) if number % 2 else sides:
-            print(f"round {number + 1}, {nodes} node(s): {side.name}", file=sys.stderr)
-            runs[side.name].append(run(side, nodes, workload, with_idle=with_idle))
+def at_least_4(text: str) -> int:
+    if int(text) < 4:
+        raise argparse.ArgumentTypeError("a chat needs at least 4 messages")
+    return int(text)
+
+
+async def compare(sides: dict[str, Side], options: argparse.Namespace) -> dict[str, Run]:
+    texts = Texts(read_conversations(options.data))
+    model = ScriptedModel(texts.results)
+    async with AsyncExitStack() as stack:
+        results = Path(stack.enter_context(tempfile.TemporaryDirectory()), "results.txt")
+        results.write_text(texts.results)
+        model_url = await stack.enter_async_context(model.serving())
+        environment = {
+            "RESULTS_FILE": str(results),
+            "OPENAI_BASE_URL": f"{model_url}/v1",
+            "OPENAI_API_KEY": "none",
+            "ANTHROPIC_BASE_URL": model_url,
+            "ANTHROPIC_API_KEY": "none",
+        }
+        runs = {}
+        for name, side in sides.items():
+            print(f"starting {name}", file=sys.stderr)
+            servers = stack.enter_context(side.servers())
+            urls = " ".join(servers.urls)
+            app = stack.enter_context(side.app({**environment, "SERVER_URLS": urls}))
+            runs[name] = Run(side, app, servers, texts, model)
+        # A tab's first event is one line with 50 messages.
+        async with aiohttp.ClientSession(raise_for_status=True, read_bufsize=2**22) as http:
+            for name, run in runs.items():
+                print(f"filling {name}", file=sys.stderr)
+                await prepare(run, http, options)
+            await asyncio.sleep(SETTLE_S)
+            await take_turns([*runs.values()], options)
+        await asyncio.gather(*(run.measure_idle() for run in runs.values()))
     return runs
 
 
-def find_capacity(build: Callable[..., Workload], levels: list[int], answer_s: float) -> None:
-    """Raise the number of followed answers until a single node is full."""
-    tables.print_header(tables.CAPACITY_COLUMNS)
-    for at_once in levels:
-        workload = build([Mode.FOLLOWED], turns_per_s=at_once / answer_s)
-        summary = tables.summarize([run(OURS, 1, workload)], Mode.FOLLOWED)
-        tables.print_capacity(at_once, workload.turns_per_s, summary)
-        if tables.p99(summary.windows_ms) > WINDOW_P99_MS:
-            return
+async def prepare(run: Run, http: aiohttp.ClientSession, options: argparse.Namespace) -> None:
+    """Fill the chats, and hold a turn in each, so that caches and compilers are warm."""
+    for size in options.sizes:
+        await run.fill(http, size, options.users)
+        await run.warm_up("plain", size)
+    await run.fill(http, WARM_UP_SIZE, options.users)
+    await run.warm_up("tools", WARM_UP_SIZE)
+
+
+async def take_turns(runs: list[Run], options: argparse.Namespace) -> None:
+    """Run one side at a time, so that a drift of the machine's speed affects all alike. The plain
+    turns come first, because tool results soon fill a small chat's window."""
+    kinds = [kind for kind in TOOL_STEPS if kind in options.kinds]
+    async with asyncio.TaskGroup() as background:
+        for kind, number, size in product(kinds, range(options.rounds), options.sizes):
+            print(f"{kind}, round {number + 1}, {size} messages", file=sys.stderr)
+            for run in runs:
+                await run.measure(kind, size, background)
 
 
 if __name__ == "__main__":

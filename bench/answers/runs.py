@@ -1,103 +1,140 @@
-"""Runs the app against one side's servers, and measures what its turns cost."""
+"""Holds waves of turns on a running side, and measures what they cost.
 
-import os
-import subprocess
+In a *wave*, one user in each chat of a size asks a question, and all ask at once.
+"""
+
+import asyncio
 import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
-from pathlib import Path
-from typing import IO
+from itertools import count, pairwise
+from statistics import median
 
-import msgspec
+import aiohttp
 
-from processes import cpu_of_tree_s
+from processes import Server, cpu_of_tree_s
+from scripted_model import ScriptedModel
 from sides import Servers, Side
-from workload import Mode, Phase, Plan, Waits, Workload
+from users import User
+from workload import Texts, Turn
 
-APP = Path(__file__).with_name("chat_app.py")
-SETTLE_S, IDLE_S = 35, 20
-"""A node writes its changes to SQLite within 30 seconds, and is idle only afterwards."""
-
-
-@dataclass(frozen=True, slots=True)
-class Cost:
-    """The turns of one phase."""
-
-    app_ms: float
-    """The app's CPU time for a turn."""
-    servers_ms: float
-    """The CPU time of all servers for a turn, including what they would use while idle."""
-    waits: list[Waits]
+SETTLE_S = 6.5
+"""A node puts its writes to SQLite off for five seconds. They count for the wave."""
+WAVE_S_MAX = 120
+IDLE_SAMPLES = 5
 
 
 @dataclass(frozen=True, slots=True)
+class Usage:
+    """CPU time, and the time in which it was used."""
+
+    app_s: float
+    servers_s: float
+    elapsed_s: float
+
+    def __sub__(self, other: "Usage") -> "Usage":
+        return Usage(
+            self.app_s - other.app_s,
+            self.servers_s - other.servers_s,
+            self.elapsed_s - other.elapsed_s,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Wave:
+    kind: str
+    size: int
+    turns: list[Turn]
+    usage: Usage
+    """It includes what the processes would have used while idle."""
+    disk_bytes: float
+
+
 class Run:
-    costs: dict[Mode, Cost]
-    idle_ms: float | None
-    """The CPU time of all servers in a second without requests. None if it was not measured."""
+    """A side with its running processes, its users, and the waves that it has held."""
 
+    def __init__(
+        self, side: Side, app: Server, servers: Servers, texts: Texts, model: ScriptedModel
+    ) -> None:
+        self.side = side
+        self.waves: list[Wave] = []
+        self.idle = Usage(0, 0, 1)
+        """What the processes use in a second without requests."""
+        self._app = app
+        self._servers = servers
+        self._texts = texts
+        self._model = model
+        self._users: dict[int, list[User]] = {}
+        self._numbers = count()
+        self._settling: asyncio.Task[None] | None = None
 
-def run(side: Side, nodes: int, workload: Workload, *, with_idle: bool = False) -> Run:
-    """Hold all turns on new servers. Raises `SystemExit` if an answer was lost or wrong."""
-    with side.start(nodes, workload) as servers:
-        costs = _run_app(side, servers, workload)
-        idle_ms = _measure_idle_ms(servers) if with_idle else None
-        for turn, texts in zip(workload.turns, servers.read_new_texts(workload.turns), strict=True):
-            if texts != [turn.question, turn.answer]:
-                raise SystemExit(f"FAILED: {side.name} has not stored the turn of {turn.chat_id}.")
-    return Run(costs, idle_ms)
+    async def fill(self, http: aiohttp.ClientSession, size: int, users: int) -> None:
+        """Create a chat of `size` messages for each user."""
+        self._users[size] = [User(http, self._app.url, f"chat-{size}-{n}") for n in range(users)]
+        for user in self._users[size]:
+            await user.store(self._texts.history(user.chat_id, size))
 
+    async def warm_up(self, kind: str, size: int) -> None:
+        """Hold a wave that is not measured, with a faster model."""
+        turns = self._script(kind, size)
+        for turn in turns:
+            turn.token_s /= 10
+        async with self._open_tabs(size):
+            await self._ask(size, turns)
 
-def _run_app(side: Side, servers: Servers, workload: Workload) -> dict[Mode, Cost]:
-    plan = Plan(side.peer_packages is not None, servers.urls, workload.turns)
-    # The peer shares its SQL with `make bench NAME=step`.
-    path = f"{side.peer_packages}:{APP.parents[1] / 'report'}" if plan.is_peer else ""
-    with subprocess.Popen(
-        [side.python, APP],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        env={**os.environ, "PYTHONPATH": path},
-    ) as app:
-        assert app.stdin and app.stdout
-        app.stdin.write(msgspec.json.encode(plan))
-        app.stdin.close()
-        _read_line(side, app.stdout)
-        started_at = time.monotonic()
-        used_s = [_measure_cpu_s(app.pid, servers, started_at, each) for each in workload.phases]
-        waits = msgspec.json.decode(_read_line(side, app.stdout), type=list[Waits])
-    costs = {}
-    for phase, (app_s, servers_s) in zip(workload.phases, used_s, strict=True):
-        turns = workload.turns_per_s * (phase.ends_s - phase.begins_s)
-        measured = [
-            each
-            for turn, each in zip(workload.turns, waits, strict=True)
-            if phase.begins_s <= turn.begins_s < phase.ends_s
+    async def measure(self, kind: str, size: int, background: asyncio.TaskGroup) -> None:
+        """Hold a wave. It is added to `waves` in the background, when the servers have settled."""
+        if self._settling:
+            await self._settling
+        turns = self._script(kind, size)
+        disk_bytes = await self._servers.disk_bytes()
+        async with self._open_tabs(size):
+            before = self._read_usage()
+            await self._ask(size, turns)
+
+        async def settle() -> None:
+            await asyncio.sleep(SETTLE_S)
+            usage = self._read_usage() - before
+            grown_bytes = await self._servers.disk_bytes() - disk_bytes
+            self.waves.append(Wave(kind, size, turns, usage, grown_bytes))
+
+        self._settling = background.create_task(settle())
+
+    async def measure_idle(self) -> None:
+        """Set `idle` to a median, which leaves out rare work such as a checkpoint."""
+        readings = [self._read_usage()]
+        for _ in range(IDLE_SAMPLES):
+            await asyncio.sleep(1)
+            readings.append(self._read_usage())
+        samples = [later - earlier for earlier, later in pairwise(readings)]
+        app_s = median(each.app_s / each.elapsed_s for each in samples)
+        self.idle = Usage(app_s, median(each.servers_s / each.elapsed_s for each in samples), 1)
+
+    def _script(self, kind: str, size: int) -> list[Turn]:
+        wave = next(self._numbers)
+        return [
+            self._texts.turn(f"{user.chat_id}-{wave}", kind, user.last_answer)
+            for user in self._users[size]
         ]
-        costs[phase.mode] = Cost(1000 * app_s / turns, 1000 * servers_s / turns, measured)
-    return costs
 
+    @asynccontextmanager
+    async def _open_tabs(self, size: int) -> AsyncIterator[None]:
+        async with AsyncExitStack() as tabs:
+            for user in self._users[size] if self.side.has_tabs else ():
+                await tabs.enter_async_context(user.open_tab())
+            yield
 
-def _read_line(side: Side, output: IO[bytes]) -> bytes:
-    if line := output.readline():
-        return line
-    raise SystemExit(f"FAILED: the app of {side.name}. If it is overloaded, lower --turns-per-s.")
+    async def _ask(self, size: int, turns: list[Turn]) -> None:
+        self._model.turns = {turn.id: turn for turn in turns}
+        try:
+            async with asyncio.timeout(WAVE_S_MAX), asyncio.TaskGroup() as tasks:
+                for user, turn in zip(self._users[size], turns, strict=True):
+                    tasks.create_task(user.ask(turn))
+        except Exception as error:
+            error.add_note(f"The side that has failed: {self.side.title}")
+            raise
 
-
-def _measure_cpu_s(
-    app_pid: int, servers: Servers, started_at: float, phase: Phase
-) -> tuple[float, float]:
-    """Wait for the end of a phase. Returns the CPU time of the app and of the servers in it."""
-    _sleep_until(started_at + phase.begins_s)
-    app_s, servers_s = cpu_of_tree_s(app_pid), servers.cpu_s()
-    _sleep_until(started_at + phase.ends_s)
-    return cpu_of_tree_s(app_pid) - app_s, servers.cpu_s() - servers_s
-
-
-def _sleep_until(moment: float) -> None:
-    time.sleep(max(0, moment - time.monotonic()))
-
-
-def _measure_idle_ms(servers: Servers) -> float:
-    time.sleep(SETTLE_S)
-    before_s = servers.cpu_s()
-    time.sleep(IDLE_S)
-    return 1000 * (servers.cpu_s() - before_s) / IDLE_S
+    def _read_usage(self) -> Usage:
+        servers_s = sum(map(cpu_of_tree_s, self._servers.pids))
+        return Usage(cpu_of_tree_s(self._app.process.pid), servers_s, time.monotonic())

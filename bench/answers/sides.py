@@ -1,48 +1,40 @@
-"""The servers that `make bench NAME=answers` compares.
+"""The apps and the servers that `make bench NAME=answers` compares.
 
-A side stores the earlier messages of all chats, and then restarts. So each turn finds its chat on
-the disk, and in no server's memory. Every side syncs a message to disk before it responds.
+Each side has its own app and servers, and syncs a message to disk before it goes on. All apps of a
+language run on the same locked packages.
 """
 
-import asyncio
-import json
+import re
 import shutil
 import subprocess
-import sys
 import tempfile
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
-from typing import Any
 
+import aiohttp
 import asyncpg  # type: ignore[import-untyped]
 
-import postgres_table
-import recipe
-from context_windows.tokens.tokenizers import encoding
-from contextstore import Store
-from peer_builds import install
-from processes import cpu_of_tree_s, free_port, node_server
+from peer_builds import install, install_npm
+from processes import OUR_COMMAND, Server, free_port, node_server, server
 from stacks import POSTGRES_SETTINGS
-from support.archive.postgres import PASSWORD, USER, PostgresServer, postgres_server
+from support.archive.postgres import postgres_server
+from support.machine.project_tools import tool
 from systems import our_nodes, started, until_ready
-from workload import Turn, Workload
+from versions import set_up
+
+HERE = Path(__file__).resolve().parent
 
 NODE_SETTINGS = "--scrub-interval-s", "0", "--log-level", "error"
 """The daily scrub begins 30 s after a start, so it would count for some of the turns."""
 PEER_SETTINGS = *POSTGRES_SETTINGS, "autovacuum=off"
 """Analyzing the chats that were just loaded takes seconds, and would count for some turns too."""
-CLIENT_THREADS = 4
+UVICORN = "-m", "uvicorn", "--log-level", "warning", "--timeout-keep-alive", "3600"
 
-PEER_SCHEMA = """
-ALTER TABLE chats ADD owner text, ADD draft text;
-CREATE INDEX ON messages USING gin (to_tsvector('english', message ->> 'content'))
-"""
-ALL_TEXTS = "SELECT chat_id, message ->> 'content' FROM messages ORDER BY chat_id, seq"
-STANDBYS = "SELECT FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'"
+SHARD_BYTES = re.compile(r"^contextstore_shard_size_bytes\S* (\S+)", re.MULTILINE)
+TABLE_BYTES = "SELECT sum(pg_total_relation_size(relid)) FROM pg_stat_user_tables"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,162 +44,122 @@ class Servers:
     urls: list[str]
     pids: list[int]
     """Without their children."""
-    read_new_texts: Callable[[list[Turn]], list[list[str]]]
-    """Returns the texts that each turn has added to its chat."""
-
-    def cpu_s(self) -> float:
-        return sum(map(cpu_of_tree_s, self.pids))
+    disk_bytes: Callable[[], Awaitable[float]]
+    """Measures one copy of the data with its indexes, but without the log."""
 
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    name: str
-    start: Callable[[int, Workload], AbstractContextManager[Servers]]
-    """Runs the servers with this number of copies of each message."""
-    python: Path
-    """Runs the app."""
-    peer_packages: Path | None = None
-    """The folder with the client of Redis. None unless this side is the peer."""
+    """A row of the table."""
+
+    title: str
+    app: Callable[[Mapping[str, str]], AbstractContextManager[Server]]
+    """Runs the app with these environment variables."""
+    servers: Callable[[], AbstractContextManager[Servers]]
+    rival: str = ""
+    """The side by whose CPU time this one's is divided."""
+    has_tabs: bool = True
+    """Whether a tab can follow a chat. Otherwise the user sees only the response to the POST."""
 
 
-def store_side(name: str, command: Path) -> Side:
-    """Context Store. `command` is the `contextstore` of a build, whose client is used too."""
-    return Side(name, partial(_cold_nodes, command), command.with_name("python"))
+def all_sides(ref: str | None) -> dict[str, Side]:
+    """Return the sides by their names. `ref` adds the nodes and the Python client of a commit."""
+
+    def ours(title: str, rival: str, command: Path, sdk: str = "openai", nodes: int = 1) -> Side:
+        app = partial(_python_app, "recipe_app", command, sdk)
+        return Side(title, app, partial(_nodes, command, nodes), rival)
+
+    agents = partial(_python_app, "agents_app", OUR_COMMAND, "openai")
+    tuned = partial(_python_app, "tuned_app", OUR_COMMAND, "openai")
+    recipe, ai_sdk = partial(_node_app, "recipe_app.mjs"), partial(_node_app, "ai_sdk_app.mjs")
+    sides = {
+        "agents": Side("OpenAI's Agents SDK on Postgres", agents, _postgres, has_tabs=False),
+        "python": ours("Python, one node", "agents", OUR_COMMAND),
+        "cluster": ours("Python, three nodes", "agents", OUR_COMMAND, nodes=3),
+        "tuned": Side("hand-tuned, on Postgres and Redis", tuned, _postgres_and_redis, "agents"),
+        "ai-sdk": Side("the AI SDK, Postgres and Redis", ai_sdk, _postgres_and_redis, "", False),
+        "typescript": Side("TypeScript, one node", recipe, partial(_nodes, OUR_COMMAND), "ai-sdk"),
+        "anthropic": ours("Python with Anthropic's SDK", "anthropic-ref", OUR_COMMAND, "anthropic"),
+    }
+    if ref:
+        command = set_up(ref)
+        sides["anthropic-ref"] = ours(f"{ref} with Anthropic's SDK", "", command, "anthropic")
+        sides["python-ref"] = ours(f"{ref} in Python, one node", "agents", command)
+    return sides
 
 
-def peer_side() -> Side:
-    return Side("Postgres and Redis", _cold_peer, Path(sys.executable), install("redis"))
+def _python_app(
+    module: str, command: Path, sdk: str, environment: Mapping[str, str]
+) -> AbstractContextManager[Server]:
+    """`command` is the `contextstore` of the build whose Python and client the app uses."""
+    # The hand-tuned app shares its SQL with `make bench NAME=step`.
+    path = f"{HERE}:{install('answers')}:{HERE.parent / 'report'}"
+    line = [str(command.with_name("python")), *UVICORN, f"{module}:app"]
+    line += ["--timeout-graceful-shutdown", "1"]
+    return server(line, "/docs", {**environment, "PYTHONPATH": path, "SDK": sdk})
+
+
+def _node_app(script: str, environment: Mapping[str, str]) -> AbstractContextManager[Server]:
+    node = tool("programs").install("node") / "node"  # The machine's may be too old for `ai`.
+    return server([str(node), str(_node_folder() / script)], "/", environment)
+
+
+@cache
+def _node_folder() -> Path:
+    """Copy the apps and our built client to the locked packages, so that all import one `ai`."""
+    folder, client = install_npm("answers"), HERE.parents[1] / "clients/typescript"
+    subprocess.run(["npm", "run", "--silent", "build"], cwd=client, check=True)
+    installed = folder / "node_modules/contextstore-client"
+    shutil.copytree(client / "dist", installed / "dist", dirs_exist_ok=True)
+    shutil.copy(client / "package.json", installed)
+    for script in HERE.glob("*.mjs"):
+        shutil.copy(script, folder)
+    return folder
 
 
 @contextmanager
-def _cold_nodes(command: Path, nodes: int, workload: Workload) -> Iterator[Servers]:
-    ports = [free_port() for _ in range(2 * nodes)]
-    with tempfile.TemporaryDirectory() as folder:
-        with _nodes(command, Path(folder), ports) as servers:
-            _fill_nodes(servers.urls, workload, opens_chats=not _checks_owner(command))
-        with _nodes(command, Path(folder), ports) as servers:
-            yield servers
-
-
-@contextmanager
-def _nodes(command: Path, folder: Path, ports: list[int]) -> Iterator[Servers]:
-    """Run a node for every two ports."""
+def _nodes(command: Path, nodes: int = 1) -> Iterator[Servers]:
     with ExitStack() as stack:
-        if len(ports) == 2:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        if nodes == 1:
             node = stack.enter_context(node_server(folder, *NODE_SETTINGS, command=command))
             urls, processes = [node.url], [node.process]
         else:
-            cluster = our_nodes(folder, *NODE_SETTINGS, command=command, all_ports=ports)
-            http_ports, processes = stack.enter_context(cluster)
-            urls = [f"http://127.0.0.1:{port}" for port in http_ports]
-        yield Servers(urls, [each.pid for each in processes], partial(_read_nodes, urls))
+            cluster = our_nodes(folder, *NODE_SETTINGS, command=command, nodes=nodes)
+            ports, processes = stack.enter_context(cluster)
+            urls = [f"http://127.0.0.1:{port}" for port in ports]
+        yield Servers(urls, [each.pid for each in processes], partial(_node_bytes, urls[0]))
 
 
-def _checks_owner(command: Path) -> bool:
-    """Whether the client of a build passes the owner to `respond`, as from 0.5 on."""
-    code = "import contextstore; exit(hasattr(contextstore.Context, 'sse'))"
-    return subprocess.run([command.with_name("python"), "-c", code], check=False).returncode == 0
-
-
-def _fill_nodes(urls: list[str], workload: Workload, opens_chats: bool) -> None:
-    """Leave each chat with the settings that the side's recipe sends, as its earlier turns would.
-    Otherwise each measured turn would change them, which costs a request and a log entry."""
-
-    def fill(turn: Turn) -> None:
-        # Not `open_chat`, whose check the nodes of an older commit do not know.
-        chat = store.context(turn.chat_id, metadata={"user": turn.user}, **recipe.SETTINGS)
-        chat.append(workload.histories[turn.chat_id])
-        if not opens_chats:
-            store.context(turn.chat_id, **recipe.SETTINGS).window("openai")
-
-    with Store(urls) as store, ThreadPoolExecutor(CLIENT_THREADS) as threads:
-        list(threads.map(fill, workload.turns))
-
-
-def _read_nodes(urls: list[str], turns: list[Turn]) -> list[list[str]]:
-    def read(turn: Turn) -> list[str]:
-        page = store.context(turn.chat_id).page(after_seq=turn.last_seq)
-        # A draft would have the whole text too, from the leader's memory.
-        stored = [each for each in page.messages if not each["metadata"].get("unfinished")]
-        return [part["text"] for message in stored for part in message["parts"]]
-
-    with Store(urls) as store, ThreadPoolExecutor(CLIENT_THREADS) as threads:
-        return list(threads.map(read, turns))
+async def _node_bytes(url: str) -> float:
+    async with aiohttp.request("GET", f"{url}/metrics", raise_for_status=True) as response:
+        return sum(map(float, SHARD_BYTES.findall(await response.text())))
 
 
 @contextmanager
-def _cold_peer(copies: int, workload: Workload) -> Iterator[Servers]:
-    """Run Postgres with a standby for each further copy. Redis has no replica and no file, because
-    our nodes keep live text only in one node's memory too."""
-    with ExitStack() as stack:
-        primary = stack.enter_context(postgres_server(*PEER_SETTINGS))
-        asyncio.run(_fill_table(primary.dsn, workload))
-        if copies > 1:
-            # As on three nodes, a write waits until two of the three copies are on disk.
-            _query(primary.dsn, "ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (*)'")
-        primary.stop()
-        standbys = [stack.enter_context(_standby(primary)) for _ in range(copies - 1)]
-        primary.start()
-        until_ready(lambda: len(_query(primary.dsn, STANDBYS)) == len(standbys), "A standby")
-        redis_url, redis_pid = stack.enter_context(_redis())
-        pids = [primary.pid, *(each.pid for each in standbys), redis_pid]
-        yield Servers([primary.dsn, redis_url], pids, partial(_read_table, primary.dsn))
+def _postgres() -> Iterator[Servers]:
+    with postgres_server(*PEER_SETTINGS) as postgres:
+        yield Servers([postgres.dsn], [postgres.pid], partial(_table_bytes, postgres.dsn))
 
 
-async def _fill_table(dsn: str, workload: Workload) -> None:
-    tokenizer = encoding("o200k_base")
+async def _table_bytes(dsn: str) -> float:
     connection = await asyncpg.connect(dsn)
-    await connection.execute(postgres_table.SCHEMA)
-    await connection.execute(PEER_SCHEMA)
-    for turn in workload.turns:
-        history = workload.histories[turn.chat_id]
-        messages = [json.dumps(message) for message in history]
-        tokens = [len(tokenizer.encode_ordinary(message["content"])) for message in history]
-        await connection.execute("INSERT INTO chats VALUES ($1, 0, $2)", turn.chat_id, turn.user)
-        await connection.execute(postgres_table.APPEND, turn.chat_id, messages, tokens)
-    await connection.execute("VACUUM ANALYZE")
+    size = await connection.fetchval(TABLE_BYTES)
     await connection.close()
+    return float(size)
 
 
 @contextmanager
-def _standby(primary: PostgresServer) -> Iterator[PostgresServer]:
-    """Run a standby on a copy of the primary's files. The primary must be stopped."""
-    source = f"host=127.0.0.1 port={primary.port} user={USER} password='{PASSWORD}'"
-    with postgres_server(*PEER_SETTINGS, f"primary_conninfo={source}") as standby:
-        standby.stop()
-        shutil.rmtree(standby.data)
-        # Unlike shutil, cp keeps the owner, whom Postgres checks.
-        subprocess.run(["cp", "-a", primary.data, standby.data], check=True)
-        (standby.data / "standby.signal").touch()
-        yield standby.start()
-
-
-@contextmanager
-def _redis() -> Iterator[tuple[str, int]]:
-    """Run Redis. Yields its URL and its process id."""
+def _postgres_and_redis() -> Iterator[Servers]:
+    """Redis has no file, because our nodes keep live text only in memory too."""
     port = free_port()
     command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
     with (
+        _postgres() as postgres,
         tempfile.TemporaryDirectory() as folder,
-        started([command], Path(folder), "redis") as (process,),
+        started([command], Path(folder), "redis") as (redis,),
     ):
         log = Path(folder, "redis0.log")
         until_ready(lambda: "Ready to accept" in log.read_text(), "Redis")
-        yield f"redis://127.0.0.1:{port}", process.pid
-
-
-def _read_table(dsn: str, turns: list[Turn]) -> list[list[str]]:
-    texts: dict[str, list[str]] = {turn.chat_id: [] for turn in turns}
-    for chat_id, text in _query(dsn, ALL_TEXTS):
-        texts[chat_id].append(text)
-    return [texts[turn.chat_id][turn.last_seq :] for turn in turns]
-
-
-def _query(dsn: str, query: str) -> list[Any]:
-    async def fetch() -> list[Any]:
-        connection = await asyncpg.connect(dsn)
-        rows: list[Any] = await connection.fetch(query)
-        await connection.close()
-        return rows
-
-    return asyncio.run(fetch())
+        urls = [*postgres.urls, f"redis://127.0.0.1:{port}"]
+        yield Servers(urls, [*postgres.pids, redis.pid], postgres.disk_bytes)

@@ -1,154 +1,72 @@
-"""The turns of `make bench NAME=answers`, which are the same for every side.
-
-Turns begin at a steady rate from the start of a run to its end. A warm-up comes first, and then a
-phase for each mode. Only the end of a phase is measured, when all turns in progress have its mode.
-"""
+"""The texts and the turns of `make bench NAME=answers`, which are the same for every side."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
-from enum import StrEnum
-from itertools import count, cycle, islice
+from dataclasses import dataclass, field
 from random import Random
 from typing import Any
 
+from context_windows.tokens.tokenizers import encoding
+
 Json = dict[str, Any]
 
-MODEL, BUDGET_TOKENS = "gpt-5.2", 32_000
-QUESTION_WORDS, ANSWER_WORDS, PIECE_WORDS = 25, 250, 5
-PIECE_S = 0.1
-HISTORY_TURNS_MEAN, HISTORY_TURNS_MAX = 10, 50
+QUESTION_WORDS, EARLIER_ANSWER_WORDS = 25, 250
+ANSWER_TOKENS, TOKEN_S = 300, 0.01
+TOOL_STEPS = {"plain": 0, "tools": 5}
+"""By the kind of a turn."""
+RESULTS_CHARS = 2_000_000
+RUN_WORDS = 5
 
 
-class Mode(StrEnum):
-    """How an answer gets from the model to the user."""
-
-    WHOLE = "saved whole"
-    STREAMED = "streamed"
-    FOLLOWED = "followed"
-    """It is streamed, and a tab shows it from its first word."""
-    JOINED = "joined"
-    """It is streamed, and a tab opens in its middle. The warm-up has this mode."""
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Turn:
-    """A question and its answer, in a chat that has no other new turn."""
+    """A question, the model's script for it, and what has happened so far."""
 
-    chat_id: str
-    user: str
-    last_seq: int
-    """The seq of the chat's newest message before the turn."""
-    begins_s: float
-    """Since the start of the run."""
-    mode: Mode
+    id: str
+    """It is in the question, so that the model finds its script."""
     question: str
-    pieces: list[str]
+    orders: list[int]
+    """The argument of each tool call, which is where its result begins in `Texts.results`."""
+    tokens: list[str]
+    previous_answer: str
+    token_s: float = TOKEN_S
+    request_bytes: list[int] = field(default_factory=list)
+    """Of each call of the model."""
+    asked_at: float = 0.0
+    shown_at: list[float] = field(default_factory=list)
+    """When the answer has grown in the user's tab."""
 
     @property
     def answer(self) -> str:
-        return "".join(self.pieces)
+        return "".join(self.tokens)
 
 
-@dataclass(frozen=True, slots=True)
-class Phase:
-    """The measured time of one mode: `[begins_s, ends_s)` since the start of the run."""
-
-    mode: Mode
-    begins_s: float
-    ends_s: float
-
-
-@dataclass(frozen=True, slots=True)
-class Workload:
-    turns_per_s: float
-    turns: list[Turn]
-    phases: list[Phase]
-    histories: dict[str, list[Json]]
-    """The earlier messages of each chat, by its id."""
-
-
-@dataclass(frozen=True, slots=True)
-class Plan:
-    """The input of the app."""
-
-    is_peer: bool
-    urls: list[str]
-    """The nodes, or Postgres and then Redis."""
-    turns: list[Turn]
-
-
-@dataclass(frozen=True, slots=True)
-class Waits:
-    """The output of the app for one turn: the times that its user waits, but not for the model."""
-
-    window_s: float
-    """From the question until the model is called."""
-    save_s: float
-    """From the model's last word until the answer is stored."""
-    lags_s: list[float]
-    """For each piece, from the model to the tab. Empty without a tab."""
-
-
-def build_workload(
-    conversations: Sequence[Json],
-    modes: Sequence[Mode],
-    *,
-    turns_per_s: float,
-    pieces: int,
-    warm_up_s: float,
-    measured_s: float,
-) -> Workload:
-    """Make chats and turns from the words of real conversations."""
-    text = _Text(conversations)
-    workload = Workload(turns_per_s, [], [], {})
-    numbers = count()
-
-    def add_turns(mode: Mode, seconds: float) -> None:
-        # The same seed gives each mode chats of the same lengths.
-        random = Random(1)
-        for number in islice(numbers, round(seconds * turns_per_s)):
-            length = 1 + int(random.expovariate(1 / (HISTORY_TURNS_MEAN - 0.5)))
-            history = text.history(min(length, HISTORY_TURNS_MAX))
-            turn = Turn(
-                chat_id=f"chat-{number}",
-                user=f"user-{number}",
-                last_seq=len(history),
-                # At even intervals, the pieces of all answers would fall into the same batches.
-                begins_s=(number + random.random()) / turns_per_s,
-                mode=mode,
-                question=text.take(QUESTION_WORDS),
-                pieces=[text.take(PIECE_WORDS) for _ in range(pieces)],
-            )
-            workload.turns.append(turn)
-            workload.histories[turn.chat_id] = history
-
-    add_turns(Mode.JOINED, warm_up_s)
-    transition_s = pieces * PIECE_S + 1
-    ends_s = warm_up_s
-    for mode in modes:
-        add_turns(mode, transition_s + measured_s)
-        ends_s += transition_s + measured_s
-        workload.phases.append(Phase(mode, ends_s - measured_s, ends_s))
-    return workload
-
-
-class _Text:
-    """Hands out the words of conversations in their order, and begins again at their end."""
+class Texts:
+    """Joins short runs of words from conversations. No text repeats, so no cache has it."""
 
     def __init__(self, conversations: Sequence[Json]) -> None:
-        words: list[str] = []
-        for conversation in conversations:
-            for message in conversation["messages"]:
-                if message["role"] in ("user", "assistant"):
-                    words += (message.get("content") or "").split()
-        self._words = cycle(words)
+        messages = [message for each in conversations for message in each["messages"]]
+        words = " ".join(message.get("content") or "" for message in messages).split()
+        # JSON spells these in only one way, so the model finds them in a request's bytes.
+        self._words = [word for word in words if word.isascii() and not {*word} & {*'"\\'}]
+        self.results = self._take(Random(0), RESULTS_CHARS // 2)[:RESULTS_CHARS]
+        """The tool returns a slice of this."""
 
-    def take(self, words: int) -> str:
-        return " ".join(islice(self._words, words)) + " "
+    def history(self, seed: str, messages: int) -> list[Json]:
+        random = Random(seed)
+        pair = ("user", QUESTION_WORDS), ("assistant", EARLIER_ANSWER_WORDS)
+        return [
+            {"role": role, "content": self._take(random, words)}
+            for role, words in pair * (messages // 2)
+        ]
 
-    def history(self, turns: int) -> list[Json]:
-        messages = []
-        for _ in range(turns):
-            messages.append({"role": "user", "content": self.take(QUESTION_WORDS)})
-            messages.append({"role": "assistant", "content": self.take(ANSWER_WORDS)})
-        return messages
+    def turn(self, id: str, kind: str, previous_answer: str) -> Turn:
+        random, tokenizer = Random(id), encoding("o200k_base")
+        question = f"[turn {id}] {self._take(random, QUESTION_WORDS)}"
+        orders = random.sample(range(RESULTS_CHARS - 10_000), TOOL_STEPS[kind])
+        numbers = tokenizer.encode_ordinary(self._take(random, ANSWER_TOKENS))[:ANSWER_TOKENS]
+        tokens = [tokenizer.decode([number]) for number in numbers]
+        return Turn(id, question, orders, tokens, previous_answer)
+
+    def _take(self, random: Random, words: int) -> str:
+        starts = random.choices(range(len(self._words) - RUN_WORDS), k=words // RUN_WORDS)
+        return " ".join(word for start in starts for word in self._words[start : start + RUN_WORDS])

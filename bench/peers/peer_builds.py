@@ -33,3 +33,19 @@ def install(name: str) -> Path:
         subprocess.run([*command, "--no-deps", "--require-hashes", "-r", str(lock)], check=True)
         shutil.copy(lock, installed)
     return folder
+
+
+def install_npm(name: str) -> Path:
+    """Install the locked npm packages of `bench/peers/NAME`, unless they are there. Returns the
+    folder that has their node_modules. Raises subprocess.CalledProcessError."""
+    lock, folder = SOURCES / name / "package-lock.json", PEERS / f"{name}-npm"
+    installed = folder / "node_modules" / lock.name
+    if not installed.exists() or installed.read_bytes() != lock.read_bytes():
+        print(f"installing the npm packages of {name} into build/ (only once)", file=sys.stderr)
+        folder.mkdir(parents=True, exist_ok=True)
+        shutil.copy(lock, folder)
+        shutil.copy(lock.with_name("package.json"), folder)
+        options = ["--ignore-scripts", "--no-audit", "--no-fund", "--silent"]
+        subprocess.run(["npm", "ci", *options], cwd=folder, check=True)
+        shutil.copy(lock, installed)
+    return folder
