@@ -24,8 +24,12 @@ CREATE = sql("INSERT INTO chats VALUES (:id, :owner) ON CONFLICT DO NOTHING")
 url = SERVER_URLS[0].replace("postgresql:", "postgresql+asyncpg:").replace("sslmode", "ssl")
 engine = create_async_engine(url, pool_size=10)
 agent = Agent(name="Shop", model=MODEL, tools=[function_tool(track)])
-import os, agents
-if os.environ.get("CHAT"): agents.set_default_openai_api("chat_completions")
+import os
+
+import agents
+
+if os.environ.get("CHAT"):
+    agents.set_default_openai_api("chat_completions")
 
 
 @asynccontextmanager

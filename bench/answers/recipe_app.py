@@ -16,7 +16,11 @@ from shop import BUDGET_TOKENS, MODEL, SERVER_URLS, TRACK, Field, Json, User, tr
 CLAUDE = "claude-sonnet-4-5"
 IS_CLAUDE = os.environ["SDK"] == "anthropic"
 FORMAT: Literal["anthropic", "openai"] = "anthropic" if IS_CLAUDE else "openai"
-SETTINGS: Json = {"model": CLAUDE if IS_CLAUDE else MODEL, "tools": [TRACK], "budget": BUDGET_TOKENS}
+SETTINGS: Json = {
+    "model": CLAUDE if IS_CLAUDE else MODEL,
+    "tools": [TRACK],
+    "budget": BUDGET_TOKENS,
+}
 
 store, model = AsyncStore(SERVER_URLS), AsyncAnthropic() if IS_CLAUDE else AsyncOpenAI()
 
