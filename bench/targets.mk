@@ -47,8 +47,8 @@ bench-agents: setup-optimized ## Replay coding runs under the default policy (2 
 bench-logs: setup-optimized ## Replay all long logs of real coding agents in a clone of entireio/cli, obsessiondb/chkit or entireio/entire-graph (DATA=CLONE)
 	$(BIN)/python bench/windows/agent_logs.py $(if $(DATA),--data "$(DATA)") $(ARGS)
 
-bench-recall: setup-optimized ## Compare recall with mem0, LangGraph and LlamaIndex, or score notes, replayed chats, recall across chats, profiles or search (ARGS=notes, replay, across, profiles or queries), or print the windows of a real summarizer (ARGS=summaries); --help names the DATA
-	$(BIN)/python bench/recall/$(call part,recall,notes replay across profiles queries summaries)
+bench-recall: setup-optimized ## Compare recall with mem0, LangGraph and LlamaIndex, or score notes, replayed chats, recall across chats, profiles or search (ARGS=notes, calls, across, profiles or queries), or print the windows of a real summarizer (ARGS=summaries); --help names the DATA
+	$(BIN)/python bench/recall/$(call part,recall,notes calls across profiles queries summaries)
 
 bench-gateway: setup-optimized ## Compare the CPU time of many long chats, also in the library, with another commit (ARGS="history --ref COMMIT"; 4 min; DATA=FILE), or fill the context of a real llama-server (ARGS=limits, 2 min), or run real apps through the gateway (ARGS=apps, 10 min; ARGS="apps pi aider"), or count the prompt tokens that Ollama computes with and without it (ARGS=ollama; 1 min)
 	$(BIN)/python bench/peers/$(if $(filter apps,$(firstword $(ARGS))),apps/run_apps.py $(wordlist 2,$(words $(ARGS)),$(ARGS)),gateways/$(call part,history,history limits ollama))

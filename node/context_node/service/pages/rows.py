@@ -3,6 +3,7 @@
 Source of the shapes: https://ai-sdk.dev/docs/reference/ai-sdk-core/ui-message
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -125,13 +126,14 @@ def read_row(
     return row
 
 
-def with_outcome(part: Part, outcome: Outcome | None) -> Part:
+def with_outcome(part: Mapping[str, Any], outcome: Outcome | None) -> Part:
     """Return a tool part that says why it has no real result. `useChat` refuses a state that it
     does not know, but keeps `toolMetadata`."""
     if outcome is None or part.get("state") != "output-error":
-        return part
+        return {**part}
     shown = "unknown" if outcome == "unknown" else "cancelled"
-    return part | {"toolMetadata": object_or_empty(part.get("toolMetadata")) | {"outcome": shown}}
+    metadata = object_or_empty(part.get("toolMetadata")) | {"outcome": shown}
+    return {**part, "toolMetadata": metadata}
 
 
 def _is_for_pages(part: Part) -> bool:

@@ -1,4 +1,4 @@
-"""`make bench NAME=recall ARGS=replay DATA=PATH`: what recall gains and costs in chats in which it
+"""`make bench NAME=recall ARGS=calls DATA=PATH`: what recall gains and costs in chats in which it
 is seldom needed. PATH is as for `notes.py`.
 
 Each chat is replayed call by call. At most every tenth call asks a question, at a random time after
