@@ -1,5 +1,7 @@
 """`respond` reads the bytes under an SDK's stream only if nobody else wants its chunks."""
 
+from functools import cached_property
+
 import anthropic
 import openai
 import pytest
@@ -67,6 +69,18 @@ def test_a_tracer_that_patches_the_class_gets_each_chunk(store, chat_id, format,
     kind, seen = (anthropic if format == "anthropic" else openai).Stream, []
     own = kind.__iter__
     monkeypatch.setattr(kind, "__iter__", lambda it: (seen.append(at) or at for at in own(it)))
+
+    assert not answer(store, chat_id, format)[1]
+    assert len(seen) > 2
+
+
+def test_a_tracer_that_patches_the_iterators_property_gets_each_chunk(
+    store, chat_id, format, monkeypatch
+):
+    kind, seen = (anthropic if format == "anthropic" else openai).Stream, []
+    traced = cached_property(lambda it: (seen.append(at) or at for at in it.__stream__()))
+    traced.__set_name__(kind, "_iterator")
+    monkeypatch.setattr(kind, "_iterator", traced, raising=False)  # as Sentry does for Anthropic
 
     assert not answer(store, chat_id, format)[1]
     assert len(seen) > 2

@@ -10,6 +10,7 @@ Source: https://html.spec.whatwg.org/multipage/server-sent-events.html#event-str
 import json
 import sys
 from collections.abc import Iterator
+from functools import cached_property
 from types import AsyncGeneratorType, FunctionType, GeneratorType
 from typing import Any
 
@@ -17,7 +18,7 @@ from contextstore.core.messages import JsonObject
 
 _SDKS = "openai", "anthropic"
 _PATHS = "/chat/completions", "/responses", "/messages"
-_READERS = "__iter__", "__next__", "__aiter__", "__anext__", "__stream__"
+_FUNCTION_IN = {property: "fget", cached_property: "func", staticmethod: "__func__"}
 _COUNTERS = "created", "obfuscation", "sequence_number"
 """Fields that differ from chunk to chunk, and that no message keeps."""
 
@@ -34,9 +35,9 @@ def is_untouched(stream: Any) -> bool:
     if sdk not in _SDKS or kind.__name__ not in ("Stream", "AsyncStream"):
         return False
     own = [each for each in vars(stream).values() if _code_of(each) is not None]
-    readers = [getattr(kind, name) for name in _READERS if hasattr(kind, name)]
+    methods = [each for each in vars(kind).values() if callable(each) or type(each) in _FUNCTION_IN]
     file = getattr(sys.modules.get(f"{sdk}._streaming"), "__file__", None)
-    if not all((code := _code_of(each)) and code.co_filename == file for each in (*own, *readers)):
+    if not all((code := _code_of(each)) and code.co_filename == file for each in (*own, *methods)):
         return False
     iterator, response = vars(stream).get("_iterator"), stream.response
     return (
@@ -113,6 +114,8 @@ def _only_text(chunk: JsonObject) -> str:
 
 def _code_of(value: object) -> Any:
     """A proxy passes for what it wraps, so only the exact type tells."""
+    if type(value) in _FUNCTION_IN:
+        return _code_of(getattr(value, _FUNCTION_IN[type(value)]))
     if type(value) is FunctionType:
         return value.__code__
     if type(value) is GeneratorType:
