@@ -96,9 +96,12 @@ def stored(chat: Context) -> str:
     messages = [{name: each.get(name) for name in fields} for each in chat.history()]
     for message in messages:
         message["metadata"].pop("lease", None)
-    text = json.dumps(messages, sort_keys=True)
-    # OpenAI's helper adds `parsed`, which no window contains.
-    return re.sub(r'[\w+/=-]{24,}|rs_\w+|"parsed": null, ', "", text)
+    # An SDK's objects have null for each field that the provider did not send. Its bytes have none.
+    given = json.loads(
+        json.dumps(messages),
+        object_hook=lambda it: {name: value for name, value in it.items() if value is not None},
+    )
+    return re.sub(r"[\w+/=-]{24,}|rs_\w+", "", json.dumps(given, sort_keys=True))
 
 
 async def test_tools_reasoning_and_usage_are_stored_as_without_a_stream(
