@@ -58,13 +58,14 @@ def unclean(lock: Path) -> Iterator[str]:
 def problems() -> Iterator[str]:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     runtime: list[str] = project["project"]["dependencies"]
-    # These are installed from this repository, so the locks have only their dependencies.
+    # The server has a copy of these, so it needs what they need.
+    names = {Requirement(text).name for text in runtime}
     for folder in ("library", "clients/python"):
         own = tomllib.loads((ROOT / folder / "pyproject.toml").read_text())["project"]
-        if (pin := f"{own['name']}=={own['version']}") not in runtime:
-            yield f"pyproject.toml: the dependencies lack {pin}"
-        runtime = [text for text in runtime if Requirement(text).name != own["name"]]
-        runtime += own["dependencies"]
+        for needed in map(Requirement, own["dependencies"]):
+            if needed.name not in names and (needed.marker is None or needed.marker.evaluate()):
+                yield f"pyproject.toml: the dependencies lack {needed}, which {folder} needs"
+        runtime = [*runtime, *own["dependencies"]]
     extras: dict[str, list[str]] = project["project"]["optional-dependencies"]
     build: list[str] = project["build-system"]["requires"]
     base, operator, dev, builder = (

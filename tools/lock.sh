@@ -18,7 +18,6 @@ resolve() { # output file, then the arguments of uv
   echo "$output"
   uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-annotate \
     --custom-compile-command "make lock" --no-emit-index-url --no-emit-find-links \
-    --no-emit-package contextstore-client --no-emit-package context-windows \
     --output-file "$output" ${upgrade:+"$upgrade"} "$@"
 }
 

@@ -4,7 +4,13 @@ See docs/internals/architecture.md for an overview of the packages and the rules
 them.
 """
 
+import sys
 from importlib.metadata import PackageNotFoundError, version
+from pathlib import Path
+
+# A built package has its own library and client (setup.py). They come first, because an app in the
+# same environment may use another release of them.
+sys.path.insert(0, str(Path(__file__).with_name("_vendor")))
 
 try:
     __version__ = version("contextstore-server")

@@ -132,7 +132,11 @@ def test_the_files_of_a_release_run_the_quick_start(tmp_path: Path) -> None:
     (sbom,) = tmp_path.glob("*.cdx.json")
     listed = {each["name"] for each in json.loads(sbom.read_text())["components"]}
     assert {"contextstore-server", "context-windows", "aiohttp", "raft", "preact"} <= listed
-    for wheel, code in ((library, FIT), (client, "import contextstore; contextstore.Store()")):
+    for wheel, code in (
+        (library, FIT),
+        (client, "import contextstore; contextstore.Store()"),
+        (server, f"import context_node, contextstore; {FIT}"),
+    ):
         python, uv = tmp_path / f"{wheel.stem}/bin/python", (sys.executable, "-m", "uv", "--quiet")
         subprocess.run([*uv, "venv", "-p", sys.executable, python.parents[1]], check=True)
         subprocess.run([*uv, "pip", "install", "-p", python, wheel], check=True)
