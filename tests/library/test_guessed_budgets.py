@@ -125,3 +125,28 @@ def test_w1_a_guessed_budget_rises_for_a_hosted_model(store: Store, model: str, 
 
     assert window.token_budget == budget
     assert (CONTRACT in window.messages) == (budget == 32_000)
+
+
+@pytest.mark.slow
+@pytest.mark.full
+@pytest.mark.parametrize("policy", ["auto", "last_n"])
+def test_w1_a_question_may_follow_its_document_as_another_message(store: Store, policy: str):
+    chat = store.context(uuid4().hex, policy=policy)
+    asked = [{"role": "user", "content": "Here it is:"}, CONTRACT]
+    asked.append({"role": "user", "content": "Ist das fair?"})
+
+    for message in [*asked, *step(1)]:
+        chat.append(message)
+
+    window = chat.window("openai")
+    assert (window.messages, window.over_budget) == ([*asked, *step(1)], True)
+    chat.append([{"role": "assistant", "content": "Ja."}, {"role": "user", "content": "Warum?"}])
+    assert not chat.window("openai").over_budget
+
+
+@pytest.mark.slow
+@pytest.mark.full
+def test_w1_a_chat_without_answers_keeps_few_messages_outside_the_budget(store: Store):
+    chat = store.context(uuid4().hex)
+    tokens = [chat.append(CONTRACT).token_estimate for _ in range(7)]
+    assert chat.window("openai").used_tokens <= 8_192 + sum(tokens[-4:])

@@ -7,10 +7,10 @@ Invariants: the floor is never evicted (W2, W3), and a window fits its budget wh
 possible (W1). If no compaction is due, the check costs a few comparisons for a window of any size.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cache
-from itertools import dropwhile
+from itertools import dropwhile, islice, takewhile
 from math import ceil
 
 from context_windows.compaction import previous_rules
@@ -19,6 +19,7 @@ from context_windows.compaction.gap_notes import (
     LeftOut,
     with_gap_notes,
 )
+from context_windows.compaction.kept_conversation import OPEN_REQUESTS_MAX
 from context_windows.compaction.list_builder import (
     NOTES_SHARE,
     VALUES_SHARE,
@@ -55,7 +56,14 @@ from context_windows.window.blocks import (
     with_block,
     without_blocks,
 )
-from context_windows.window.items import Item, MessageItem, edited, message_items, window_bytes
+from context_windows.window.items import (
+    SYSTEM_ROLES,
+    Item,
+    MessageItem,
+    edited,
+    message_items,
+    window_bytes,
+)
 from context_windows.window.list_entries import ListEntry, is_gap_note
 from context_windows.window.synthetic_items import ListItem, RecalledItem, list_entries
 from context_windows.window.units import (
@@ -137,19 +145,33 @@ def _compact_sparing_question(window: Window, plan: Plan, reason: str) -> Outcom
     """Compact as usual, unless that truncates the newest question. The question then stays outside
     the budget, so that the steps of its answer still have room."""
     before = window.items
-    question = next((at for at in reversed(message_items(before)) if at.is_question()), None)
     outcome = _compact_now(window, plan, reason)
-    if question is None or question in window.items or not any(typed_texts([question])):
+    cuts = {item.seq: item.cuts for item in message_items(window.items)}
+    spared = {
+        item.seq: item
+        for item in _newest_question(before)
+        if (cuts[item.seq] != item.cuts if item.seq in cuts else item.tokens > plan.budget)
+    }
+    if not spared:
         return outcome
-    if all(
-        at.cuts == question.cuts for at in message_items(window.items) if at.seq == question.seq
-    ):
-        return outcome
-    pinned = edited(question, pinned=True)
-    window.replace_items([pinned if item is question else item for item in before])
-    outcome = compact(window, replace(plan, budget=plan.budget + question.tokens))
-    window.replace_items([question if item is pinned else item for item in window.items])
+    pinned = {seq: edited(item, pinned=True) for seq, item in spared.items()}
+    window.replace_items(_with_messages(before, pinned))
+    tokens = sum([item.tokens for item in spared.values()])
+    outcome = compact(window, replace(plan, budget=plan.budget + tokens))
+    window.replace_items(_with_messages(window.items, spared))
     return outcome
+
+
+def _newest_question(items: Sequence[Item]) -> list[MessageItem]:
+    """Return the user's last messages without an answer between them, such as a document and the
+    question about it."""
+    said = (item for item in reversed(message_items(items)) if item.role not in SYSTEM_ROLES)
+    asked = takewhile(MessageItem.is_question, dropwhile(lambda at: not at.is_question(), said))
+    return [item for item in islice(asked, OPEN_REQUESTS_MAX) if any(typed_texts([item]))]
+
+
+def _with_messages(items: Sequence[Item], by_seq: Mapping[int, MessageItem]) -> list[Item]:
+    return [by_seq.get(at.seq, at) if type(at) is MessageItem else at for at in items]
 
 
 def _compact_now(window: Window, plan: Plan, reason: str) -> Outcome:
