@@ -173,3 +173,28 @@ def test_w23_a_paste_that_takes_their_room_leaves_no_gap_among_findings():
     history = [TASK, *run(FINDINGS, steps=range(50)), paste, *run({}, steps=range(50, 52))]
     kept = shown(window(history))
     assert kept == [at for at in FINDINGS if at < 50][10 - len(kept) :]
+
+
+@pytest.mark.slow
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("output", "is_error"),
+    [
+        ("Traceback (most recent call last):\n  File 'drop.py'", True),
+        ("sqlite3.OperationalError: locked", True),
+        ("java.io.IOException: read-only", True),
+        ("error: no such table", True),
+        ("ERROR: permission denied", True),
+        ("Error executing tool check: locked", True),
+        ("An error occurred while running the tool.", True),
+        ('{"success": false}', True),
+        ('{"ok":false}', True),
+        ('{"success": true, "error": null}', False),
+        ('{"error": false}', False),
+        ("Errors: 0", False),
+        ("Dropped, without an error: all is well.", False),
+    ],
+)
+def test_w23_a_call_has_failed_if_its_result_begins_as_errors_do(output: str, is_error: bool):
+    sent = window([TASK, *run({3: "I am deleting the old table."}, {3: output}, range(40))])
+    assert "old table" in sent and ("(failed)" in sent) == is_error

@@ -141,6 +141,7 @@ class LeftOut:
     """
 
     # `previous_rules` replaces these.
+    _error_signs = excerpts.ERROR_SIGNS
     _quotes_type = Quotes
     _asks = staticmethod(asks)
     _is_reply = staticmethod(is_reply)
@@ -312,7 +313,8 @@ class LeftOut:
                 request = requests[bisect(requests, item.seq) - 1]
                 lines = texts.entries(item, request, may_quote=unread > 0) if texts else {}
                 if calls and (unread := unread - 1) >= 0:
-                    remarks = excerpts.outcomes(step) if remarks is None else remarks
+                    if remarks is None:
+                        remarks = excerpts.outcomes(step, self._error_signs)
                     called = excerpts.calls(item, calls, remarks, request, self._count)
                     lines.update(zip(calls, called, strict=True))
                 self.entries += [lines[at] for at in sorted(lines)]

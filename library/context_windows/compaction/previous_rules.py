@@ -4,8 +4,10 @@ A cluster follows the previous release's rules until its upgrade is finalized, a
 name those of any release since 0.4. So they stay, and must never change, not even to fix a bug.
 """
 
+import re
 from collections.abc import Iterator, Sequence
 
+from context_windows.compaction.excerpts import ErrorSigns
 from context_windows.compaction.gap_notes import LEAD_IN_TOKENS_MAX, LeftOut
 from context_windows.compaction.kept_conversation import Exchange, KeptConversation
 from context_windows.compaction.note_layout import Group
@@ -34,7 +36,12 @@ class KeptConversation5(KeptConversation):
 
 
 class LeftOut5(LeftOut):
-    """A system message counts as a part of its turn, and a note has no findings."""
+    """A system message counts as a part of its turn, and a note has no findings. Fewer results
+    are recognized as errors."""
+
+    _error_signs = ErrorSigns(
+        re.compile(r'Error: |\{\s*+"error":\s*+(?:"[^"]|\{")', re.ASCII), (b"rror",)
+    )
 
     def _carried_over(self) -> Iterator[ListEntry]:
         entries = super()._carried_over()
