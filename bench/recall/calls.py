@@ -3,7 +3,8 @@ is seldom needed. PATH is as for `notes.py`.
 
 Each chat is replayed call by call. At most every tenth call asks a question, at a random time after
 its key sentences were said, and the chat then goes on. The score is evidence in the window, not the
-accuracy of answers.
+accuracy of answers. The questions that miss only the user's words are the most that a recall of
+those words could gain.
 """
 
 import argparse
@@ -21,9 +22,13 @@ from context_windows.replay.prompt_caches import BlockReader, PromptCache
 from context_windows.tokens import DEFAULT_TOKENIZER
 from locomo import DataSet, Question
 from notes import preferences
-from recall_windows import WINDOW, Api, node, price, window_texts
+from recall_windows import WINDOW, Api, Policy, node, price, window_texts
 
-STRATEGIES = "last_n", "auto", "semantic"
+POLICIES: dict[str, Policy] = {
+    **{name: {"strategy": name} for name in ("last_n", "auto", "semantic")},
+    # About 5 % of the room at 8,000 tokens, and only for a match far better than the window's.
+    "sparing": {"strategy": "auto", "recall": {"when": "auto", "tokens": 400, "ratio": 2}},
+}
 TURNS_PER_QUESTION = 9
 
 
@@ -54,12 +59,13 @@ class Replay:
     def __init__(self, api: Api, name: str, budget: int, *, prints_blocks: bool) -> None:
         self.name = name
         self.found, self.blocks, self.billed = Mean(), Mean(), Mean()
+        self.lacks_users_words = Mean()
         self.fitting_cpu_s, self.later_cpu_s = Mean(), Mean()
         self._api, self._budget, self._prints_blocks = api, budget, prints_blocks
 
     def run(self, number: int, calls: Sequence[Call]) -> None:
         api, path = self._api, f"/v1/contexts/{self.name}-{number}"
-        api.call("PUT", path, {"token_budget": self._budget, "policy": {"strategy": self.name}})
+        api.call("PUT", path, {"token_budget": self._budget, "policy": POLICIES[self.name]})
         reader, cache = BlockReader("anthropic", "", DEFAULT_TOKENIZER), PromptCache(ANTHROPIC)
         for position, call in enumerate(calls):
             asked = {"message": {"role": "user", "content": call.text}, "window": WINDOW}
@@ -77,7 +83,11 @@ class Replay:
             if has_block and self._prints_blocks:
                 print(f"{path}\n{texts[-2]}\n{call.text}\n", file=sys.stderr)
             if call.question:
-                self.found.add(call.question.is_answered_by("\n".join(texts[:-1])))
+                is_found = call.question.is_answered_by("\n".join(texts[:-1]))
+                said = [each.text for each in calls[:position]]
+                could_be = call.question.is_answered_by("\n".join([*texts[:-1], *said]))
+                self.found.add(is_found)
+                self.lacks_users_words.add(could_be and not is_found)
 
 
 def main() -> None:
@@ -86,16 +96,16 @@ def main() -> None:
     )
     parser.add_argument("--data", type=Path, nargs="+", required=True, help="make passes DATA")
     parser.add_argument("--budget", type=int, default=8_000)
-    parser.add_argument("--policies", nargs="+", default=STRATEGIES, choices=STRATEGIES)
+    parser.add_argument("--policies", nargs="+", default=[*POLICIES], choices=POLICIES)
     parser.add_argument("--seed", type=int, default=0, help="of the choice of questions")
     parser.add_argument("--blocks", action="store_true", help="print each block to stderr")
     options = parser.parse_args()
     print(
-        "| data | policy | questions with their key sentences | calls with a new block"
-        " | billed tokens | of the first policy's"
+        "| data | policy | questions with their key sentences | that miss only the user's words"
+        " | calls with a new block | billed tokens | of the first policy's"
         " | node's CPU for a call while the chat fits | and later |"
     )
-    print("| --- " * 8 + "|")
+    print("| --- " * 9 + "|")
     for path in options.data:
         data = preferences(path) if path.is_dir() else locomo.read(path, key_sentences=True)
         with node() as api:
@@ -113,6 +123,7 @@ def main() -> None:
                 path.name,
                 f"`{each.name}`",
                 f"{each.found.value:.1%} of {each.found.count}",
+                f"{each.lacks_users_words.value:.1%}",
                 f"{each.blocks.value:.1%} of {each.blocks.count}",
                 f"{each.billed.total:,.0f}",
                 f"{each.billed.total / replays[0].billed.total:.3f} ×",
