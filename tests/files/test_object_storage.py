@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from context_node.control.health.services import OutsideService
 from context_node.jobs.backup import file_contents
 from context_node.jobs.backup.destination import Destination, open_destination
 from context_node.service.files import bucket as buckets
@@ -17,6 +18,7 @@ from support.backups.backed_up_nodes import back_up, in_memory
 from support.backups.restored_nodes import restore
 from support.files.stored_files import attach, content, digest, read_file, readable, stored_bytes
 from support.machine.minio import BUCKET, Minio, running_minio
+from support.machine.waiting import until
 from support.nodes.in_process import NodeLife, life, served
 from support.nodes.processes import run_command
 
@@ -117,3 +119,28 @@ async def test_an_erasure_is_complete_only_if_the_bucket_keeps_no_file(
         monkeypatch.setattr(buckets, "ERASURE_TIMEOUT_S", 0.1)
         receipt = await app.erase(prefix="ana:")
         assert not receipt.complete and "Repeat the erasure" in receipt.advice
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("has_versions", [False, True])
+async def test_a_purge_and_a_messages_erasure_say_if_the_bucket_keeps_their_files(
+    minio: Minio, tmp_path: Path, caplog: pytest.LogCaptureFixture, has_versions: bool
+) -> None:
+    if has_versions:
+        minio.set_versioning("Enabled")
+    bucket = open_destination(f"s3://{BUCKET}/files", os.environ)
+    async with (
+        served(tmp_path / "data", shards=1, bucket=bucket) as one,
+        AsyncStore(one.url) as app,
+    ):
+        health = one.node.node.services[OutsideService.FILES]
+        await until(lambda: health.view.is_healthy, "the first check of the bucket")
+        await attach(one.node, "chat", content())
+
+        erased = await app.context("chat").erase_message(1)
+        await app.context("chat").delete(purge=True)
+        status = await asyncio.to_thread(run_command, "cluster", "status", "--url", one.url)
+
+    assert ("has versioning" in erased.advice) == has_versions
+    assert ("A purge may not be complete" in caplog.text) == has_versions
+    assert (b"files: healthy: The bucket of files has versioning" in status.stdout) == has_versions

@@ -865,7 +865,10 @@ export class Context {
   async delete(options: { purge?: boolean } = {}): Promise<void> {
     checkOptions(options, ["purge"]);
     try {
-      await this.send("DELETE", "", { query: { purge: options.purge ? "true" : undefined } });
+      const query = { purge: options.purge ? "true" : undefined };
+      const response = await this.send("DELETE", "", { query });
+      const advice = response.headers.get("x-erasure-advice");
+      if (advice) console.warn(`contextstore: A purge may not be complete. ${advice}`);
     } catch (error) {
       // One that does not exist is deleted already.
       if (!isMissing(error) || this.checked?.role === "visitor") throw error;

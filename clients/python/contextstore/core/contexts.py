@@ -555,13 +555,16 @@ class ContextCalls:
         # Forks outside this client's prefix were left out, because it cannot address them.
         is_complete = body["forks_complete"] and len(forks) == len(body["forks"])
         derived = tuple(body.get("also_erased", ()))
-        return Erased(body["seq"], body["version"], forks, is_complete, derived)
+        advice = body.get("advice", "")
+        return Erased(body["seq"], body["version"], forks, is_complete, derived, advice)
 
     def delete(self, purge: bool) -> Steps[None]:
         """Delete the context, if it exists. With `purge`, its messages are erased for good.
         Otherwise it stays readable, but rejects writes."""
         try:
-            yield from self.send("DELETE", query={"purge": "true" if purge else None})
+            response = yield from self.send("DELETE", query={"purge": "true" if purge else None})
+            if advice := response.headers.get("x-erasure-advice"):
+                logger.warning("A purge may not be complete. %s", advice)
         except NotFound:
             if self.checked is not None and self.checked.role == "visitor":
                 raise

@@ -64,6 +64,8 @@ class Erased:
     also_erased: tuple[int, ...] = ()
     """The seqs of tool results that were erased too, because they quoted the message. An example is
     the result of a tool that searches the chat's history."""
+    advice: str = ""
+    """What to do if the bucket of files keeps erased files as old versions. Otherwise empty."""
 
 
 @dataclass(frozen=True)

@@ -115,8 +115,9 @@ def service_lines(view: ClusterView) -> list[str]:
             lines.append(f"{service}: {unset}")
             continue
         lag = _lag_text(view) if service is OutsideService.ARCHIVE else ""
-        state = f"healthy{lag}" if found.is_healthy else f"NOT HEALTHY{lag}: {found.reason}"
-        lines.append(f"{service}: {state}")
+        state = "healthy" if found.is_healthy else "NOT HEALTHY"
+        reason = f": {found.reason}" if found.reason else ""
+        lines.append(f"{service}: {state}{lag}{reason}")
     return lines
 
 

@@ -36,7 +36,7 @@ class ServiceView(msgspec.Struct, frozen=True):
     """The health of an external service, such as Postgres, as seen by one node or the whole
     cluster. `cause` names a failure in one word, such as `login` or `unreachable`. It is
     `connecting` until the first call has ended, and empty while the service is healthy. `reason`
-    explains the failure, and contains no secrets."""
+    explains the failure, or warns about a healthy service, and contains no secrets."""
 
     is_healthy: bool
     cause: str = ""
@@ -72,8 +72,8 @@ class ServiceHealth:
         secrets."""
         self.view = ServiceView(False, cause, reason)
 
-    def set_healthy(self) -> None:
-        self.view = HEALTHY
+    def set_healthy(self, warning: str = "") -> None:
+        self.view = ServiceView(True, reason=warning)
 
 
 def combined_services(nodes: Mapping[str, Mapping[str, ServiceView]]) -> dict[str, ServiceView]:
@@ -87,7 +87,7 @@ def combined_services(nodes: Mapping[str, Mapping[str, ServiceView]]) -> dict[st
     for service in OutsideService:
         if not (views := [own[service] for own in nodes.values() if service in own]):
             continue
-        worst = min(views, key=lambda view: (view.is_healthy, not view.is_failing))
+        worst = min(views, key=lambda view: (view.is_healthy, not view.is_failing, not view.reason))
         lacking = ", ".join(sorted(name for name, own in nodes.items() if service not in own))
         if lacking and not worst.is_failing:
             reason = f"It is not configured on {lacking}; give all nodes the same settings."

@@ -56,6 +56,7 @@ from context_node.http.schema.responses import (
     MessagesResponse,
     VersionResponse,
 )
+from context_node.service.files.bucket import known_obstacle
 from context_node.service.pages.shown_ids import other_attempts, shown_group, shown_seq
 from context_node.state.api.errors import (
     ApiError,
@@ -207,7 +208,8 @@ async def _erase(
     if forks and (call.role == "member" or not call.may_read):
         forks, is_complete = [], False
     also = sorted({*steps, *result.derived})
-    return ErasedResponse(seq, result.version, forks, is_complete, also or UNSET)
+    advice = known_obstacle(service.files.bucket)
+    return ErasedResponse(seq, result.version, forks, is_complete, also or UNSET, advice or UNSET)
 
 
 @routes.add("PATCH", BY_SEQ + "/metadata", WRITE, PATH, **_PATCH)

@@ -260,6 +260,7 @@ class ErasedResponse(msgspec.Struct, frozen=True):
     - `forks_complete`: false if `forks` may be incomplete. That happens if there are too many, a
       shard is unavailable, or the API key lacks the scope `read`.
     - `also_erased`: the other steps of an answer, and the tool results that quoted the message.
+    - `advice`: present if the bucket of files keeps erased files as old versions.
     """
 
     seq: Seq
@@ -267,6 +268,7 @@ class ErasedResponse(msgspec.Struct, frozen=True):
     forks: list[str]
     forks_complete: bool
     also_erased: list[Seq] | UnsetType = UNSET
+    advice: str | UnsetType = UNSET
 
 
 class MessagesResponse(msgspec.Struct, frozen=True):

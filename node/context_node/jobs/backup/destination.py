@@ -85,6 +85,8 @@ class Destination:
         self._store = store if first is None else first
         self._later_store, self._quick_store = store, self._store
         self._secrets = secrets
+        self.has_kept_versions = False
+        """Whether `may_keep_versions` has ever been true. Versioning cannot be turned off again."""
 
     def adopt(self, other: "Destination") -> None:
         """Switch to the newer credentials of `other`, which must have the same URL."""
@@ -140,8 +142,14 @@ class Destination:
 
     async def may_keep_versions(self) -> bool:
         """Return whether deleted files may stay as old versions, because versioning is on or only
-        suspended. obstore can neither list nor delete versions, and cannot read a bucket's
-        configuration. So this deletes a file, and asks for its version."""
+        suspended."""
+        if await self._probe_versions():
+            self.has_kept_versions = True
+        return self.has_kept_versions
+
+    async def _probe_versions(self) -> bool:
+        """obstore can neither list nor delete versions, and cannot read a bucket's configuration.
+        So this deletes a file, and asks for its version."""
         version = (await self._put(VERSIONS_PROBE, b"probe"))["version"]
         await self.delete(VERSIONS_PROBE)
         with self._errors(f"read {VERSIONS_PROBE} from"), suppress(FileNotFoundError):

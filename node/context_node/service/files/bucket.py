@@ -18,6 +18,12 @@ PROBE_PATH = "probe"
 """The path that the object storage's health check lists and reads. Nothing is stored there, so the
 check transfers no data."""
 
+VERSIONS_PROBE_S = 3_600.0
+"""The interval between checks for versioning, each of which writes and deletes an object."""
+
+ADVICE_HEADER = "X-Erasure-Advice"
+"""Carries `known_obstacle` in the response to a purge, which has no body."""
+
 ERASURE_TIMEOUT_S = 5.0
 """How long an erasure waits for the bucket."""
 
@@ -66,10 +72,15 @@ async def erasure_obstacle(bucket: Destination) -> str:
         return _NOT_CHECKED
 
 
+def known_obstacle(bucket: Destination | None) -> str:
+    """Like `erasure_obstacle`, but from the last check, so that no request waits for the bucket."""
+    return _VERSIONS_STAY if bucket is not None and bucket.has_kept_versions else ""
+
+
 class BucketWatch:
     """Checks regularly that the object storage for attached files can be read, and reports the
-    result in `health`. It also reports failed writes, which it gets from the `write_error`
-    callback."""
+    result in `health`. It also reports versioning, and failed writes, which it gets from the
+    `write_error` callback."""
 
     def __init__(
         self,
@@ -88,16 +99,20 @@ class BucketWatch:
         """Monitor the health of the bucket that stores attached files, until cancelled. A test read
         is made every `PROBE_S` seconds, and whenever the credentials change."""
         loop = asyncio.get_running_loop()
-        probe_at_s, probe_error, last = 0.0, None, None
+        probe_at_s, versions_at_s, probe_error, last = 0.0, 0.0, None, None
         while True:
             if self._secret.has_changed():
                 self._is_outdated, probe_at_s = True, 0.0
             if loop.time() >= probe_at_s:
                 probe_error = await self._probe()
                 probe_at_s = loop.time() + PROBE_S
+            is_due = loop.time() >= versions_at_s and not self._bucket.has_kept_versions
+            if is_due and probe_error is None:
+                await erasure_obstacle(self._bucket)
+                versions_at_s = loop.time() + VERSIONS_PROBE_S
             error = probe_error or self._write_error()
             if error is None:
-                self.health.set_healthy()
+                self.health.set_healthy(known_obstacle(self._bucket))
             elif error is not last:
                 self._note(error)
             last = error
