@@ -170,3 +170,23 @@ async def test_w4_a_distant_block_leaves_only_with_a_compaction_of_the_messages(
             if not blocks(window):
                 break
     assert window["used_tokens"] < before["used_tokens"] * 2 // 3
+
+
+@pytest.mark.slow
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("reply", "is_recalled"),
+    [
+        ("Yes, change my flight to Lisbon.", False),
+        ("No. Keep my flight to Lisbon.", False),
+        ("はい、Lisbon の flight でお願いします。", False),
+        ("Yes. And what did you offer for my flight to Lisbon?", True),
+        ("Yesterday you made an offer for my flight to Lisbon.", True),
+    ],
+)
+async def test_w20_no_old_offer_is_recalled_before_a_yes(reply: str, is_recalled: bool):
+    history = chat("My flight to Lisbon is on Monday.", "Shall I cancel your flight to Lisbon?")
+
+    block = await recalled(history, reply)
+
+    assert "on Monday" in block and ("Shall I cancel" in block) == is_recalled

@@ -58,6 +58,13 @@ def needs_question(text: str, before: str) -> bool:
     return is_bare and sentences.is_reply(first, end_of(before))
 
 
+def is_decision(text: str) -> bool:
+    """Whether a message begins with yes or no, and asks nothing."""
+    found = sentences.split_sentences(text)
+    asks = any(sentences.is_question(each.rstrip()) for each in found)
+    return any(map(sentences.is_yes_or_no, found[:1])) and not asks
+
+
 def repeats(text: str, before: str) -> bool:
     """Whether an answer repeats a number, or a third of its words, from the message `before` it.
     A correction of that message then applies to the answer too."""

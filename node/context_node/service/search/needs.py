@@ -7,12 +7,22 @@ from itertools import chain
 from context_node.service.search.quotes import Quoter, Said
 from context_node.state.shard.branches import Branch, seqs_in
 from context_node.state.window.recalled_blocks import ONLY_NEEDED, Place, Quote, with_needs
-from context_windows.compaction.passages import corrections, needs_question, repeats
+from context_windows.compaction.passages import corrections, is_decision, needs_question, repeats
+from context_windows.window.sentences import asks
 
 
 def neighbours(branch: Branch, seqs: Iterable[int]) -> set[int]:
     """Return the message before each of these, and the two after it."""
     return {at for seq in seqs for at in seqs_in([*branch.before(seq, 1), *branch.after(seq, 2)])}
+
+
+def without_offers(quotes: list[Quote], read: Mapping[Place, Said], question: str) -> list[Quote]:
+    """Leave out the model's old questions if the user says yes or no. The block stands directly
+    before that reply, so one of them would pass for what the user decides."""
+    if not is_decision(question):
+        return quotes
+    offers = {at for at, said in read.items() if said.role == "assistant" and asks(said.text)}
+    return [quote for quote in quotes if quote.place not in offers]
 
 
 def with_needed(

@@ -26,7 +26,7 @@ from context_node.cluster.replication.command_needs import id_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.service.history import HistoryReader
 from context_node.service.preparation import MessagePreparer
-from context_node.service.search.needs import neighbours, with_needed
+from context_node.service.search.needs import neighbours, with_needed, without_offers
 from context_node.service.search.other_contexts import (
     Asking,
     OtherContexts,
@@ -298,6 +298,7 @@ class Recaller:
             )
         erased = {("", seq) for seq in erased_seqs(context.meta.history.erasures)}
         quotes = [quote for quote in quotes if quote.place not in erased]
+        quotes = without_offers(quotes, read, question)
         if search.has_needs and quotes:
             branch = Branch(without(search.branch.ranges, merged((at, at) for at in opened)))
             read |= await self._related(replica, context, quoter, branch, quotes, read)
