@@ -9,6 +9,7 @@ from context_node.base.config.settings import Settings
 from context_node.jobs.backup.errors import AccessDenied, BackupError
 from context_node.server.options import node_options
 from context_node.service.files import bucket
+from context_node.service.files.leftovers import Leftovers
 from support.machine.waiting import until
 
 
@@ -20,7 +21,8 @@ async def test_missing_credentials_and_refused_uploads_are_reported(
     options = node_options(Settings(files_url=tmp_path.as_uri(), files_credentials_dir=folder))
     assert options.bucket is not None
     upload_error: BackupError | None = None
-    watch = bucket.BucketWatch(options.bucket, folder, lambda: upload_error)
+    leftovers = Leftovers(options.bucket, lambda: "cluster", lambda: asyncio.sleep(0))
+    watch = bucket.BucketWatch(options.bucket, folder, lambda: upload_error, leftovers)
     async with asyncio.TaskGroup() as group:
         running = group.create_task(watch.run())
         await until(lambda: "no usable credentials" in watch.health.view.reason, "the report")

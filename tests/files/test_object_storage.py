@@ -10,7 +10,7 @@ import pytest
 from context_node.control.health.services import OutsideService
 from context_node.jobs.backup import file_contents
 from context_node.jobs.backup.destination import Destination, open_destination
-from context_node.service.files import bucket as buckets
+from context_node.service.files import leftovers
 from context_node.service.files.upkeep import object_name
 from context_node.state.api.errors import Unavailable
 from contextstore import AsyncStore
@@ -116,9 +116,46 @@ async def test_an_erasure_is_complete_only_if_the_bucket_keeps_no_file(
         assert done.returncode == 1 and b"Not complete. The bucket of files has" in done.stderr
 
         minio.kill()
-        monkeypatch.setattr(buckets, "ERASURE_TIMEOUT_S", 0.1)
+        assert "versioning" in (await app.erase(prefix="ana:")).advice
+
+
+@pytest.mark.full
+async def test_an_erasure_is_not_complete_while_the_bucket_is_down(
+    minio: Minio, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bucket = open_destination(f"s3://{BUCKET}/files", os.environ)
+    async with (
+        served(tmp_path / "data", shards=1, bucket=bucket) as one,
+        AsyncStore(one.url) as app,
+    ):
+        assert (await app.erase(prefix="ana:")).complete
+        minio.kill()
+        monkeypatch.setattr(leftovers, "CHECK_TIMEOUT_S", 0.1)
         receipt = await app.erase(prefix="ana:")
         assert not receipt.complete and "Repeat the erasure" in receipt.advice
+
+
+@pytest.mark.full
+async def test_an_erasure_after_a_restore_names_the_old_clusters_files(
+    minio: Minio, tmp_path: Path
+) -> None:
+    bucket, backups = open_destination(f"s3://{BUCKET}/files", os.environ), in_memory()
+    async with served(tmp_path / "old", shards=1, bucket=bucket) as old:
+        await attach(old.node, "ana:chat", content())
+        (old_name,) = await settled(old.node, bucket)
+        manifest = await back_up(old.node.service, backups)
+    async with (
+        served(tmp_path / "new", shards=1, bucket=bucket) as one,
+        AsyncStore(one.url) as app,
+    ):
+        await restore(one.node.service, backups, manifest)
+
+        receipt = await app.erase(prefix="ana:")
+
+        assert await settled(one.node, bucket) == [old_name]
+        assert not receipt.complete and f"folder {old_name.split('/')[0]}/" in receipt.advice
+        await bucket.delete(old_name)
+        assert (await app.erase(prefix="ana:")).complete
 
 
 @pytest.mark.full

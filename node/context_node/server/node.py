@@ -154,7 +154,10 @@ class Node:
                 random_bytes,
             )
             self._bucket_watch = BucketWatch(
-                options.bucket, options.files_credentials_dir, lambda: mover.error
+                options.bucket,
+                options.files_credentials_dir,
+                lambda: mover.error,
+                self.service.leftovers,
             )
             self.services[OutsideService.FILES] = self._bucket_watch.health
         self._recovery = Recovery(self.store, self.cluster, self.health, options, now_ms)

@@ -28,6 +28,7 @@ from context_node.service.contexts.settings import ContextSettings
 from context_node.service.contexts.writes import Writes
 from context_node.service.feature_level import FeatureLevel
 from context_node.service.files.files import Files
+from context_node.service.files.leftovers import Leftovers
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import Tenants
 from context_node.service.policies import NamedPolicies
@@ -272,7 +273,8 @@ class Service:
         self.ledger = Ledger(**common)
         self.clock_resets = ClockResets(**common)
         self.loads = Loads(**common, feature_level=feature_level)
-        self.backups = Backups(
+        self.leftovers = Leftovers(bucket, cluster_id, lambda: self.backups.shard_origin(0))
+        self.backups: Backups = Backups(
             **common,
             loads=self.loads,
             erasures=self.erasures,

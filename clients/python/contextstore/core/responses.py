@@ -65,7 +65,7 @@ class Erased:
     """The seqs of tool results that were erased too, because they quoted the message. An example is
     the result of a tool that searches the chat's history."""
     advice: str = ""
-    """What to do if the bucket of files keeps erased files as old versions. Otherwise empty."""
+    """What to do if the bucket of files may keep erased files. Otherwise empty."""
 
 
 @dataclass(frozen=True)

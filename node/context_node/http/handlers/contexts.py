@@ -48,7 +48,6 @@ from context_node.http.schema.queries import ContextQuery, DeleteQuery, ListQuer
 from context_node.http.schema.responses import ContextsResponse
 from context_node.http.users import User, no_such_chat, require_role
 from context_node.service.contexts.writes import GENERATED_ID_BYTES
-from context_node.service.files.bucket import ADVICE_HEADER, known_obstacle
 from context_node.service.pages.shown_ids import last_shown
 from context_node.state.api.errors import (
     ContextNotFound,
@@ -135,13 +134,13 @@ async def delete_context(call: Call, context_id: str, query: DeleteQuery) -> Non
     """Delete or purge a context.
 
     By default this is a soft delete: the context can still be read, but rejects writes. With
-    `purge=true`, its history and window are permanently erased. If the bucket of files keeps erased
-    files as old versions, the header `X-Erasure-Advice` says so.
+    `purge=true`, its history and window are permanently erased. If the bucket of files may keep
+    erased files, the header `X-Erasure-Advice` says so.
     """
     if query.purge:
         await call.service.writes.purge_context(context_id, call.actor())
-        if advice := known_obstacle(call.service.files.bucket):
-            call.headers[ADVICE_HEADER] = advice
+        if advice := call.service.leftovers.advice:
+            call.headers["X-Erasure-Advice"] = advice
     else:
         await call.service.writes.delete_context(context_id)
 

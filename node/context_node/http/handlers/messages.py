@@ -56,7 +56,6 @@ from context_node.http.schema.responses import (
     MessagesResponse,
     VersionResponse,
 )
-from context_node.service.files.bucket import known_obstacle
 from context_node.service.pages.shown_ids import other_attempts, shown_group, shown_seq
 from context_node.state.api.errors import (
     ApiError,
@@ -208,7 +207,7 @@ async def _erase(
     if forks and (call.role == "member" or not call.may_read):
         forks, is_complete = [], False
     also = sorted({*steps, *result.derived})
-    advice = known_obstacle(service.files.bucket)
+    advice = service.leftovers.advice
     return ErasedResponse(seq, result.version, forks, is_complete, also or UNSET, advice or UNSET)
 
 

@@ -25,7 +25,6 @@ from context_node.http.schema.responses import (
     ErasureResponse,
     exported_fields,
 )
-from context_node.service.files.bucket import erasure_obstacle
 from context_node.service.privacy.audit import AuditPosition
 from context_node.service.privacy.selections import FIRST_PAGE, PageStart, Selector
 from context_node.state.api.errors import ContextNotFound, InvalidRequest
@@ -85,9 +84,9 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
     if page.next is None and metadata.keys() == {OWNER}:
         shared = await _erase_as_member(call, metadata[OWNER], selector.prefix, body.dry_run)
     obstacles = [_KEPT_PROFILES] if page.kept_profiles or start.has_kept_profiles else []
-    if page.next is None and (bucket := call.service.files.bucket) is not None:
+    if page.next is None:
         # Also if nothing was found: the files of an earlier attempt may be there.
-        obstacles += filter(None, [await erasure_obstacle(bucket)])
+        obstacles += filter(None, [await call.service.leftovers.check()])
     details.count = len(page.contexts)
     call.status = 200 if page.next is None else 202
     return ErasureResponse(

@@ -260,7 +260,7 @@ class ErasedResponse(msgspec.Struct, frozen=True):
     - `forks_complete`: false if `forks` may be incomplete. That happens if there are too many, a
       shard is unavailable, or the API key lacks the scope `read`.
     - `also_erased`: the other steps of an answer, and the tool results that quoted the message.
-    - `advice`: present if the bucket of files keeps erased files as old versions.
+    - `advice`: present if the bucket of files may keep erased files, as it does with versioning.
     """
 
     seq: Seq

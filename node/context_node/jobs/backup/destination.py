@@ -7,7 +7,7 @@ backup code tolerates incomplete listings and detects corrupt downloads.
 import asyncio
 import os
 import re
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncGenerator, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
@@ -85,8 +85,6 @@ class Destination:
         self._store = store if first is None else first
         self._later_store, self._quick_store = store, self._store
         self._secrets = secrets
-        self.has_kept_versions = False
-        """Whether `may_keep_versions` has ever been true. Versioning cannot be turned off again."""
 
     def adopt(self, other: "Destination") -> None:
         """Switch to the newer credentials of `other`, which must have the same URL."""
@@ -125,7 +123,7 @@ class Destination:
             return _info(await self._store.head_async(path))
         return None
 
-    async def files(self, folder: str) -> AsyncIterator[FileInfo]:
+    async def files(self, folder: str) -> AsyncGenerator[FileInfo]:
         """List the files under a folder of the backup storage, in any order.
 
         The storage service may omit files from a listing, so an unlisted file may still exist.
@@ -142,14 +140,8 @@ class Destination:
 
     async def may_keep_versions(self) -> bool:
         """Return whether deleted files may stay as old versions, because versioning is on or only
-        suspended."""
-        if await self._probe_versions():
-            self.has_kept_versions = True
-        return self.has_kept_versions
-
-    async def _probe_versions(self) -> bool:
-        """obstore can neither list nor delete versions, and cannot read a bucket's configuration.
-        So this deletes a file, and asks for its version."""
+        suspended. obstore can neither list nor delete versions, and cannot read a bucket's
+        configuration. So this deletes a file, and asks for its version."""
         version = (await self._put(VERSIONS_PROBE, b"probe"))["version"]
         await self.delete(VERSIONS_PROBE)
         with self._errors(f"read {VERSIONS_PROBE} from"), suppress(FileNotFoundError):

@@ -9,6 +9,7 @@ from context_node.base.security.files import LOOK_S, WatchedSecret
 from context_node.control.health.services import ServiceHealth
 from context_node.jobs.backup.destination import Destination, open_destination
 from context_node.jobs.backup.errors import AccessDenied, BackupError, BackupFailed, BackupRefused
+from context_node.service.files.leftovers import Leftovers
 
 PROBE_S = 20.0
 """The interval between health checks of the object storage."""
@@ -17,24 +18,6 @@ PROBE_TIMEOUT_S = 15.0
 PROBE_PATH = "probe"
 """The path that the object storage's health check lists and reads. Nothing is stored there, so the
 check transfers no data."""
-
-VERSIONS_PROBE_S = 3_600.0
-"""The interval between checks for versioning, each of which writes and deletes an object."""
-
-ADVICE_HEADER = "X-Erasure-Advice"
-"""Carries `known_obstacle` in the response to a purge, which has no body."""
-
-ERASURE_TIMEOUT_S = 5.0
-"""How long an erasure waits for the bucket."""
-
-_VERSIONS_STAY = (
-    "The bucket of files has versioning, so erased files stay in it as old versions, which the"
-    " nodes cannot delete. Delete those versions, or move to a bucket that never had versioning."
-)
-_NOT_CHECKED = (
-    "The bucket of files cannot be used now, so erased files may stay in it. Repeat the erasure"
-    " when `contextstore cluster status` shows that it is healthy."
-)
 
 
 def open_bucket(url: str, credentials_dir: Path | None) -> Destination:
@@ -63,23 +46,9 @@ def open_bucket(url: str, credentials_dir: Path | None) -> Destination:
     return open_destination(url, os.environ, credentials=credentials)
 
 
-async def erasure_obstacle(bucket: Destination) -> str:
-    """Return why erased files may stay in the bucket and what to do about it, or "" if they go."""
-    try:
-        async with asyncio.timeout(ERASURE_TIMEOUT_S):
-            return _VERSIONS_STAY if await bucket.may_keep_versions() else ""
-    except (BackupError, TimeoutError):
-        return _NOT_CHECKED
-
-
-def known_obstacle(bucket: Destination | None) -> str:
-    """Like `erasure_obstacle`, but from the last check, so that no request waits for the bucket."""
-    return _VERSIONS_STAY if bucket is not None and bucket.has_kept_versions else ""
-
-
 class BucketWatch:
     """Checks regularly that the object storage for attached files can be read, and reports the
-    result in `health`. It also reports versioning, and failed writes, which it gets from the
+    result in `health`. It also reports `leftovers`, and failed writes, which it gets from the
     `write_error` callback."""
 
     def __init__(
@@ -87,11 +56,13 @@ class BucketWatch:
         bucket: Destination,
         credentials_dir: Path | None,
         write_error: Callable[[], BackupError | None],
+        leftovers: Leftovers,
     ) -> None:
         self.health = ServiceHealth()
         self._bucket = bucket
         self._credentials_dir = credentials_dir
         self._write_error = write_error
+        self._leftovers = leftovers
         self._secret = WatchedSecret(credentials_dir)
         self._is_outdated = credentials_dir is not None
 
@@ -99,20 +70,18 @@ class BucketWatch:
         """Monitor the health of the bucket that stores attached files, until cancelled. A test read
         is made every `PROBE_S` seconds, and whenever the credentials change."""
         loop = asyncio.get_running_loop()
-        probe_at_s, versions_at_s, probe_error, last = 0.0, 0.0, None, None
+        probe_at_s, probe_error, last = 0.0, None, None
         while True:
             if self._secret.has_changed():
                 self._is_outdated, probe_at_s = True, 0.0
             if loop.time() >= probe_at_s:
                 probe_error = await self._probe()
                 probe_at_s = loop.time() + PROBE_S
-            is_due = loop.time() >= versions_at_s and not self._bucket.has_kept_versions
-            if is_due and probe_error is None:
-                await erasure_obstacle(self._bucket)
-                versions_at_s = loop.time() + VERSIONS_PROBE_S
+                if probe_error is None:
+                    await self._leftovers.refresh()
             error = probe_error or self._write_error()
             if error is None:
-                self.health.set_healthy(known_obstacle(self._bucket))
+                self.health.set_healthy(self._leftovers.advice)
             elif error is not last:
                 self._note(error)
             last = error
