@@ -136,10 +136,11 @@ async def test_a_block_does_not_repeat_what_a_note_quotes():
 
 @pytest.mark.slow
 @pytest.mark.full
-async def test_w20_a_block_repeats_a_noted_correction_of_an_old_answer():
-    old = chat("My address for parcels is 12 Elm Street.", "Parcels go to 12 Elm Street.")
-    change = "My address for parcels is now 9 Oak Road."
-    history = [*talk(2), *old, *chat(change, "Ok."), *talk(30, 25)]
+@pytest.mark.parametrize(("subject", "turns"), [("address for parcels", 0), ("address", 6)])
+async def test_w20_a_block_repeats_a_noted_correction_of_an_old_answer(subject: str, turns: int):
+    old = chat(f"My {subject} is 12 Elm Street.", "Parcels go to 12 Elm Street.")
+    change = f"My {subject} is now 9 Oak Road."
+    history = [*talk(2), *old, *talk(turns), *chat(change, "Ok."), *talk(30, 25)]
     async with context({"strategy": "semantic"}, history) as api:
         window = await step(api, chat("Where do parcels go?")[0])
     *earlier, block, _ = map(str, window["messages"])

@@ -19,7 +19,6 @@ from context_node.state.window.recalled_blocks import (
     Place,
     Quote,
     block_item,
-    noted_places,
     quoted_seqs,
     with_needs,
 )
@@ -30,7 +29,7 @@ from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, TEXT
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.blocks import profile_block, with_block
 from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem
-from context_windows.window.synthetic_items import RecalledItem, list_entries
+from context_windows.window.synthetic_items import RecalledItem
 from context_windows.window.window import Window
 
 # The margin also lets a read with a slightly smaller budget keep the quotes.
@@ -206,8 +205,9 @@ class _Choice:
             self.failure = skipped("not_needed")
             return None
         tokens_max = min(tokens_max, candidates.tokens_max)
-        known = {*shown, *noted_places(list_entries(items))}
-        taken = _fitting(outside, tokens_max - candidates.frame_tokens, candidates, known)
+        # A note's quote does not count as shown. It has no number, and the model reads it earlier,
+        # so an outdated quote would seem to be the newer one.
+        taken = _fitting(outside, tokens_max - candidates.frame_tokens, candidates, shown)
         self.failure = skipped("no_room")
         if not taken:
             return None
@@ -228,13 +228,13 @@ def _shown_places(items: Sequence[Item]) -> Set[Place]:
 
 
 def _fitting(
-    quotes: Sequence[Quote], room: int, candidates: Candidates, known: Set[Place]
+    quotes: Sequence[Quote], room: int, candidates: Candidates, shown: Set[Place]
 ) -> list[Quote]:
     """Choose which excerpts of older messages to show to the model, using at most `room` tokens.
-    Each comes with those that it needs, unless the window has them (`known`). `quotes` must have
+    Each comes with those that it needs, unless the window has them (`shown`). `quotes` must have
     the most relevant first."""
     by_place, needs = {quote.place: quote for quote in quotes}, dict(candidates.needs)
-    taken, places, days = dict[Place, Quote](), set(known), set[str]()
+    taken, places, days = dict[Place, Quote](), set(shown), set[str]()
     for quote in quotes:
         if quote.score == ONLY_NEEDED or quote.place in taken:
             continue
