@@ -68,7 +68,7 @@ _REPEATED_IN_PARTS = ("format", "content", "toolInvocations", "reasoning")
 _PARENT_IDS = ("parent_message_id", "parent_id")
 _ZONE = re.compile(r":[^:]*[Z+-]|UTC$")
 _MISSING_ID = re.compile(
-    r"\s*(NULL|Null|null|\(null\)|\[NULL\]|\\N|None|NaN|nan|NA|<NA>|#?N/A|#REF!|undefined|-|)\s*"
+    r"\s*+(NULL|Null|null|\(null\)|\[NULL\]|\\N|None|NaN|nan|NA|<NA>|#?N/A|#REF!|undefined|-|)\s*"
 )
 _FLOAT_ID = re.compile(r"\d+\.0+|\d([.,]\d+)?[Ee]\+\d+")
 _METADATA_BYTES_MAX = 16 * 1024

@@ -38,7 +38,7 @@ ROOM_SHARE = 0.75
 leave. The rest is for the newest messages."""
 
 _MARKUP = re.compile(
-    r"<(?=\s*/?\s*(?:passage|recalled|s>|start_of_turn|end_of_turn)|[|\uff5c])", re.I
+    r"<(?=\s*+/?\s*+(?:passage|recalled|s>|start_of_turn|end_of_turn)|[|\uff5c])", re.I
 )
 """Begins one of our own tags or a chat template's token. Other markup may be what was asked for."""
 
