@@ -80,8 +80,21 @@ def test_a_long_text_in_utf16_arrives_whole() -> None:
         table() + ",,,,\r\n\r\n",
         table(rows=ROWS[:1]) + "\ufeff" + table(rows=ROWS[1:]),
         table(quoting=csv.QUOTE_ALL).replace('","', '", "'),
+        table() + "  \r\n",
+        table(rows=[[row[0], row[1].ljust(10), *row[2:]] for row in ROWS]),
     ],
-    ids=["mac", "words", "unnamed", "join", "nulls", "blank", "appended", "spaces"],
+    ids=[
+        "mac",
+        "words",
+        "unnamed",
+        "join",
+        "nulls",
+        "blank",
+        "appended",
+        "spaces",
+        "indent",
+        "char",
+    ],
 )
 def test_an_untidy_table_reads_like_a_clean_file(clean, content: str) -> None:
     assert read(content.encode()) == clean

@@ -92,7 +92,9 @@ def read_rows(
         header_cells = next(reader)
         text_name = folded(column(dict.fromkeys(header.names, ""), TEXTS))
         has_repeats = len({*map(folded, header.names)}) < len(header.names)
-        for cells in filter(any, reader):
+        for cells in reader:
+            if not any(map(str.strip, cells)):
+                continue
             if len(cells) != len(header.names):
                 raise csv.Error(f"{len(cells)} values for {len(header.names)} columns")
             if [cells[0].removeprefix("\ufeff"), *cells[1:]] == header_cells:

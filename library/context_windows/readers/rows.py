@@ -88,7 +88,7 @@ class RowReader:
         """Counts of how the rows were interpreted, to report to the user. Each key is a plural
         phrase, such as "Times without a zone, read as UTC"."""
         self.left_out: Counter[str] = Counter()
-        self._roles = {**ROLES, **roles}
+        self._roles = {**ROLES, **{name.strip(): role for name, role in roles.items()}}
         self.user_rows: list[dict[str, Any]] = []
         """The rows with the role `user`. Only they name the user: others may have a bot's id."""
 
@@ -130,7 +130,7 @@ class RowReader:
     def from_sharegpt(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Convert ShareGPT messages to rows for `read`. Unknown speakers, such as the characters of
         a story, are read as the user and counted in `notes`."""
-        roles = [self._roles.get(str(row.get("from")).lower()) for row in rows]
+        roles = [self._role_of(row.get("from")) for row in rows]
         pairs = zip(rows, roles, strict=True)
         rows = [{**row, "from": role} if role else row for row, role in pairs]
         messages = read_sharegpt(rows).messages
@@ -278,20 +278,24 @@ class RowReader:
             self.notes["Times in the future, replaced by now"] += 1
         return {"inserted_at": time}
 
+    def _role_of(self, speaker: object) -> str | None:
+        # A column of SQL's type `char` is padded with spaces.
+        return self._roles.get(str(speaker).strip().lower())
+
     def _take_role(self, row: dict[str, Any]) -> None:
         """Find the column that names the speaker, and replace it with a standard `role`. Columns
         with a known role as their value are preferred, because `sender` may contain a person's name
         while `type` contains the role. Raises `InvalidRecord` for an unknown role."""
         name = column(row, ["role"])
         if not name:
-            known = {key: 1 for key in row if str(row[key]).lower() in self._roles}
+            known = {key: 1 for key in row if self._role_of(row[key])}
             name = column(known, (*SPEAKERS, "message_type", "type")) or column(row, SPEAKERS)
         if not name and isinstance(row.get("type"), str) and _is_unknown_speaker(row):
             name = "type"
         if not name or (name == "type" and _format(row) == "langchain"):
             return
         given = row[name]
-        if (role := self._roles.get(str(given).lower())) is None:
+        if (role := self._role_of(given)) is None:
             raise InvalidRecord(
                 f"The role {given!r:.40} in `{name}` is unknown. Say what it is, such as with"
                 f" --role '{given!s:.40}=assistant'."
