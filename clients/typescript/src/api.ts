@@ -620,6 +620,7 @@ export interface components {
          *         - `forks_complete`: false if `forks` may be incomplete. That happens if there are too many, a
          *           shard is unavailable, or the API key lacks the scope `read`.
          *         - `also_erased`: the other steps of an answer, and the tool results that quoted the message.
+         *         - `advice`: present if the bucket of files may keep erased files, as it does with versioning.
          */
         ErasedResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -629,6 +630,7 @@ export interface components {
             forks: string[];
             forks_complete: boolean;
             also_erased?: number[];
+            advice?: string;
         };
         /**
          * ErasureResponse
