@@ -191,3 +191,23 @@ async def test_w20_no_old_offer_is_recalled_before_a_yes(reply: str, is_recalled
     block = await recalled(history, reply)
 
     assert "on Monday" in block and ("Shall I cancel" in block) == is_recalled
+
+
+@pytest.mark.slow
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("text", "is_recalled"),
+    [
+        ("continue", False),
+        ("Make it shorter.", False),
+        ("You can do better than this", False),
+        ("Continue the series of primes from before.", True),
+        ("Show me that series.", True),
+        ("The series, what was it?", True),
+    ],
+)
+async def test_w20_a_follow_up_gets_no_block_unasked(text: str, is_recalled: bool):
+    history = chat("Continue this series of primes, and make it shorter and better: 2, 3", "5")
+    policy = {"strategy": "last_n", "recall": {"when": "auto"}}
+    assert bool(await recalled(history, text, policy)) == is_recalled
+    assert await recalled(history, text, ALWAYS)

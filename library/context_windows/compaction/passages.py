@@ -17,6 +17,9 @@ from context_windows.window.sentences import WORD_BYTES
 NEARBY_SENTENCES = 2
 """A passage may need this many sentences on each side, such as one that limits it."""
 
+FOLLOW_UP_WORDS_MAX = 8
+
+_BARE_PRONOUN = re.compile(r"(?ai)\b(?:it|them)\b|\b(?:this|that)[.! ]*+$")
 _PIECE = re.compile(r".{1,100}(?:\s|$)|.{1,100}", re.DOTALL)
 """Matches a piece of a text that has no sentences, such as JSON."""
 
@@ -63,6 +66,17 @@ def is_decision(text: str) -> bool:
     found = sentences.split_sentences(text)
     asks = any(sentences.is_question(each.rstrip()) for each in found)
     return any(map(sentences.is_yes_or_no, found[:1])) and not asks
+
+
+def is_follow_up(text: str) -> bool:
+    """Whether a message has no subject but the answer before it, as "Continue" or "Make it
+    shorter". Directly after a block, it would seem to be about that."""
+    words = sentences.count_words(text[:LONG_CHARS])
+    if words > FOLLOW_UP_WORDS_MAX or len(text) > LONG_CHARS:
+        return False
+    if words <= sentences.ASSENT_WORDS_MAX and is_decision(text):
+        return True
+    return bool(_BARE_PRONOUN.search(text)) and not sentences.is_question(text.rstrip())
 
 
 def repeats(text: str, before: str) -> bool:

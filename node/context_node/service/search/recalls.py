@@ -62,6 +62,7 @@ from context_node.state.window.recalled_blocks import (
     noted_places,
 )
 from context_node.state.window.stored_items import shared_blocks
+from context_windows.compaction.passages import is_follow_up
 from context_windows.compaction.plan import Plan, free_tokens
 from context_windows.window.extents import Listed, Recalled, held_ranges
 from context_windows.window.list_entries import list_tokens
@@ -192,7 +193,8 @@ class Recaller:
                 skips_profile = search.has_profile or context.meta.sharing.has_no_profile
                 if not is_searched and (skips_profile or peers is None):
                     return command
-                own = search if is_searched else None
+                is_unwanted = search.ratio > 0 and is_follow_up(question)
+                own = search if is_searched and not is_unwanted else None
                 found = await self._find(
                     replica, context, own, asking, needs_profile=not skips_profile
                 )
