@@ -22,7 +22,7 @@ def generated_files() -> dict[Path, str]:
             of_tools, tool_definitions, "HISTORY_TOOLS", "PROFILE_TOOLS"
         ),
         TYPESCRIPT / "frameworks/marks.ts": _module(
-            of_marks, marks, "MARKS", "UNFINISHED", "ENDING", "OUTCOMES", "STORED"
+            of_marks, marks, "MARKS", "UNFINISHED", "ENDING", "ERROR", "OUTCOMES", "STORED"
         ),
         ROOT / "console/src/marks.ts": _module(of_marks, marks, "MARKS", "ERROR", "CAUSE"),
     }

@@ -8,6 +8,7 @@ from typing import Any
 import httpx
 import pytest
 
+from context_node.service.answers.remedies import FILTERED
 from contextstore import Context
 from formats import validators
 from formats.provider import Answer, Call, Meter, Provider, Rejection, Request, running
@@ -196,6 +197,54 @@ def test_a_question_that_is_refused_costs_one_answer(
     assert_requests_are_kept(name, chat, provider)
 
 
+def test_a_finish_reason_is_a_refusal_too(
+    ask: Ask, provider: Provider, node: RunningNode, chat: Context
+) -> None:
+    provider.answer = lambda at: Answer(is_blocked=True) if "poison" in words(at) else model(at)
+
+    answers = [ask("Hello"), ask("Say poison"), ask("Then pay"), ask("Bye")]
+
+    assert [each["ending"] for each in answers] == ["completed", "failed", "completed", "completed"]
+    assert (answers[2]["hidden"], answers[2]["paid"], len(provider.answered)) == ([3], 1, 6)
+    assert page(node, chat)[3]["metadata"]["error"] == answers[1].get("error", FILTERED) == FILTERED
+
+
+def test_the_page_says_that_a_filter_has_refused_the_question(
+    ask: Ask, provider: Provider, node: RunningNode, chat: Context
+) -> None:
+    provider.answer = refusing(bool, 400, "Filtered for org-secret.", code="content_filter")
+
+    answer = ask("Say poison")
+
+    assert page(node, chat)[1]["metadata"]["error"] == answer.get("error", FILTERED) == FILTERED
+    assert "secret" not in json.dumps([answer, [*chat.history()]])
+
+
+@pytest.mark.parametrize("name", ["typescript"], indirect=True)
+@pytest.mark.parametrize(
+    ("how", "status"),
+    [({"stream": "writer"}, 400), ({"stream": "message"}, 400), ({"responses": True}, 200)],
+    ids=str,
+)
+def test_a_refusal_inside_a_stream_is_remedied(
+    ask: Ask, provider: Provider, how: Json, status: int
+) -> None:
+    def answer(request: Request) -> Answer:
+        if "poison" in words(request):
+            raise Rejection(status, "Your prompt was flagged.", code="invalid_prompt")
+        if words(request).count("word") > 2_700:
+            raise Rejection(status, "Your input exceeds the context window of this model.")
+        return Answer(text="Fine.")
+
+    provider.answer = answer
+
+    answers = [ask(text, **how) for text in ("poison", *["word " * 1_000] * 3)]
+
+    assert [each["ending"] for each in answers] == ["failed", *["completed"] * 3]
+    assert (answers[0]["error"], answers[1]["hidden"]) == (FILTERED, [1])
+    assert answers[3]["token_budget"]
+
+
 def test_a_link_that_dies_later_costs_no_answer(ask: Ask, provider: Provider) -> None:
     ask("What is this?", image=LINK)
     ask("And so?")
@@ -252,6 +301,18 @@ def test_a_trial_that_does_not_help_hides_nothing(
 
     assert (endings, len(provider.rejected), chat.page().hidden) == (["failed"] * 2, 3, [])
     assert all(text in words(provider.answered[-1]) for text in ("One", "Two", "Three"))
+
+
+def test_a_trial_that_helps_by_chance_leaves_a_valid_window(
+    ask: Ask, provider: Provider, chat: Context, name: str
+) -> None:
+    provider.answer = refusing(lambda _: len(provider.rejected) < 2, 400, "Something is wrong.")
+
+    endings = [ask(text)["ending"] for text in ("Innocent", "Then pay and pay", "Bye")]
+
+    assert (endings, chat.page().hidden) == (["failed", "completed", "completed"], [])
+    assert ["Innocent" in words(each) for each in provider.answered] == [False] * 3 + [True]
+    assert_requests_are_kept(name, chat, provider)
 
 
 def test_a_withdrawn_answer_leaves_the_page_and_the_window_but_its_calls_stay(

@@ -86,27 +86,43 @@ export function wasMarked(text: string): boolean {
   return markedTexts.has(text);
 }
 
-export function failureOf(error: unknown, reason = reasonForUser(error)): Failure {
+/** Without a `reason`, the node has the words for a provider's refusal. */
+export function failureOf(error: unknown, reason?: string): Failure {
+  const refusal = refusalIn(error);
+  reason ??= refusal ? undefined : reasonForUser(error);
   const failure = {
     error: reason?.slice(0, CHARS_MAX) || undefined,
     cause: causeOf(error).slice(0, CHARS_MAX),
     [ERROR_TYPE]: error instanceof Error ? error.name : undefined,
   };
-  if (!(error instanceof Withdrawn)) return { ...failure, refusal: refusalIn(error) };
+  if (!(error instanceof Withdrawn)) return { ...failure, refusal };
   const withdraw = error instanceof Rejected ? "question" : "answer";
   return { ...failure, error: failure.error ?? "This answer was withdrawn.", withdraw };
 }
 
 /** Return the status and the body with which a provider has refused a request, if it has. */
 export function refusalIn(error: any): Refusal | undefined {
-  // The AI SDK passes an error event of the provider's stream on as it is.
-  if (error && Object.getPrototypeOf(error) === Object.prototype && !statusOf(error))
-    return { status: 200, body: JSON.stringify(error).slice(0, BODY_CHARS_MAX) };
-  const refused = [error?.lastError, error, error?.cause].find((each) => statusOf(each));
-  const status = statusOf(refused) ?? 0;
-  if (status < 400 || status >= 500) return undefined;
-  const body = refused.responseBody ?? JSON.stringify(refused.error) ?? `${refused.message}`;
-  return { status, body: body.slice(0, BODY_CHARS_MAX) };
+  if (error instanceof Marked) return undefined;
+  for (const each of [error?.lastError, error, error?.cause]) {
+    const event = eventIn(each);
+    const status = event ? 200 : (statusOf(each) ?? 0);
+    if (!event && (status < 400 || status >= 500)) continue;
+    const body = event ?? each.responseBody ?? JSON.stringify(each.error) ?? `${each.message}`;
+    return { status, body: body.slice(0, BODY_CHARS_MAX) };
+  }
+  return undefined;
+}
+
+/** Return the text of an error that came inside a stream. The node looks for a status in it. */
+function eventIn(error: any): string | undefined {
+  if (error instanceof FrameworkError) return error.message;
+  if (error instanceof BrokenStream) return /: (.*)/s.exec(error.message)?.[1];
+  // The AI SDK guesses a status for an event of OpenAI's.
+  if (error?.data?.sequence_number !== undefined) return JSON.stringify(error.data);
+  if (!error || statusOf(error)) return undefined;
+  const isPlain = Object.getPrototypeOf(error) === Object.prototype;
+  const event = isPlain ? error : (error.error ?? error.data); // As the two SDKs keep it.
+  return event?.message || event?.error ? JSON.stringify(event) : undefined;
 }
 
 /** Return what a page may show of an error, if anything. */

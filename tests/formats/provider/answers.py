@@ -35,6 +35,8 @@ class Answer:
     calls: Sequence[Call] = ()
     usage: Usage = field(default_factory=Usage)
     """Made up, unless it comes from a `Meter`."""
+    is_blocked: bool = False
+    """Whether a filter has ended the response. Only its finish reason tells."""
 
 
 class Request(NamedTuple):
@@ -52,7 +54,8 @@ class Request(NamedTuple):
 
 
 class Rejection(Exception):
-    """An answerer raises this to respond with an error, although the request is well-formed."""
+    """An answerer raises this to respond with an error, although the request is well-formed. With
+    the status 200, the error is an event of the stream."""
 
     def __init__(self, status: int, message: str, **fields: str) -> None:
         self.status, self.message, self.fields = status, message, fields

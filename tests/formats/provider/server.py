@@ -92,6 +92,11 @@ class Provider:
                 self.rejected.append(self.answered.pop())
                 sent = api.error(rejection.message)
                 sent = {**sent, "error": {**sent["error"], **rejection.fields}}
+                if rejection.status == 200:
+                    event = Event("error", {"type": "error", "sequence_number": 0, **sent})
+                    return await streamed(http, iter([event]))
+                if api is GEMINI:  # Its SDK takes the status from the body.
+                    sent["error"]["code"] = rejection.status
                 return web.json_response(sent, status=rejection.status)
             if not is_streamed:
                 return web.json_response(response)

@@ -36,9 +36,9 @@ async function answer(asked) {
     if (asked.guard === "question") throw new Rejected("We cannot help with that.");
     return asked.passages ?? [];
   };
-  const ask = (window) =>
+  const call = (window) =>
     ai.streamText({
-      model: openai.chat(model),
+      model: asked.responses ? openai.responses(model) : openai.chat(model),
       instructions,
       maxRetries: 0,
       stopWhen: ai.isStepCount(9),
@@ -46,6 +46,12 @@ async function answer(asked) {
       experimental_transform: asked.guard === "answer" ? guard : [],
       ...window,
     });
+  const asUiStream = (window, { onError }) =>
+    ai.toUIMessageStream({
+      stream: call(window).stream,
+      onError: asked.stream === "writer" ? onError : (error) => error.message,
+    });
+  const ask = asked.stream ? asUiStream : call;
   const onAnswer = ({ text, ending, tokenBudget = null, hidden = [] }) =>
     Object.assign(seen, { text, ending, token_budget: tokenBudget, hidden });
   let stored;

@@ -8,6 +8,8 @@ An app takes a question as `{"chat": …, "id": …, "text": …}`, and returns 
 - `passages`: what the app's search finds. With `in_ask`, the app adds their texts itself.
 - `replaces` or `regenerate`.
 - `guard`: `question` or `answer`, which the app's own guard then objects to.
+- In TypeScript, `responses` for that API of OpenAI, and `stream` to return a stream of UI messages.
+  Its errors are worded by the `writer`, or are their own `message`.
 
 The result also has `paid`, the number of its tool's calls, and `query`, which its search got.
 """

@@ -15,7 +15,7 @@ from contextstore.core.errors import TOOL_FAILED, Stopped, ToolError, TurnTaken,
 from contextstore.core.exchange import Steps, logger
 from contextstore.core.messages import JsonObject
 from contextstore.core.outputs import Output
-from contextstore.core.refusals import follows_tools, refusal_in
+from contextstore.core.refusals import AskAgain, follows_tools, refusal_in
 from contextstore.core.responses import Passage, ToolCall, Window
 from contextstore.core.results import error_message, result_message
 from contextstore.core.turns import TurnCalls
@@ -205,10 +205,12 @@ def _ask_model(job: Job) -> Generator[Work, Any, bool]:
     window = yield turn.window(job.read)
     if turn.guarded and not runs_tools and window.body.keys() & {"tools", "toolConfig"}:
         raise TypeError(f"These tools need an approval: {', '.join(turn.guarded)}. {UNGUARDED}")
-    output = Output(turn, runs_tools, is_resuming=bool(window.waiting_calls))
+    output = Output(turn, job.read, runs_tools, is_resuming=bool(window.waiting_calls))
     try:
         whole = yield AskModel(window, output)
         yield output.finish(whole)
+    except AskAgain:
+        return False
     except Exception as error:
         yield output.hand_in_results()
         refusal = None if output.has_begun or turn.state != "running" else refusal_in(error)

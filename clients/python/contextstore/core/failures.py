@@ -15,17 +15,13 @@ from contextstore.core.errors import (
 )
 from contextstore.core.exchange import logger
 from contextstore.core.messages import JsonObject
-from contextstore.core.refusals import refusal_in
+from contextstore.core.refusals import FrameworkError, refusal_in
 
 CHARS_MAX = 2_000
 
 
 class Stalled(TimeoutError):
     """Neither the model nor a tool has made progress in time."""
-
-
-class FrameworkError(Exception):
-    """A framework's stream has had an `error` chunk, with this text."""
 
 
 def error_of_chunk(text: str) -> Exception:
@@ -68,7 +64,8 @@ def _reason_for_user(error: object) -> str | None:
         return str(error)
     if isinstance(error, TimeoutError):
         return "The answer has taken too long. Try again."
-    if isinstance(status := getattr(error, "status_code", None), int):
+    # The node has the words for a refusal.
+    if isinstance(status := getattr(error, "status_code", None), int) and not refusal_in(error):
         return f"The model's provider has responded with the status {status}. Try again."
     return None
 

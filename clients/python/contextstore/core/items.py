@@ -5,7 +5,9 @@ import re
 from dataclasses import dataclass
 from typing import Any
 
+from contextstore.core.endings import word_of
 from contextstore.core.messages import JsonObject, json_value
+from contextstore.core.refusals import FrameworkError
 
 
 @dataclass(frozen=True)
@@ -103,7 +105,7 @@ def is_candidate(item: Any) -> bool:
 
 def items_in(candidate: Any) -> list[Any]:
     """Return a candidate as other items: the texts of a partial one, or else its whole message.
-    Raises `RuntimeError` if it only reports an error."""
+    Raises `FrameworkError` if it only reports an error."""
     parts = _field(candidate.content, "parts") or []
     if _field(candidate, "partial"):
         return [Reasoning(each.text) if each.thought else each.text for each in parts if each.text]
@@ -113,7 +115,8 @@ def items_in(candidate: Any) -> list[Any]:
         fields = json_value(candidate)
         return [{"candidates": [fields], "usage_metadata": fields.get("usage_metadata")}]
     if code := _field(candidate, "error_code"):
-        raise RuntimeError(f"{code}: {_field(candidate, 'error_message')}")
+        error = {"code": word_of(code), "message": _field(candidate, "error_message")}
+        raise FrameworkError(json.dumps(error))
     return []
 
 

@@ -8,6 +8,7 @@ import dataclasses
 from typing import Any
 
 from contextstore.core.chunks import Chunks
+from contextstore.core.contexts import WindowRead
 from contextstore.core.drafts import Draft
 from contextstore.core.endings import Ending, reasons_in
 from contextstore.core.errors import Stopped
@@ -26,6 +27,7 @@ from contextstore.core.items import (
 )
 from contextstore.core.messages import JsonObject, extract_messages, json_value
 from contextstore.core.raw_streams import MoreText
+from contextstore.core.refusals import AskAgain, refusal_by
 from contextstore.core.refused_results import size_of
 from contextstore.core.responses import ToolCall
 from contextstore.core.running_calls import RunningCalls, running_ids
@@ -43,7 +45,10 @@ RECEIPT_BYTES = 1 << 10
 class Output:
     """Takes the items of one call of `ask`. Call `finish` after the last."""
 
-    def __init__(self, turn: TurnCalls, runs_tools: bool, is_resuming: bool) -> None:
+    def __init__(
+        self, turn: TurnCalls, read: WindowRead, runs_tools: bool, is_resuming: bool
+    ) -> None:
+        self._read = read
         self._turn, self._runs_tools, self._clock = turn, runs_tools, turn.clock
         self._chunks: Chunks | None = None
         """The model's response so far, since the last whole message."""
@@ -73,8 +78,10 @@ class Output:
     @property
     def has_begun(self) -> bool:
         """Whether the model has said anything, or `ask` was given calls to run."""
-        has_words = any(part.get("text") for part in self._turn.draft.parts)
-        return self._is_resuming or self._has_stored or self._ui is not None or has_words
+        draft = self._turn.draft
+        has_steps = self._ui is not None and bool(draft.held)
+        has_output = has_steps or any(map(_is_output, draft.parts))
+        return self._is_resuming or self._has_stored or has_output
 
     def add_quickly(self, item: Any) -> bool:
         """Add more of the text that goes with the heartbeats, which takes no request. Returns False
@@ -200,6 +207,8 @@ class Output:
         """Store whole messages in place of the text that was shown for them."""
         turn, messages = self._turn, [*map(without_exceptions, extract_messages([whole]))]
         self._reasons = reasons_in(whole[-1] if isinstance(whole, list | tuple) else whole)
+        if len(messages) == 1:  # Several may have calls that an SDK has run.
+            yield from self._check_not_refused()
         self._is_resuming &= not (turn.draft.text or any(map(is_by_model, messages)))
         data = [part for part in turn.draft.parts if "text" not in part]
         earlier = [Draft(data).message()] if data else []
@@ -214,6 +223,12 @@ class Output:
         self._asks_again = not turn.draft.held and turn.messages[-1]["role"] == "assistant"
         if has_more and not (turn.open_calls or turn.draft.held):  # It is between two steps.
             turn.check_not_leaving()
+
+    def _check_not_refused(self) -> Steps[None]:
+        """Raise `AskAgain` if the finish reason is a refusal that another window may mend."""
+        refusal = None if self.has_begun else refusal_by(self._reasons)
+        if refusal is not None and (yield from self._turn.report_refusal(refusal, self._read)):
+            raise AskAgain
 
     def _finish_messages(self) -> Steps[None]:
         turn, draft = self._turn, self._turn.draft
@@ -267,7 +282,9 @@ class Output:
         if self._chunks is not None or self._has_stored:
             raise TypeError("`ask` may yield strings and messages, or UI chunks, but not both.")
         earlier: JsonObject = draft.held.pop() if draft.held else {"parts": [STEP_START]}
-        draft.parts = [*earlier["parts"], *draft.parts]
+        # A run that was refused may have begun a step, and a text without words.
+        kept = [part for part in draft.parts if part != STEP_START and part.get("text") != ""]
+        draft.parts = [*earlier["parts"], *kept]
         if "usage" in earlier:  # The message's next form replaces it.
             self._turn.unreported.add(earlier["usage"])
         self._ui = UiParts(draft.parts)
@@ -313,6 +330,7 @@ class Output:
     def _finish_ui(self) -> Steps[None]:
         turn, draft = self._turn, self._turn.draft
         assert self._ui is not None
+        yield from self._check_not_refused()
         self._ui.end_texts()
         if draft.held and not any(map(_is_output, draft.parts)):  # The last step is empty.
             last = draft.held.pop()

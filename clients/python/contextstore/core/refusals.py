@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -16,6 +16,21 @@ CAUSES_MAX = 5
 _TOOL_RESULT = re.compile(
     r'"role": "tool"|"type": "(tool_result|\w+_call_output)"|"(functionResponse|toolResult)":'
 )
+_ORDINARY_END = re.compile(r"stop|end_turn|complete|length|max_|tool|call|eos", re.IGNORECASE)
+
+
+class FrameworkError(Exception):
+    """A framework has caught an exception, and reported this text in its stream."""
+
+
+class AskAgain(Exception):
+    """The provider has ended its response with a refusal, and the node has another window."""
+
+
+def refusal_by(reasons: Sequence[str]) -> JsonObject | None:
+    """Return a finish reason that may stand for a refusal, in the form of one."""
+    unusual = [each for each in reasons if not _ORDINARY_END.search(each)]
+    return {"status": 200, "body": json.dumps({"finish_reason": unusual[0]})} if unusual else None
 
 
 def refusal_in(error: object) -> JsonObject | None:
@@ -38,6 +53,8 @@ def follows_tools(error: object) -> bool:
 
 
 def _status(error: Any) -> object:
+    if isinstance(error, FrameworkError):  # The node looks for a status in its text.
+        return 200
     if isinstance(error, BrokenStream) or type(error).__name__ == "APIError":  # OpenAI's
         return 200 if _details(error) else None  # It was an event of the stream.
     response = getattr(error, "response", None)

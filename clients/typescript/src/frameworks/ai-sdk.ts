@@ -353,9 +353,8 @@ async function callModel<TOOLS extends ToolSet>(
     const passages = await findPassages(options.passages, begun.query);
     const given = passages.length ? await writer.givePassages(passages) : undefined;
     for (const source of given?.sources ?? []) own.writer.write(source as UIMessageChunk);
-    own.onFailure = async (errorText) => {
-      const refusal = masks.refusalOf(errorText);
-      if (!refusal || !writer.mayAskAgain(own.stepCount)) return false;
+    own.onRefusal = async (refusal) => {
+      if (!writer.mayAskAgain(own.stepCount)) return false;
       let step = await writer.changeWindow({ refusal });
       if (!step?.ask_again) return false;
       // Fewer of them may fit now.

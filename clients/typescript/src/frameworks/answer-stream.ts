@@ -1,6 +1,8 @@
 /** Joins all that an app writes and merges into one stream of the answer's chunks. */
 
 import { createUIMessageStream, type UIMessageChunk, type UIMessageStreamWriter } from "ai";
+import type { Refusal } from "../api.js";
+import { refusalIn } from "../failures.js";
 import type { ErrorMasks } from "./error-masks.js";
 import { InnerStream } from "./inner-parts.js";
 import { Nesting } from "./nesting.js";
@@ -10,6 +12,10 @@ export type Chunks = ReadableStream<UIMessageChunk>;
 
 /** Adds data parts and other chunks to the answer, as in the SDK's `createUIMessageStream`. */
 export type Writer = UIMessageStreamWriter<any>;
+
+/** The chunks that show that a model has accepted its request. */
+const OUTPUT = /^(text-delta|reasoning-delta|file|tool-.+)$/;
+const FILTERED: Refusal = { status: 200, body: '{"finish_reason":"content-filter"}' };
 
 type OnError = (error: unknown) => string;
 
@@ -28,8 +34,8 @@ export class AnswerStream {
   /** The app's writer. A stream that it merges while a call is running is that call's own. */
   readonly writer: Writer;
 
-  /** Gets an `error` chunk's text. Resolves to true if another stream goes on with the answer. */
-  onFailure: (errorText: string) => Promise<boolean> = async () => false;
+  /** Called if a step is refused before its first word. Resolves to true if another stream follows. */
+  onRefusal: (refusal: Refusal) => Promise<boolean> = async () => false;
   /** How many steps the answer's own streams have finished. */
   stepCount = 0;
 
@@ -98,18 +104,39 @@ export class AnswerStream {
   }
 
   private async copyOwn(stream: Chunks): Promise<void> {
+    let [isReplaced, hasOutput] = [false, false];
+    /** The end of a step without output. Only the next chunk tells whether it was refused. */
+    let held: UIMessageChunk | undefined;
+    const write = (chunk: UIMessageChunk) => {
+      if (chunk.type === "finish-step") this.stepCount++;
+      this.writer.write(chunk);
+    };
+    const replaces = async (refusal: Refusal | undefined) =>
+      Boolean(refusal && !hasOutput && (await this.onRefusal(refusal)));
     this.ownCount++;
     try {
-      let isReplaced = false;
       for await (const chunk of stream) {
-        isReplaced ||= chunk.type === "error" && (await this.onFailure(chunk.errorText));
+        const refusal = this.refusalIn(chunk);
+        if (refusal) isReplaced ||= await replaces(refusal);
         if (isReplaced) continue;
-        if (chunk.type === "finish-step") this.stepCount++;
-        this.writer.write(chunk);
+        if (held) write(held);
+        held = chunk.type === "finish-step" && !hasOutput ? chunk : undefined;
+        if (!held) write(chunk);
+        hasOutput = chunk.type !== "finish-step" && (hasOutput || isOutput(chunk));
       }
+      if (held && !isReplaced) write(held);
+    } catch (error) {
+      if (!isReplaced && !(await replaces(refusalIn(error)))) throw error;
     } finally {
       this.ownCount--;
     }
+  }
+
+  private refusalIn(chunk: UIMessageChunk): Refusal | undefined {
+    if (chunk.type === "error") return this.masks.refusalOf(chunk.errorText);
+    return chunk.type === "finish" && chunk.finishReason === "content-filter"
+      ? FILTERED
+      : undefined;
   }
 
   private async copyInner(stream: Chunks): Promise<void> {
@@ -132,4 +159,8 @@ export class AnswerStream {
     const start = (stream: ReadableStreamDefaultController) => work.then(() => stream.close());
     this.joined.writer.merge(new ReadableStream({ start }));
   }
+}
+
+function isOutput(chunk: UIMessageChunk): boolean {
+  return OUTPUT.test(chunk.type) && !("delta" in chunk && chunk.delta === "");
 }

@@ -54,12 +54,15 @@ export class ErrorMasks {
   failureOf(errorText: string): Failure {
     const isKnown = this.errors.has(errorText);
     const text = isKnown ? errorText : this.onError(new FrameworkError(errorText));
-    return failureOf(this.errors.get(text), text);
+    const error = this.errors.get(text);
+    const hasOwnWords = this.app.onError || wasMarked(text) || !refusalIn(error);
+    return failureOf(error, hasOwnWords ? text : undefined);
   }
 
   /** Return the provider's refusal behind the text of an `error` chunk, if there is one. */
   refusalOf(errorText: string): Failure["refusal"] {
-    return refusalIn(this.errors.get(errorText));
+    if (wasMarked(errorText)) return undefined;
+    return refusalIn(this.errors.get(errorText) ?? new FrameworkError(errorText));
   }
 
   private wordsFor(error: unknown): string {

@@ -27,7 +27,7 @@ import { approvedIds, isWaiting, lastCalls, undecidedCalls } from "./forms.js";
 import { forward, lastChunk, type Outcome, type Send, withdrawnChunks } from "./forwarding.js";
 import { withInnerFitted } from "./inner-parts.js";
 import { withJoinedText } from "./joined-text.js";
-import { ENDING } from "./marks.js";
+import { ENDING, ERROR } from "./marks.js";
 import { toModelMessages, withModelOutput, withModelOutputs } from "./model-outputs.js";
 import type { ToolRuns } from "./tool-runs.js";
 import { HANDED_OVER } from "./relay.js";
@@ -85,6 +85,8 @@ export class AnswerWriter {
   private listed: readonly FinishedStep[] = [];
   /** The steps from before the app's callback was called again. */
   private earlier: readonly FinishedStep[] = [];
+  /** How often that has happened. */
+  private repeatCount = 0;
   /** How many steps had finished when the model got its last window from the store. */
   private askedAt: number | undefined;
   /** How many steps have their usage in a finished message, and the usage that the draft came with. */
@@ -188,12 +190,17 @@ export class AnswerWriter {
   /** Note that the app's callback is called again, and counts its steps from zero. */
   noteAskedAgain(): void {
     this.earlier = this.listed;
+    this.repeatCount++;
+    // The refused response is no step, but its tokens may be billed.
+    const refused = this.streamed.splice(this.earlier.length);
+    this.billed.usage = refused.reduce(withStep, this.billed.usage);
   }
 
   /** Pass the model's stream through, recording each step's token usage for the next save. */
   counted(stream: ReadableStream<TextStreamPart<ToolSet>>): typeof stream {
+    const { repeatCount } = this;
     return withJoinedText(stream, (part) => {
-      if (part.type === "finish-step") this.streamed.push(part);
+      if (part.type === "finish-step" && repeatCount === this.repeatCount) this.streamed.push(part);
       return this.runs.withOwnId(part);
     });
   }
@@ -251,7 +258,8 @@ export class AnswerWriter {
     }
     // At either limit, the stream's own `finish` has the reason.
     const hasReason = !this.signal.aborted && (ending === "length" || ending === "step_limit");
-    if (failure?.error && ending === "failed") show({ type: "error", errorText: failure.error });
+    const errorText = failure?.error ?? this.stored?.metadata[ERROR];
+    if (errorText && ending === "failed") show({ type: "error", errorText: `${errorText}` });
     else if (ending !== "completed" && !hasReason) show(lastChunk(ending));
   }
 

@@ -1,8 +1,8 @@
 """Changes a turn's window after its model's provider has refused it, so that the chat goes on.
 
 - A window that is too large lowers the context's budget for that model, for an hour.
-- Otherwise the turn may try a window without the earlier messages that are suspect. They are hidden
-  only once the model has answered without them.
+- Otherwise the turn may try a window without the earlier messages that are suspect. Those that are
+  proven are hidden once the model has answered without them.
 
 Hold the context's lock, and decide again after `Stale`.
 """
@@ -15,15 +15,16 @@ from msgspec.structs import replace
 
 from context_node.service.answers import remedies, requests
 from context_node.service.answers.context_ref import ContextRef
-from context_node.service.answers.messages import Stored
 from context_node.service.answers.stored_answers import StoredAnswers
+from context_node.service.answers.suspects import Suspects
 from context_node.service.answers.turn_log import TurnLog
 from context_node.service.contexts.settings import ContextSettings
 from context_node.state.api.requests import Append
-from context_node.state.api.turns import Refusal, TurnResult
+from context_node.state.api.turns import TurnResult
 from context_node.state.shard.commands import LearnedLimit
 from context_node.state.shard.context import ACTIVE, extra_tokens
 from context_windows.preparation.new_messages import NewMessage
+from context_windows.refusals import Reading, Reason
 from context_windows.window.extents import held_ranges
 from context_windows.window.ranges import merged
 
@@ -45,30 +46,32 @@ class Refusals:
     settings: ContextSettings
     now_ms: Callable[[], int]
 
-    async def remedy(self, ref: ContextRef, refusal: Refusal) -> TurnResult:
+    async def remedy(self, ref: ContextRef, refusal: Reading) -> TurnResult:
         """Prepare another window for the running turn, if that may help."""
         result = TurnResult("running")
         if ref.turn.refusals >= REPEATS_MAX:
             return result
-        trial = ref.turn.trial
-        if not (budget := await self.lower_budget(ref, refusal)):
-            if not remedies.is_about_content(refusal):
-                return result
-            earlier, own = await self._window(ref)
-            if not (
-                trial := remedies.next_trial(refusal, earlier, own, trial.seqs if trial else ())
-            ):
-                return result
-        await self.log.change(ref, replace(ref.turn, refusals=ref.turn.refusals + 1, trial=trial))
+        suspects = await self._suspects(ref, refusal)
+        trial = suspects and suspects.next_trial(ref.turn.trial)
+        budget = 0 if trial else await self.lower_budget(ref, refusal)
+        if not (trial or budget):
+            return result
+        turn = replace(ref.turn, refusals=ref.turn.refusals + 1, trial=trial or ref.turn.trial)
+        await self.log.change(ref, turn)
         return replace(result, asks_again=True, token_budget=budget)
 
-    async def lower_budget(self, ref: ContextRef, refusal: Refusal) -> int:
+    async def mark(self, ref: ContextRef, refusal: Reading) -> Reason | None:
+        """Return the mark `REFUSED` for an answer that ends with this refusal."""
+        suspects = await self._suspects(ref, refusal)
+        return None if suspects is None else suspects.reason_against_own(ref.turn.trial)
+
+    async def lower_budget(self, ref: ContextRef, refusal: Reading) -> int:
         """Lower the budget if a refusal was about the window's size. Returns the new one, or 0."""
-        meta, last = ref.meta, self.log.answers.of(ref.replica, ref.id).handed
-        sent, fixed = requests.sent_for(ref, last, ref.turn.draft_seq), extra_tokens(meta)
-        used = ref.context.window.tokens + fixed if sent is None else sent.used_tokens
-        budget = remedies.lower_budget(refusal, used, fixed)
-        if budget is None or meta.config.sources is None:
+        meta = ref.meta
+        if refusal.sizes is None or meta.config.sources is None:
+            return 0
+        budget = remedies.lower_budget(refusal.sizes, self._used_tokens(ref), extra_tokens(meta))
+        if budget is None:
             return 0
         name = meta.config.alias or meta.config.model
         others = [each for each in meta.config.learned if each.model != name]
@@ -88,20 +91,31 @@ class Refusals:
             await self.settings.set_learned(ref.replica, ref.id, kept)
 
     async def confirm_trial(self, ref: ContextRef) -> tuple[int, ...]:
-        """Hide the messages without which the model has just answered. Returns their seqs."""
-        if (trial := ref.turn.trial) is None:
+        """Hide the proven suspects, without which the model has just spoken. Returns their seqs."""
+        if (trial := ref.turn.trial) is None or not trial.hides:
             return ()
-        await self.log.writes.hide_all(ref.id, trial.seqs)
+        await self.log.writes.hide_all(ref.id, trial.hides)
         note = NewMessage("system", [{"type": "text", "text": trial.note}])
-        await self.log.add_asides(ref, Append([note]), replace(ref.turn, trial=None))
+        unproven = tuple(seq for seq in trial.seqs if seq not in trial.hides)
+        rest = replace(trial, seqs=unproven, hides=()) if unproven else None
+        await self.log.add_asides(ref, Append([note]), replace(ref.turn, trial=rest))
         logger.warning(
             "messages that a provider refuses are hidden",
-            extra={"event": "refused_messages_hidden", "context_id": ref.id, "seqs": trial.seqs},
+            extra={"event": "refused_messages_hidden", "context_id": ref.id, "seqs": trial.hides},
         )
-        return trial.seqs
+        return trial.hides
 
-    async def _window(self, ref: ContextRef) -> tuple[list[Stored], list[Stored]]:
-        """Return the window's messages before the turn's first question, and the others."""
+    def _used_tokens(self, ref: ContextRef) -> int:
+        """Return the size of the turn's last window, with any messages that a trial leaves out."""
+        last = self.log.answers.of(ref.replica, ref.id).handed
+        if (sent := requests.sent_for(ref, last, ref.turn.draft_seq)) is not None:
+            return sent.used_tokens
+        return ref.context.window.tokens + extra_tokens(ref.meta)
+
+    async def _suspects(self, ref: ContextRef, refusal: Reading) -> Suspects | None:
+        """Returns None if no single message can be the cause."""
+        if refusal.reason in (None, "tokens"):
+            return None
         history, first_seq = StoredAnswers(self.log.histories, ref), ref.turn.first.seq
         # A failed answer has its marks, but no place in the window.
         newest = ref.meta.visible().before(first_seq, NEWEST_MAX)
@@ -109,4 +123,5 @@ class Refusals:
             held = held_ranges(ref.context.window_extents())
             messages = await history.within(merged([*held, *newest]))
         earlier = [each for each in messages if each.seq < first_seq and not each.is_pinned]
-        return earlier, [each for each in messages if each.seq >= first_seq]
+        own = [each for each in messages if each.seq >= first_seq]
+        return Suspects.among(refusal, earlier, own, self._used_tokens(ref))

@@ -17,6 +17,7 @@ from context_node.state.api.marks import (
     ENDING,
     ERROR,
     LEASE,
+    LEFT_OUT,
     OUTCOMES,
     REFUSED,
     Marks,
@@ -48,7 +49,7 @@ class Change:
     error: str | None = None
     cause: str | None = None
     """With `ending`: why the answer has failed, for its user and for whoever runs the app."""
-    refused: int | None = None
+    refused: str | None = None
     """With `ending`: the mark of that name."""
     pause: Sequence[str] | None = None
     """If the turn is to wait for a person: the calls that need a decision. Empty if the writer has
@@ -222,11 +223,15 @@ def _last_step(old: Turn, turn: Turn, messages: list[NewMessage], change: Change
     token = {LEASE: turn.token} if awaits_text or awaits_result else {}
     last = marks.with_marks(last, own | token | {ENDING: change.ending})
     error = RESTORED if turn.is_copy and change.ending == "abandoned" else change.error
-    named = (ERROR, error), (CAUSE, change.cause), (REFUSED, change.refused)
+    trial = turn.trial
+    left_out = trial and {"seqs": [*trial.seqs], "refused_tokens": trial.refused_tokens}
+    named = (ERROR, error), (CAUSE, change.cause), (REFUSED, change.refused), (LEFT_OUT, left_out)
     if reasons := {name: at for name, at in named if at}:
         last = marks.with_fields(last, reasons)
     last = replace(last, open=last.open or awaits_result)
-    return Step(replace(turn, calls=(), trial=None), [*messages, last], keeps_draft=awaits_text)
+    # The text that only the writer has may still show that the trial has helped.
+    turn = replace(turn, calls=(), trial=trial if awaits_text else None)
+    return Step(turn, [*messages, last], keeps_draft=awaits_text)
 
 
 def _has_calls(message: NewMessage) -> bool:

@@ -39,7 +39,7 @@ from context_node.state.api.errors import (
     Stale,
     VersionConflict,
 )
-from context_node.state.api.marks import ENDING, LEASE, UNFINISHED, Marks, Outcome
+from context_node.state.api.marks import ENDING, LEASE, LEFT_OUT, UNFINISHED, Marks, Outcome
 from context_node.state.api.requests import Append, ChooseBranch, PatchMetadata
 from context_node.state.api.results import Appended
 from context_node.state.api.turns import Passage
@@ -331,7 +331,7 @@ class TurnLog:
             return "cancelled" if is_own_record and not turn.may_have_started(id) else "unknown"
 
         message = steps.closed(message, outcome_of)
-        kept = marks.marks_in(stored.metadata)
+        kept = marks.marks_in(stored.metadata) | {LEFT_OUT: stored.metadata.get(LEFT_OUT)}
         if stored.role == "assistant":
             kept[ENDING] = old.ending or "stopped"
         stays_open = message.open and bool(Marks.of(message.metadata).calls_with("unknown"))

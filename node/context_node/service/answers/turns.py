@@ -5,6 +5,7 @@ the state machine to refuse an outdated decision. One that only reports or refus
 a barrier, so that it is linearizable too (H5).
 """
 
+import dataclasses
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -19,6 +20,7 @@ from context_node.service.answers import (
     handouts,
     owners,
     passages,
+    remedies,
     requests,
     senders,
     tool_parts,
@@ -381,7 +383,7 @@ class Turns(Operations):
         if _goes_on(writing) or read is not None:
             await self.resume_abandoned(ref, token)
         if not ref.is_run_by(token):
-            return TurnStep(await self.ended.write(ref, token, writing))
+            return TurnStep(await self._write_late(ref, token, writing))
 
         live = self.answers.of(ref.replica, ref.id)
         live.note_writer()
@@ -396,7 +398,8 @@ class Turns(Operations):
             await self._follow_needs(ref, output)
         await self.log.forget_closed_draft(ref)
         # A draft can be saved on any branch.
-        is_save = read is None and _only_saves(ref, output.messages) and ref.turn.trial is None
+        may_hide = ref.turn.trial is not None and bool(ref.turn.trial.hides)
+        is_save = read is None and _only_saves(ref, output.messages) and not may_hide
         async with self.log.on_branch_of(ref, 0 if is_save else ref.turn.tip_seq):
             news = await self._note_outcome(ref, writing)
             appended = await self._store(ref, writing, append, reads_window=read is not None)
@@ -408,20 +411,34 @@ class Turns(Operations):
             await self.log.show_previous_answer(ref)
         return step
 
+    async def _write_late(self, ref: ContextRef, token: str, writing: Writing) -> TurnResult:
+        """Serve a writer whose turn has ended. A stop does not undo that its model has spoken."""
+        hidden, turn = tuple[int, ...](), ref.newest
+        is_stopped = turn is not None and (turn.token, turn.state) == (token, "stopped")
+        if is_stopped and ref.turn.draft_seq in ref.meta.branch and self._has_helped(ref, writing):
+            hidden = await self.refusals.confirm_trial(ref)
+        return replace(await self.ended.write(ref, token, writing), hidden=hidden)
+
     async def _note_outcome(self, ref: ContextRef, writing: Writing) -> TurnResult | None:
         """Act on what a write shows of the provider's response. Returns the writer's news."""
         if self.feature_level.reached() < REQUESTS_LEVEL:
             return None
-        if isinstance(writing, Refused):
-            return await self.refusals.remedy(ref, writing.refusal)
-        if isinstance(writing, End) and writing.refusal is not None:  # For the next question.
-            budget = await self.refusals.lower_budget(ref, writing.refusal)
-            return TurnResult("failed", token_budget=budget)
-        if ref.turn.trial is not None and any(
-            has_content(at.parts) for at in writing.output.messages
-        ):
+        if isinstance(writing, End | Refused) and (refusal := remedies.refusal_in(writing)):
+            if isinstance(writing, Refused):
+                return await self.refusals.remedy(ref, refusal)
+            if refusal.reason is not None:  # For the next question.
+                budget = await self.refusals.lower_budget(ref, refusal)
+                return TurnResult("failed", token_budget=budget)
+        if self._has_helped(ref, writing):
             return TurnResult("running", hidden=await self.refusals.confirm_trial(ref))
         return None
+
+    def _has_helped(self, ref: ContextRef, writing: Writing) -> bool:
+        """Whether the turn has a trial, and its model has said something that was not refused."""
+        if ref.turn.trial is None or ((refusal := remedies.refusal_in(writing)) and refusal.reason):
+            return False
+        said = [*writing.output.messages, *filter(None, [self.log.draft_so_far(ref)])]
+        return any(has_content(each.parts) for each in said)
 
     async def _after_write(
         self,
@@ -491,6 +508,9 @@ class Turns(Operations):
         messages, change = meaning_of(writing, ref.turn, draft, open_calls, joining, read_only)
         if isinstance(writing, Pause) and writing.judged_tools:
             ref.approvals = ref.tool_rules().adding((), writing.judged_tools).approvals
+        if change.ending == "failed" and (refusal := remedies.refusal_in(writing)):
+            error = change.error or remedies.sentence_for_user(refusal)
+            change = dataclasses.replace(change, error=error, refused=await self.refusals.mark(ref, refusal))
         return await self.log.write(ref, replace(append, messages=messages), change)
 
     def _save_of_results(

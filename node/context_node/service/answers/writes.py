@@ -7,7 +7,6 @@ from msgspec.structs import replace
 from context_node.service.answers import calls, handouts
 from context_node.service.answers.intents import End, Pause, Store
 from context_node.service.answers.messages import stays_open
-from context_node.service.answers.remedies import is_about_content
 from context_node.service.answers.responses import Verdict, judge, stored_ids
 from context_node.service.answers.steps import Change
 from context_node.state.api.turns import ToolCall
@@ -65,17 +64,11 @@ def meaning_of(
         is_rejected=verdict.is_rejected,
         error=writing.error if type(writing) is End else None,
         cause=writing.cause if type(writing) is End else None,
-        refused=_refused_status(writing),
         pause=None if verdict.ending else undecided,
         start=[*start, *running],
         joining=joining,
     )
     return verdict.messages, change
-
-
-def _refused_status(writing: Store | Pause | End) -> int | None:
-    refusal = writing.refusal if type(writing) is End else None
-    return refusal.status if refusal is not None and is_about_content(refusal) else None
 
 
 def _asking(pause: Pause, turn: Turn) -> Pause:

@@ -29,7 +29,11 @@ ERROR: Final = "error"
 CAUSE: Final = "error_cause"
 """Tells whoever runs the app why an answer has failed. No page gets it."""
 REFUSED: Final = "refused"
-"""The HTTP status with which a provider has refused the request, perhaps for a message in it."""
+"""Why a provider has refused the answer's request, if its own messages may be the cause: `filter`,
+`file`, `bytes` or `unknown`."""
+LEFT_OUT: Final = "left_out"
+"""Has the `seqs` of the earlier messages that the answer's model did not get after a refusal, and
+the size of the first window that was refused with them, as `refused_tokens`."""
 KEPT: Final = "kept"
 """True in the messages that tell the model what a withdrawn answer has done."""
 ESTIMATED: Final = "usage_estimated"
@@ -39,7 +43,9 @@ OF_TURN: Final = TURN, JOINED, REGENERATE
 """The marks that all messages of one answer share."""
 OF_STATE: Final = UNFINISHED, ENDING, LEASE
 """The marks that say how far a message is."""
-MARKS: Final = *OF_TURN, *OF_STATE, OUTCOMES, ERROR, CAUSE, REFUSED, KEPT, ESTIMATED, WITHDRAWN
+MARKS: Final = (
+    *OF_TURN, *OF_STATE, OUTCOMES, ERROR, CAUSE, REFUSED, LEFT_OUT, KEPT, ESTIMATED, WITHDRAWN
+)  # fmt: skip
 
 STORED: Final = "stored"
 """The metadata field that tells a page where a message is in the history. It is never stored."""

@@ -462,11 +462,15 @@ def _carry_out_append(
     # The context's policy may have changed its instructions, its tools or its scope.
     is_rewritten |= meta.window.preamble.version is None or has_left_scope
     is_rewritten |= has_lost_passages
+    # Claude takes its thinking back only after the same messages as it has read.
+    returning_seq = None if command.turn is None else command.turn.returning_seq
+    is_rewritten |= returning_seq is not None
     has_new_labels = window.has_labels != had_labels
     is_rewritten |= has_new_labels
     is_inside = former is not None and not former.is_at_end
     if is_rewritten:
         changed_seq = items[0].seq + 1 if is_inside and former and former.is_in_window else None
+        changed_seq = returning_seq or changed_seq
         state.note_rewrite(
             context, outcome, "append", changed_seq=0 if has_new_labels else changed_seq
         )

@@ -94,6 +94,10 @@ class Trial(msgspec.Struct, frozen=True, gc=False, array_like=True):
     seqs: tuple[int, ...]
     note: str
     """Tells the model what is missing."""
+    hides: tuple[int, ...] = ()
+    """Those of them that are hidden if the model answers. The others are back in the next turn."""
+    refused_tokens: int = 0
+    """The size of the first window that was refused with them."""
 
 
 class Passages(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -274,6 +278,14 @@ class TurnChange(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The encoded `Sent` of the message `replaces_seq`, if its model has got a window."""
     prompt: PromptChange | None = None
     passages: Passages | None = None
+
+    @property
+    def returning_seq(self) -> int | None:
+        """If this ends a turn during a trial: the first message that its model did not get."""
+        old, going = self.old, ("running", "paused")
+        if old is None or old.trial is None or old.state not in going or self.new.state in going:
+            return None
+        return old.trial.seqs[0]
 
 
 def turn_ended(state: TurnState) -> TurnEnded:

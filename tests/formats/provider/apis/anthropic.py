@@ -34,13 +34,14 @@ def response(request: Request, answer: Answer) -> Body:
         content.append(
             {"type": "tool_use", "id": call_id, "name": call.name, "input": dict(call.input)}
         )
+    reason = "tool_use" if answer.calls else "end_turn"
     message = {
         "id": f"msg_{uuid4().hex[:24]}",
         "type": "message",
         "role": "assistant",
         "model": request.model,
         "content": content,
-        "stop_reason": "tool_use" if answer.calls else "end_turn",
+        "stop_reason": "refusal" if answer.is_blocked else reason,
         "stop_sequence": None,
         "usage": usage(answer.usage),
     }

@@ -32,6 +32,8 @@ def field(body: Body, name: str) -> Any:
 
 def response(request: Request, answer: Answer) -> Body:
     """A response whose first call, or text, has the signature."""
+    if answer.is_blocked:
+        return {"promptFeedback": {"blockReason": "PROHIBITED_CONTENT"}}
     signature = {"thoughtSignature": sign(request.model, answer.thinking)}
     parts: list[Body] = []
     if answer.thinking:
@@ -65,6 +67,9 @@ def usage(used: Usage) -> Body:
 
 def events(whole: Body) -> Iterator[Event]:
     """Texts come in pieces, calls at once, and the signature of a text behind it, alone."""
+    if "candidates" not in whole:
+        yield Event(None, whole)
+        return
     (candidate,) = whole["candidates"]
     told: list[Body] = []
     for part in candidate["content"]["parts"]:

@@ -1,0 +1,138 @@
+"""What the errors of providers mean, in their own wordings and in those of frameworks."""
+
+import json
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from context_windows.refusals import read_refusal, too_long
+
+CLAUDE = "prompt is too long: 5000 tokens > 4000 maximum"
+WINDOW = "Your input exceeds the context window of this model."
+VERTEX = (
+    "Unable to submit request because the input token count is 5000 but model only supports up to"
+    " 4000. Reduce the input token count and try again."
+)
+TGI = "Input validation error: `inputs` "
+GROQ = (
+    "Request too large for model `m` on tokens per minute (TPM): Limit 4000, Requested 5000, please"
+    " reduce your message size. Upgrade at https://console.groq.com/settings/billing"
+)
+EXPIRED = "You do not have permission to access the File abc123 or it may not exist."
+
+
+def error(message: str, **fields: Any) -> dict[str, Any]:
+    return {"error": {"message": message, **fields}}
+
+
+def routed(raw: Any, code: int = 400) -> dict[str, Any]:
+    return error("Provider returned error", code=code, metadata={"raw": raw})
+
+
+def read(status: int, body: Any) -> Any:
+    return read_refusal(status, body if isinstance(body, str) else json.dumps(body))
+
+
+@pytest.mark.parametrize(
+    ("status", "body", "limit", "prompt_tokens"),
+    [
+        (200, {"type": "error", **error(WINDOW, code="context_length_exceeded")}, None, None),
+        (200, {"type": "response.failed", "response": error(WINDOW)}, None, None),
+        (413, error("Request body too large for gpt-4o model. Max size: 4000 tokens."), 4000, None),
+        (413, error(GROQ, code="rate_limit_exceeded"), 4000, 5000),
+        (400, [error(VERTEX, code=400)], 4000, 5000),
+        (422, {"error": TGI + "must have less than 4000 tokens. Given: 5000"}, 4000, 5000),
+        (422, TGI + "tokens + `max_new_tokens` must be <= 4000. Given: 3900 `inputs`", 4000, 3900),
+        (400, error("Range of input length should be [1, 4000]"), 4000, None),
+        (400, routed(json.dumps(error(CLAUDE))), 4000, 5000),
+        (200, routed(error(CLAUDE)), 4000, 5000),
+        (400, "input length and `max_tokens` exceed context limit: 3500 + 900 > 4000", 4000, 3500),
+        (400, error(f"{CLAUDE}. See https://host.example/billing/rate-limits"), 4000, 5000),
+        (200, f"status_code: 400, model_name: m, body: {error(CLAUDE)}", 4000, 5000),
+        (200, f"429 {GROQ}", 4000, 5000),
+    ],
+)
+def test_an_error_about_tokens(status: int, body: Any, limit: Any, prompt_tokens: Any) -> None:
+    reading = read(status, body)
+
+    assert (reading.reason, reading.sizes) == ("tokens", (limit, prompt_tokens))
+
+
+@pytest.mark.parametrize(
+    ("reason", "status", "body"),
+    [
+        ("bytes", 413, error("Request exceeds the maximum size", type="request_too_large")),
+        ("bytes", 413, "<html><head><title>413 Request Entity Too Large</title></head></html>"),
+        ("bytes", 200, "Error code: 413"),
+        ("filter", 200, {"type": "error", "code": "invalid_prompt", "message": "Invalid prompt."}),
+        ("filter", 400, error("Input data may contain inappropriate content.")),
+        ("filter", 403, error("Your input was flagged for violence.")),
+        ("filter", 400, error("Blocked.", code="content_filter", param="prompt")),
+        ("filter", 200, {"finish_reason": "refusal"}),
+        ("filter", 200, {"finish_reason": "content-filter"}),
+        ("filter", 200, {"code": "PROHIBITED_CONTENT", "message": None}),
+        ("file", 403, error(EXPIRED)),
+        ("file", 200, {"code": "PERMISSION_DENIED", "message": f"403 PERMISSION_DENIED. {EXPIRED}"}),
+        ("file", 200, {"type": "response.failed", "response": error("No.", code="invalid_image")}),
+        ("file", 400, error("Error while downloading https://shop.example/billing/quota.png.")),
+        ("file", 200, "status_code: 400, model_name: m, body: The file was not found."),
+        ("file", 400, routed("Unable to download the file.")),
+        ("unknown", 200, {"finish_reason": "OTHER"}),
+        ("unknown", 400, "Client error '400 Bad Request' for url 'https://host.example/v1'"),
+        ("unknown", 400, error("Bad request. See the documentation.")),
+    ],
+)
+def test_an_error_about_a_message(reason: str, status: int, body: Any) -> None:
+    assert read(status, body).reason == reason
+
+
+@pytest.mark.parametrize(
+    ("status", "body"),
+    [
+        (401, error("Incorrect API key provided.")),
+        (400, error("API key not valid. Please pass a valid API key.")),
+        (403, error("The caller does not have permission")),
+        (403, error("This API key was flagged as leaked.")),
+        (402, error("This request has too many tokens for your credits.")),
+        (400, error("Your credit balance is too low. Please go to Plans & Billing.")),
+        (413, error("Rate limit reached. Too many tokens.")),
+        (200, "429 Too many tokens."),
+        (200, error("Too many tokens.", code="rate_limit_exceeded")),
+        (200, routed("The model is temporarily rate-limited upstream.", 429)),
+        (200, error("Overloaded", type="overloaded_error")),
+        (200, "Error code: 500 - The image service is down."),
+        (200, "Deadline exceeded: context deadline exceeded"),
+        (200, "The file /tmp/400 was not found in the database."),
+        (200, "Error code: 400 - {'error': {'message': 'Invalid value.', 'param': 'seed'}}"),
+        (400, routed(json.dumps(error("Invalid value.", param="seed")))),
+        (400, error("Range of max_tokens should be [1, 8192]")),
+        (400, error("max_tokens exceeds the model's context length.")),
+        (422, {"error": "Input validation error: `max_new_tokens` must be <= 192"}),
+        (400, error("Unknown parameter: 'moderation'.")),
+        (200, {"finish_reason": "model_context_window_exceeded"}),
+        (200, {"finish_reason": "MALFORMED_FUNCTION_CALL"}),
+    ],
+)
+def test_an_error_that_other_messages_would_not_mend(status: int, body: Any) -> None:
+    reading = read(status, body)
+
+    assert (reading.reason, reading.sizes) == (None, None)
+
+
+def test_a_limit_on_bytes_says_nothing_about_a_models_tokens() -> None:
+    assert too_long(413, "413 Request Entity Too Large") is None
+
+
+NAMES = st.sampled_from(["error", "message", "response", "metadata", "raw", "code", "param"])
+BODIES = st.recursive(
+    st.none() | st.integers() | st.text(),
+    lambda inner: st.lists(inner, max_size=2) | st.dictionaries(NAMES, inner),
+    max_leaves=8,
+)
+
+
+@given(st.sampled_from([200, 400, 413]), BODIES)
+def test_any_body_can_be_read(status: int, body: Any) -> None:
+    assert 200 <= read(status, body).status < 600
