@@ -1,6 +1,7 @@
 // `make generate` writes this file from the node's state/api/marks.py.
-export const MARKS = ["turn", "joined", "regenerate", "unfinished", "ending", "lease", "outcomes", "error", "error_cause", "refused", "kept", "usage_estimated", "withdrawn"];
+export const MARKS = ["turn", "joined", "regenerate", "unfinished", "ending", "lease", "outcomes", "error", "error_cause", "refused", "left_out", "kept", "usage_estimated", "withdrawn"];
 export const UNFINISHED = "unfinished";
 export const ENDING = "ending";
+export const ERROR = "error";
 export const OUTCOMES = "outcomes";
 export const STORED = "stored";
