@@ -8,6 +8,8 @@ import pytest
 from contextstore import Rejected
 from support.requests.scripts import Model, Refused, call, question, seen_in
 
+pytestmark = [pytest.mark.slow, pytest.mark.full]
+
 FLAGGED, VAGUE = "Your prompt was flagged.", "Something is wrong."
 BUSY = Refused("Rate limit reached.", 429)
 PIXEL = (
@@ -218,3 +220,18 @@ def test_a_stream_of_ui_chunks_is_asked_again_only_before_its_first_word(ask, ch
 
     assert ask(model).ending == ("failed" if said else "completed")
     assert [part["type"] for part in chat.message(4).parts] == ["step-start", "text"]
+
+
+def test_a_framework_that_yields_claudes_empty_refusal_is_called_once(ask, chat):
+    data = {"content": [], "response_metadata": {"stop_reason": "refusal"}}
+    windows = []
+
+    def framework(window):
+        windows.append(window)
+        yield []
+        yield [{"type": "ai", "data": data, "response_metadata": data["response_metadata"]}]
+
+    answer = ask(framework, format="langchain")
+
+    assert (answer.ending, len(windows)) == ("failed", 1)
+    assert chat.message(2).metadata["refused"] == "filter"

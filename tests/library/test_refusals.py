@@ -74,7 +74,11 @@ def test_an_error_about_tokens(status: int, body: Any, limit: Any, prompt_tokens
         ("filter", 200, {"finish_reason": "content-filter"}),
         ("filter", 200, {"code": "PROHIBITED_CONTENT", "message": None}),
         ("file", 403, error(EXPIRED)),
-        ("file", 200, {"code": "PERMISSION_DENIED", "message": f"403 PERMISSION_DENIED. {EXPIRED}"}),
+        (
+            "file",
+            200,
+            {"code": "PERMISSION_DENIED", "message": f"403 PERMISSION_DENIED. {EXPIRED}"},
+        ),
         ("file", 200, {"type": "response.failed", "response": error("No.", code="invalid_image")}),
         ("file", 400, error("Error while downloading https://shop.example/billing/quota.png.")),
         ("file", 200, "status_code: 400, model_name: m, body: The file was not found."),

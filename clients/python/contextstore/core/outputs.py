@@ -215,7 +215,11 @@ class Output:
         messages = [*turn.draft.held, *earlier, *messages]
         self._chunks, self._has_sdk_chunks, self._has_stored = None, False, True
         if has_more:
+            stored_count = len(turn.messages)
             yield from turn.add_step(messages, self._reasons)
+            # The node sends no empty draft back, but that message has yet to get its ending.
+            if len(turn.messages) == stored_count and not turn.draft.held:
+                turn.draft.held = messages[-1:]
         else:
             yield from turn.end(turn.unreported.attached_to(messages), self._reasons, None)
         self._begin_draft()

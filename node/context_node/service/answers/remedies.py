@@ -1,4 +1,4 @@
-"""Works out what a provider's refusal means for the budget and for the user. This module is pure."""
+"""Works out what a provider's refusal means for the budget and the user. This module is pure."""
 
 import json
 

@@ -95,7 +95,7 @@ class Suspects:
         return set[int]().union(*self.left_out[:-1])
 
     def _may_help_by_size(self, seqs: set[int]) -> bool:
-        """Whether unknown words may be those for a size, which a request without `seqs` is below."""
+        """Whether the error may be about a size, which the request is below without `seqs`."""
         tokens = sum(each.fields["token_count"] for each in self.earlier if each.seq in seqs)
         return self.reading.reason == "unknown" and self.used_tokens - tokens < self.refused_tokens
 

@@ -510,7 +510,8 @@ class Turns(Operations):
             ref.approvals = ref.tool_rules().adding((), writing.judged_tools).approvals
         if change.ending == "failed" and (refusal := remedies.refusal_in(writing)):
             error = change.error or remedies.sentence_for_user(refusal)
-            change = dataclasses.replace(change, error=error, refused=await self.refusals.mark(ref, refusal))
+            refused = await self.refusals.mark(ref, refusal)
+            change = dataclasses.replace(change, error=error, refused=refused)
         return await self.log.write(ref, replace(append, messages=messages), change)
 
     def _save_of_results(
