@@ -28,6 +28,7 @@ POLICIES = [
     {"strategy": "skip_parts", "config": {"kinds": ["tool_call"]}},
     {"strategy": "auto", "recall": {"when": "always", "scope": "user"}},
 ]
+CALL = {"token_budget": 900, "instructions": "Help with refunds.", "tools": TOOLS}
 COUNTERS = {"version", "revision", "updated_at", "tombstoned_at", "own_settings", "warnings"}
 FROM_WINDOW = {"used_tokens", "instructions_tokens", "tools_tokens", "model_known"}
 
@@ -53,7 +54,7 @@ def random_settings(random: Random) -> Json:
 
 
 async def random_chat(api: Api, random: Random, id: str) -> None:
-    """Make a chat with tools, edits, pins, summaries and calls that bring their own settings."""
+    """Make a chat with tools, edits, pins, summaries, turns and calls with their own settings."""
     path = f"/contexts/{id}"
     await ok(api, "PUT", path, {"token_budget": 700, "metadata": {"user": "ann"}})
     await api.call("PUT", "/v1" + path, random_settings(random))
@@ -75,12 +76,16 @@ async def random_chat(api: Api, random: Random, id: str) -> None:
             ("POST", "/messages", {"message": messages[-1], "replaces": last}),
             ("POST", "/compact", {"covers": [seq, last], "replacement": summary}),
             ("POST", "/context", {"settings": random_settings(random)}),
+            ("PUT", "/cleared", {"through": seq}),
+            ("POST", "/withdraw", {"message": last, "reason": "Not safe."}),
             ("POST", "/usage", {"usage": {"input_tokens": 500}, "used_tokens": 400}),
         ]
         if random.random() < 0.5:  # The node refuses some of them, which is as good.
             method, route, body = random.choice(events)
             await api.call(method, f"/v1{path}{route}", body)
-    if random.random() < 0.2:
+    if random.random() < 0.4:
+        await random_turn(api, random, path)
+    elif random.random() < 0.3:
         answer = {"id": "open", "role": "assistant", "content": "It is", "open": True}
         await ok(api, "POST", f"{path}/messages", {"message": answer})
     if random.random() < 0.2:
@@ -88,6 +93,19 @@ async def random_chat(api: Api, random: Random, id: str) -> None:
         await ok(api, "PUT", "/policies/brief", NAMED["brief"] | {"token_budget": budget})
     if random.random() < 0.1:
         await ok(api, "DELETE", path)
+
+
+async def random_turn(api: Api, random: Random, path: str) -> None:
+    """Add a turn with passages and settings of its own, which has ended, failed or still runs."""
+    question = {"id": "q", "role": "user", "content": "When do I get my money back?"}
+    start = {"token": "t", "message": question, "passages": True}
+    await ok(api, "POST", f"{path}/turns", start | random.choice([{}, {"settings": CALL}]))
+    write = f"{path}/turns/t/messages"
+    passages = [{"text": "Refunds take three days.", "title": "Refunds"}]
+    await ok(api, "POST", write, {"passages": passages, "window": {"format": "openai"}})
+    if ending := random.choice(["completed", "failed", None]):
+        answer = {"role": "assistant", "content": "In three days."}
+        await ok(api, "POST", write, {"messages": [answer], "ending": ending})
 
 
 async def read_all(api: Api, id: str) -> tuple[Json, Json, Json]:
