@@ -1,5 +1,6 @@
 """Finds the request that the node has made for a step of an answer."""
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -28,7 +29,9 @@ UNSEEN = (
     " window at that time, with today's settings."
 )
 NO_PROMPT = "The instructions and tools of that time are not stored, so they are missing here."
-CHANGED = "The messages in `sent.changed` were erased or have got other content since."
+CHANGED = "The model got messages that were erased or have got other content since: {seqs}."
+CHANGED_SEQS_MAX = 10
+"""How many of them the warning names. `sent.changed` has all."""
 
 
 class Step(NamedTuple):
@@ -85,6 +88,12 @@ async def find_step(histories: HistoryReader, replica: Replica, context: Context
         if turn is None or not (at := context.meta.tree.parent(at)):
             break
     return Step(seq, Sent(first_version - 1, None), UNSEEN)
+
+
+def changed_warning(seqs: Sequence[int]) -> str:
+    """Return the warning about messages that have changed since a request; empty for none."""
+    named = [*map(str, seqs[:CHANGED_SEQS_MAX]), *(["…"] if seqs[CHANGED_SEQS_MAX:] else [])]
+    return CHANGED.format(seqs=", ".join(named)) if seqs else ""
 
 
 def _turn_of(body: bytes) -> object:
