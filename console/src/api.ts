@@ -52,6 +52,9 @@ export class ApiError extends Error {
   }
 }
 
+/** Whether the node is unreachable or busy. After any other error, earlier data no longer holds. */
+export const isOutage = ({ status }: ApiError) => status === 0 || status === 429 || status >= 500;
+
 type Query = Record<string, string | number | boolean | null | undefined>;
 
 interface Options {
@@ -168,10 +171,11 @@ export const listForks = (id: string) =>
 
 /**
  * Follow the events of a context after a seq while the page is visible. A lost stream is opened
- * again. Returns a function that ends it.
+ * again. The `incarnation` tells the context from a later one with the same id. Returns a function
+ * that ends it.
  */
 export function follow(
-  id: string,
+  { id, incarnation }: ContextResponse,
   cursor: number,
   on: {
     message: (message: Message) => void;
@@ -222,7 +226,7 @@ export function follow(
   // Not `EventSource`, which needs a ticket: that gets only what the chat's owner may see.
   const read = async (stream: AbortSignal) => {
     const { body } = await send("GET", `${pathOf(id)}/stream`, {
-      query: { cursor, media },
+      query: { cursor, incarnation, media },
       stream,
     });
     on.lost(false);
@@ -242,9 +246,10 @@ export function follow(
     // All tabs together have six connections to a node, and a stream takes one.
     if (document.hidden) return;
     const { signal } = (connection = new AbortController());
-    await read(signal).catch(() => {});
+    const error = await read(signal).catch((problem: ApiError) => problem);
     if (signal.aborted) return;
     close();
+    if (error?.status === 404) return on.gap(); // It was purged while no stream was open.
     on.lost(true);
     timer = setTimeout(open, 2_000);
   };

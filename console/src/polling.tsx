@@ -2,10 +2,10 @@
 
 import { useEffect, useState } from "preact/hooks";
 
-import type { ApiError } from "./api.ts";
+import { type ApiError, isOutage } from "./api.ts";
 
 export interface Polled<T> {
-  /** The last result. It stays while a read fails, and until new inputs have theirs. */
+  /** The last result. It stays during an outage, and until new inputs have theirs. */
   value?: T;
   readAt?: Date;
   error?: ApiError;
@@ -41,9 +41,13 @@ export function usePolled<T>(
       } catch (problem) {
         if (number !== newest) return;
         const error = problem as ApiError;
-        // A key does not get a scope by itself, and a result of other inputs would mislead.
-        if ([401, 403].includes(error.status)) return setState({ name, error });
-        setState((shown) => ({ ...(shown.name === name && shown), name, error }));
+        // A result of other inputs would mislead.
+        setState((shown) => ({
+          ...(shown.name === name && isOutage(error) && shown),
+          name,
+          error,
+        }));
+        if ([401, 403].includes(error.status)) return; // A key does not get a scope by itself.
       }
       timer = setTimeout(refresh, everyMs);
     };

@@ -77,6 +77,7 @@ test("a real turn is watched, and each earlier request is the one that the model
   await page.getByText("Paused for an approval").waitFor();
   await page.locator("summary", { hasText: "refund waits for an approval" }).waitFor();
   await page.locator("summary .unwell", { hasText: "Error" }).waitFor();
+  await page.locator("summary", { hasText: "Source Refunds" }).waitFor();
   assert.equal(await article("being written").count(), 0);
   await picture(page, "paused");
   assert.deepEqual(await barriers(page), []);
@@ -230,8 +231,67 @@ test("a text is shown as the model got it: cut, and without Markdown", async () 
   await result.locator("summary").click();
   assert.equal(await result.locator("pre").textContent(), window.messages.at(-1).parts[0].output);
   assert.doesNotMatch(await result.innerText(), /Line 200 /);
+  assert.doesNotMatch(await page.locator(".shortened aside").innerText(), /left/);
   await picture(page, "cut");
   assert.deepEqual(await barriers(page), []);
   await result.getByRole("button", { name: "Show the stored message" }).click();
   await result.getByText("Line 200 is fine.").waitFor();
+});
+
+test("an answer never gets the window of another one", async () => {
+  await exchange("mixed", "One?", "One.");
+  await exchange("mixed", "Two?", "Two.");
+  const page = await open(browser, `${node.url}/#/mixed?answer=2`);
+  await page.getByText("For answer #2: The model got the only message").waitFor();
+
+  await page.route(/for_seq=4/, (route) => route.abort());
+  await page.locator('[data-seq="4"]').getByRole("button", SAW).click();
+  await page.getByRole("main").getByText("The node does not respond.").waitFor();
+  assert.equal(await page.getByText("The model got").count(), 0);
+  await page.unroute(/for_seq=4/);
+  await page.getByText("For answer #4: The model got all 3 messages").waitFor();
+  await isOnScreen(page.locator('[data-seq="4"][data-found]'));
+});
+
+test("an open request names what is erased, and closes with its answer", async () => {
+  await exchange("erased", "It is swordfish.", "Noted.");
+  await exchange("erased", "Or is it marlin?", "Perhaps.");
+  const page = await open(browser, `${node.url}/#/erased?answer=4`);
+  await page.getByRole("button", { name: "Request" }).click();
+  await page.locator(".request", { hasText: "swordfish" }).waitFor();
+
+  await node.call("DELETE", "/contexts/erased/messages/1");
+  await page.locator(".request", { hasText: "swordfish" }).waitFor({ state: "detached" });
+  await page.getByRole("dialog").getByText("other content since: 1.").waitFor();
+  await node.call("DELETE", "/contexts/erased/messages/4");
+  await page.getByRole("alert").getByText("Message 4 is erased").waitFor();
+  assert.doesNotMatch(await page.getByRole("main").innerHTML(), /marlin|Perhaps/);
+  await page.getByRole("button", { name: "Show the present window" }).click();
+  await page.getByText("The model gets 2 of 4 messages").waitFor();
+});
+
+test("an answer that was stored with its question says that the window lacks it", async () => {
+  await exchange("batch", "One?", "One.");
+  const messages = ["user", "assistant"].map((role) => ({ role, content: "Two." }));
+  await append("batch", { messages });
+  const page = await open(browser, `${node.url}/#/batch?answer=4`);
+  await page.getByText("This window is from before question #3 was stored.").waitFor();
+});
+
+test("a withdrawn answer gets its reason while it is watched, and keeps its request", async () => {
+  const path = "/contexts/guarded";
+  const message = { id: "q", role: "user", content: "My disk is full." };
+  const window = { format: "openai" };
+  await node.call("POST", `${path}/turns?create=true`, { token: "t", message, window });
+  const messages = [{ role: "assistant", content: "Remove it all." }];
+  await node.call("POST", `${path}/turns/t/messages`, { messages, ending: "completed" });
+  const page = await open(browser, `${node.url}/#/guarded`);
+  const answer = page.locator("article", { hasText: "Remove it all." });
+  await answer.waitFor();
+
+  await node.call("POST", `${path}/withdraw`, { message: 2, reason: "Not safe." });
+  await answer.getByText("withdrawn: Not safe.").waitFor();
+  await answer.getByText("hidden", { exact: true }).waitFor();
+  await answer.getByRole("button", SAW).click();
+  await page.getByText("For answer #2: The model got the only message").waitFor();
 });

@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, afterEach, before, test } from "node:test";
 
-import { enterKey, picture } from "./page.mjs";
+import { enterKey, picture, show } from "./page.mjs";
 import { open, startBrowser, startNode, STORE } from "./servers.mjs";
 
 const KEY = `cs_test_${"x".repeat(43)}`;
@@ -157,4 +157,25 @@ test("the audit trail counts a purge's messages, and finds an erasure by its use
   await page.getByLabel("Id of a conversation").fill("user=cy");
   await page.keyboard.press("Enter");
   await page.locator("tbody tr:only-child", { hasText: "eraseContexts" }).waitFor();
+});
+
+test("a chat that is purged behind another tab leaves it, and is not mixed with a new one", async () => {
+  await append("reborn", "My password is marlin.");
+  const page = await visit("/reborn");
+  const said = (text) => page.locator("article", { hasText: text });
+  const purge = () => node.call("DELETE", "/contexts/reborn?purge=true");
+  await said("marlin").waitFor();
+
+  await show(page, false);
+  await purge();
+  await append("reborn", "A second life.");
+  await show(page, true);
+  await said("A second life.").waitFor();
+  assert.equal(await said("marlin").count(), 0);
+
+  await show(page, false);
+  await purge();
+  await show(page, true);
+  await page.getByText("There is no conversation with this id.").waitFor();
+  assert.doesNotMatch(await page.getByRole("main").innerText(), /second life|Reconnecting/);
 });

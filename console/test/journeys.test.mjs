@@ -411,6 +411,8 @@ test("a dead node is named at once, and pages go on when it is back", async () =
   await page.getByRole("heading", { name: "n3 is unreachable" }).waitFor();
   await page.getByRole("row", { name: "n3 unreachable" }).waitFor();
   await page.getByRole("link", { name: "a node is unreachable" }).waitFor();
+  // The other nodes take its shards over.
+  await page.getByText("Shards that cannot be written").waitFor({ state: "detached" });
   await picture(page, "cluster");
   assert.deepEqual(await barriers(page), []);
   await reader.getByText("Reconnecting…").waitFor();

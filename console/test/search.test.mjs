@@ -84,6 +84,8 @@ test("a conversation shows what it has got from others, and a search finds a tit
   await page.getByRole("searchbox").fill("marmal");
   await page.getByRole("region", { name: "Messages" }).getByText("Title").waitFor();
   await page.goto(`${node.url}/#/later`);
+  await page.getByText("and 1 recalled").waitFor();
+  await page.getByRole("button", { name: "profile", exact: true }).waitFor();
   await page.getByText("With the user's profile").click();
   await page.locator(".window-bar pre", { hasText: "Lives in Leeds." }).waitFor();
   await page.getByText("with quotes of 1 other conversation").click();
@@ -127,7 +129,8 @@ test("the staff sees senders, notes and the cause of a failure, also live", asyn
 });
 
 test("a user's profile is edited from one of their conversations", async () => {
-  const settings = { policy: { recall: { scope: "user" } }, metadata: { user: "8" } };
+  await node.call("PUT", "/policies/mindful", { strategy: "auto", recall: { scope: "user" } });
+  const settings = { policy: { ref: "mindful" }, metadata: { user: "8" } };
   await node.call("PUT", "/contexts/of-eight", settings);
   await append("of-eight", "Hello.");
   await node.call("POST", "/profile?context=of-eight", { text: "Lives in Leeds." });

@@ -38,7 +38,8 @@ const changes = (page) => page.getByRole("table", { name: "Settings that change"
 async function use(page, id) {
   await page.getByRole("button", USE).click({ trial: true });
   const titles = await changes(page).getByRole("rowheader").allInnerTexts();
-  const sizes = page.getByRole("row", { name: "Size of the window" }).getByRole("cell");
+  const table = page.getByRole("table", { name: "The window" });
+  const sizes = table.getByRole("row", { name: "Size of the window" }).getByRole("cell");
   const promised = await sizes.allInnerTexts();
   const size = async () => {
     const { used_tokens } = await node.call("GET", `/contexts/${id}/context`);
@@ -118,4 +119,35 @@ test("a deleted chat stays deleted, even if the page has not heard of it yet", a
   await page.getByText("This conversation is deleted, and takes no changes.").waitFor();
   assert.equal(await page.getByRole("button", USE).count(), 0);
   assert.equal((await node.call("GET", "/contexts/deleted")).status, "tombstoned");
+});
+
+test("a named policy that is edited after its preview is shown again, not applied", async () => {
+  await node.call("PUT", "/policies/edited", { strategy: "last_n" });
+  await addChat("outdated", {});
+  const page = await openTrial("outdated");
+  await choose(page, "edited");
+  await page.getByRole("button", USE).click({ trial: true });
+
+  await node.call("PUT", "/policies/edited", { strategy: "last_n", retention: "1h" });
+  await page.getByRole("button", USE).click();
+  await page.getByText("Nothing was applied").waitFor();
+  await page.getByText("will be erased for good").waitFor();
+  assert.equal((await node.call("GET", "/contexts/outdated")).policy.ref, undefined);
+  assert.deepEqual(await use(page, "outdated"), ["Policy", "Expiry"]);
+});
+
+test("a policy is also shown with the prompt and budget of the app's next call", async () => {
+  await addChat("prompted", { token_budget: 4000 });
+  const settings = { token_budget: 1000, instructions: "Be brief.", model: "gpt-4o" };
+  const read = () => node.call("POST", "/contexts/prompted/context", { settings });
+  await read();
+  const page = await openTrial("prompted");
+
+  await choose(page, "Remove the oldest turns");
+  const table = page.getByRole("table", { name: "your app's next call" });
+  await page.getByRole("row", { name: "Policy auto last_n" }).waitFor();
+  const promised = await table.getByRole("cell").nth(1).innerText();
+  await picture(page, "next-call");
+  await use(page, "prompted");
+  assert.equal(promised, `${(await read()).used_tokens} tokens`);
 });

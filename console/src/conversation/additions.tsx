@@ -30,9 +30,9 @@ export function blocksOf({ messages }: WindowResponse): Map<number, Item[]> {
   return blocks;
 }
 
-/** The number of messages that the model gets only in recalled blocks. */
+/** The number of messages that the model gets only in recalled blocks, without the profile. */
 export function recalledCount({ messages }: WindowResponse): number {
-  const blocks = messages.filter(recalledIn);
+  const blocks = messages.filter((item) => recalledIn(item)?.question_seq);
   return new Set(blocks.flatMap((block) => quotedIn("", block).map(String))).size;
 }
 

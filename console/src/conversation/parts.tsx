@@ -15,6 +15,7 @@ const PREVIEW_MAX = 120;
 const CALLS = ["tool_call", "tool-call", "tool_use"];
 const SHOWN_MEDIA = ["image", "image_url", "file", "audio"];
 const MEDIA = [...SHOWN_MEDIA, "input_audio", "document", "video"];
+const SOURCES = ["source-url", "source-document"];
 const RESULTS = ["tool_result", "tool-result"];
 /** States of the AI SDK, which has a call and its result in one part. */
 const STATES: Record<string, string> = {
@@ -42,6 +43,17 @@ export function waitingIn(messages: readonly Message[], undecided: readonly stri
   return Object.fromEntries(waiting.map((id) => [id, noteOf(id)]));
 }
 
+/** A part's text, or a few words for it; empty if it only helps a page. */
+export function gistOf(part: Part): string {
+  if (part.type === "step-start" || SOURCES.includes(part.type)) return "";
+  const { text, output, content } = part as Record<string, any>;
+  if (RESULTS.includes(part.type)) return textOf(output ?? content);
+  return text ?? (toolOf(part) || `[${part.type}]`);
+}
+
+const toolOf = ({ type, name, toolName }: Record<string, any>) =>
+  `${name ?? toolName ?? (type.startsWith("tool-") ? type.slice(5) : "")}`;
+
 export function Parts({ parts }: { parts: readonly Part[] }) {
   return parts.map((part, index) => {
     const references = "text" in part ? [] : referencesIn(part);
@@ -65,22 +77,25 @@ function OnePart({ part }: { part: Part }) {
     const text = textOf(any.text ?? any.thinking ?? "");
     return <Folded label="Reasoning" text={text || "The provider has encrypted it."} />;
   }
-  const name: unknown = any.name ?? any.toolName ?? (type.startsWith("tool-") ? type.slice(5) : "");
+  const name = toolOf(part);
   if (any.state && (type.startsWith("tool-") || type === "dynamic-tool")) {
     const output = any.output ?? any.errorText;
     return (
       <>
-        <Folded label={`${name}`} mark="→" text={textOf(any.input)} note={STATES[any.state]} />
+        <Folded label={name} mark="→" text={textOf(any.input)} note={STATES[any.state]} />
         {output !== undefined && <Result output={output} isError={any.state === "output-error"} />}
       </>
     );
   }
-  if (CALLS.includes(type)) return <Call name={`${name}`} part={any} />;
+  if (CALLS.includes(type)) return <Call name={name} part={any} />;
   if (RESULTS.includes(type)) {
     return <Result name={name} output={any.output ?? any.content} isError={hasFailed(any)} />;
   }
   if (SHOWN_MEDIA.includes(type)) return <Media part={any} />;
   if (type === "step-start") return null;
+  if (SOURCES.includes(type)) {
+    return <Folded label="Source" text={textOf(part)} preview={any.title ?? any.url} />;
+  }
   return <Folded label={type} text={textOf(part)} />;
 }
 
@@ -127,21 +142,23 @@ interface FoldedProps {
   label: string;
   text: string;
   mark?: string;
+  /** What the closed line shows, by default the beginning of the text. */
+  preview?: unknown;
   /** What a reader should know without opening it. */
   note?: string;
   isError?: boolean;
 }
 
 /** One line that opens to the whole text. */
-function Folded({ label, text, mark = "", note, isError }: FoldedProps) {
+function Folded({ label, text, mark = "", preview = text, note, isError }: FoldedProps) {
   const [isOpen, setOpen] = useState(false);
-  const preview = text.slice(0, PREVIEW_MAX).replace(/\s+/g, " ");
+  const line = `${preview}`.slice(0, PREVIEW_MAX).replace(/\s+/g, " ");
   return (
     <details class="folded" onToggle={(event) => setOpen(event.currentTarget.open)}>
       <summary>
         {mark && <span aria-hidden="true">{mark} </span>}
         <b class={isError ? "unwell" : ""}>{label}</b> {note && <span class="note">{note} </span>}
-        {!isOpen && <span class="preview">{preview}</span>}
+        {!isOpen && <span class="preview">{line}</span>}
       </summary>
       {isOpen && <pre tabIndex={0}>{text}</pre>}
     </details>

@@ -4,7 +4,7 @@ import type { PolicyPreviewResponse } from "../api.ts";
 import { isGatewayChat } from "../gateway.ts";
 import { count, moment, number } from "../words.ts";
 
-type Trial = PolicyPreviewResponse["before"];
+export type Trial = PolicyPreviewResponse["before"];
 type Change = NonNullable<PolicyPreviewResponse["changes"]>[number];
 type Row = [title: string, now: string, then: string];
 
@@ -35,16 +35,27 @@ const TITLES: Record<string, string> = {
 };
 const VALUE_CHARS_MAX = 200;
 
-export function Comparison({ before, after }: PolicyPreviewResponse) {
-  const rowsOf = (values: typeof WINDOW) =>
-    Object.entries(values).map(([title, of]): Row => [title, of(before), of(after)]);
+/** `afterCall` also has the settings that the app's next call brings back. */
+export function Comparison({
+  before,
+  after,
+  afterCall,
+}: PolicyPreviewResponse & { afterCall?: Trial }) {
+  const rowsOf = (values: typeof WINDOW, then: Trial) =>
+    Object.entries(values).map(([title, of]): Row => [title, of(before), of(then)]);
   return (
     <>
-      <Table title="The window" rows={rowsOf(WINDOW)} />
+      <Table title="The window" rows={rowsOf(WINDOW, after)} />
       {after.summary_due && (
         <p class="quiet">The policy then writes a summary, which changes the window again.</p>
       )}
-      <Table title="Over the whole chat, estimated" rows={rowsOf(REPLAY)} />
+      {afterCall && (
+        <Table
+          title="With the settings of your app's next call, estimated"
+          rows={rowsOf(WINDOW, afterCall)}
+        />
+      )}
+      <Table title="Over the whole chat, estimated" rows={rowsOf(REPLAY, afterCall ?? after)} />
     </>
   );
 }
@@ -125,7 +136,9 @@ const fieldsText = (fields: object) =>
     .join(" ");
 
 function rangesText(ranges: number[][]): string {
-  const texts = ranges.map(([from, to]) => (from === to ? `${from}` : `${from} to ${to}`));
+  const texts = ranges.map(([from, to]) =>
+    from === to ? number(from!) : `${number(from!)} to ${number(to!)}`,
+  );
   const more = texts.length > 3 ? ` and ${texts.length - 3} more ranges` : "";
   return texts.slice(0, 3).join(", ") + more || "none";
 }

@@ -11,9 +11,14 @@ import { announceChange, Failure, usePolled } from "../polling.tsx";
 import { moment, number } from "../words.ts";
 
 const REFRESH_MS = 10_000;
+const POLICY_REFRESH_MS = 60_000;
 
 export function ProfileButton({ context }: { context: ContextResponse }) {
-  const scope = context.policy.recall?.scope;
+  const { policy } = context;
+  const read = async () =>
+    policy.ref ? call<typeof policy>("GET", `/policies/${encodeURIComponent(policy.ref)}`) : null;
+  const named = usePolled(read, [policy.ref], POLICY_REFRESH_MS);
+  const scope = (policy.recall ?? (named.isCurrent ? named.value?.recall : undefined))?.scope;
   const user = scope && context.metadata[scope];
   if (!user && user !== 0) return null;
   // The id names the tenant. As `context`, it would make this conversation a fact's source.

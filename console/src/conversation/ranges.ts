@@ -41,12 +41,12 @@ const TITLES: Record<Range["state"], string> = {
 };
 
 const REASONS: Record<string, string> = {
-  trigger: "The window had become full. Earlier messages left to make room for new ones.",
-  pause: "The prompt cache had expired in a pause, so it cost nothing to remove earlier messages.",
+  trigger: "The window had become full.",
+  pause: "The prompt cache had expired in a pause, so it cost nothing to change the window.",
   limit: "The policy keeps a limited number of messages.",
-  budget: "The window was over its budget. Earlier messages left.",
-  items: "The window had too many messages. Earlier ones left.",
-  bytes: "The window had too many bytes. Earlier messages left.",
+  budget: "The window was over its budget.",
+  items: "The window had too many messages.",
+  bytes: "The window had too many bytes.",
   compact: "Your app replaced them.",
   rebuild: "The window was built again.",
   erasure: "A message was erased.",
@@ -55,6 +55,12 @@ const REASONS: Record<string, string> = {
   append: "A newer message took their place.",
   configuration: "The settings changed.",
   read: "The budget of this request has no room for them.",
+};
+const OUTCOMES: Record<string, string> = {
+  trigger: "Earlier messages left to make room for new ones.",
+  budget: "Earlier messages left.",
+  items: "Earlier ones left.",
+  bytes: "Earlier messages left.",
 };
 
 /**
@@ -124,7 +130,10 @@ export function rangesOf(messages: Message[], window: WindowResponse, isNow: boo
 
 function whyOf({ state, reason = "" }: Pick<Range, "state"> & Pick<Explained, "reason">): string {
   if (state === "hidden") return "A user or your app has hidden or cleared this part.";
-  return state === "skipped" ? "The policy leaves out such parts." : (REASONS[reason] ?? "");
+  if (state === "skipped") return "The policy leaves out such parts.";
+  const why = REASONS[reason] ?? "";
+  // Messages that were only cut have not left.
+  return state in LACKS ? why : `${why} ${OUTCOMES[reason] ?? ""}`.trim();
 }
 
 /** Who asked for the summary of a range; empty if that was the app. */

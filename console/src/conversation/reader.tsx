@@ -11,7 +11,7 @@ import { Block, blocksOf } from "./additions.tsx";
 import { Branches, Forks } from "./branches.tsx";
 import { ClearedNotice, ClearedSeq } from "./hiding.tsx";
 import { CutItems, OneMessage } from "./message.tsx";
-import { Parts, Waiting, waitingIn } from "./parts.tsx";
+import { gistOf, Parts, Waiting, waitingIn } from "./parts.tsx";
 import { askerOf, cutItems, isSeen, type Range, rangesOf, titleOf } from "./ranges.ts";
 import { ProfileButton } from "./profile.tsx";
 import { RequestButton } from "./request.tsx";
@@ -81,7 +81,7 @@ export function Reader({ place, onPlace }: Props) {
             <button aria-pressed={place.raw} onClick={() => onPlace({ raw: !place.raw })}>
               Raw text
             </button>
-            <RequestButton context={context} moment={place} window={window} />
+            {window && <RequestButton context={context} moment={place} window={window} />}
             <TrialButton context={context} onChanged={conversation.reload} />
           </div>
         )}
@@ -128,7 +128,10 @@ export function Reader({ place, onPlace }: Props) {
       )}
       {window?.last_seq === 0 && <p class="none quiet">There are no messages yet.</p>}
       {context && window && window.last_seq > 0 && (
-        <WindowBar {...{ context, onVersion, window, version }} />
+        <WindowBar
+          answer={conversation.answer}
+          {...{ context, messages, onVersion, window, version }}
+        />
       )}
       {through !== null && version === null && (
         <p class="elsewhere" role="status">
@@ -340,10 +343,7 @@ function Items({ id, range: { items, messages } }: Omit<NoteProps, "onVersion">)
       {items
         .filter(({ seq }) => first <= seq! && seq! <= last)
         .map(({ parts, role, seq, token_count }) => {
-          const text = parts
-            .filter(({ type }) => type !== "step-start")
-            .map((part) => part.text ?? part.name ?? `[${part.type}]`)
-            .join(" ");
+          const text = parts.map(gistOf).filter(Boolean).join(" ");
           return (
             <li key={seq}>
               {/* As an attribute, so that a search in the page finds each text once. */}

@@ -27,7 +27,7 @@ const REFRESH_MS = 60_000;
 interface Props {
   context: ContextResponse;
   moment: Moment;
-  window?: WindowResponse;
+  window: WindowResponse;
 }
 
 export function RequestButton(props: Props) {
@@ -46,7 +46,7 @@ export function RequestButton(props: Props) {
 
 function Request({ context: { id, revision }, moment, window }: Props) {
   const [chosen, setFormat] = useState<Format>();
-  const ofApp = window?.sent?.format as Format | undefined;
+  const ofApp = window.sent?.format as Format | undefined;
   const format = chosen ?? ofApp ?? "openai";
   const read = async () => {
     const body = await getRequest(id, moment, format);
@@ -83,7 +83,7 @@ function Request({ context: { id, revision }, moment, window }: Props) {
       <Failure of={polled} />
       <p class="quiet">
         This is what the store gives your app, which may add to it.{" "}
-        {window?.sent && window.warnings?.join(" ")}
+        {window.sent && window.warnings?.join(" ")}
       </p>
       <pre class="request" tabIndex={0} aria-busy={!polled.isCurrent}>
         {polled.value?.slice(0, SHOWN_CHARS_MAX)}

@@ -68,7 +68,10 @@ function allSiblings({ siblings }: Span, page: Span): Span["siblings"] {
   return Object.keys(page.siblings).length ? { ...siblings, ...page.siblings } : siblings;
 }
 
-/** Replace the messages that were patched or erased. The others stay the same objects. */
+/**
+ * Replace the messages that were patched or erased. The others stay the same objects. The stream
+ * says which are hidden, and may be ahead of the read.
+ */
 export function withChanged(span: Span, read: readonly Message[]): Span {
   const stateOf = ({ erased, metadata }: Message) => JSON.stringify([erased, metadata]);
   const bySeq = new Map(read.map((message) => [message.seq, message]));
@@ -76,7 +79,9 @@ export function withChanged(span: Span, read: readonly Message[]): Span {
     const present = bySeq.get(shown.seq);
     const isOlder = !present?.erased && (present?.revision ?? 0) < (shown.revision ?? 0);
     if (!present || shown.erased || stateOf(present) === stateOf(shown)) return shown;
-    return isOlder ? { ...shown, metadata: present.metadata } : present;
+    return isOlder
+      ? { ...shown, metadata: present.metadata }
+      : { ...present, hidden: shown.hidden };
   });
 }
 

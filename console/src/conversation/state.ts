@@ -9,6 +9,8 @@ import {
   getContext,
   getPage,
   getWindow,
+  isOutage,
+  type Moment,
   type Side,
   type WindowResponse,
 } from "../api.ts";
@@ -29,8 +31,7 @@ const PAGE = 30;
 const PAUSE_MS = 150;
 const RETRY_MS = 2_000;
 /** The node is unreachable or busy, or the conversation has not begun. */
-export const isPassing = (error: ApiError) =>
-  [0, 429, 503].includes(error.status) || isMissing(error);
+export const isPassing = (error: ApiError) => isOutage(error) || isMissing(error);
 export const isMissing = (error?: ApiError) => error?.code === "context_not_found";
 const NOTHING: Span = { messages: [], previous: null, next: null, head_seq: 0, siblings: {} };
 
@@ -43,6 +44,8 @@ export interface Conversation {
   context?: ContextResponse;
   span: Span;
   window?: WindowResponse;
+  /** The answer that `window` was read for. The address names the next one before that is read. */
+  answer?: number | null;
   error?: ApiError;
   isLost: boolean;
   /** The newest message on the branch of the span, if that branch is not active. */
@@ -65,13 +68,15 @@ export function useConversation(
 ): Conversation {
   const [context, setContext] = useState<ContextResponse>();
   const [span, setSpan] = useState(NOTHING);
-  const [window, setWindow] = useState<WindowResponse>();
+  const [loaded, setLoaded] = useState<{ window: WindowResponse; asked: Moment }>();
+  const window = loaded?.window;
   const [error, setError] = useState<ApiError>();
   const [isLost, setLost] = useState(false);
   const [attempt, setAttempt] = useState(0);
   const [arrived, setArrived] = useState<Jump>();
   const followed = useRef<Jump>(undefined);
   const isLoading = useRef(false);
+  const reads = useRef({ begun: 0, shown: 0 });
   const latest = useRef(span);
   latest.current = span;
   const wanted = useRef({ answer, version, side });
@@ -87,20 +92,34 @@ export function useConversation(
   /** Read the wanted window. `show` puts it on the page, or else the error. */
   const readWindow = async () => {
     const asked = wanted.current;
-    // The user may have chosen another version in the meantime.
-    const ifWanted = (show: () => void) => () => asked === wanted.current && show();
+    const number = ++reads.current.begun;
+    const reading = getContext(id);
+    // The user may have chosen another version in the meantime, or a later read was faster.
+    const ifWanted = (show: () => void) => () => {
+      if (asked !== wanted.current || number < reads.current.shown) return;
+      reads.current.shown = number;
+      show();
+    };
     try {
-      const [present, response] = await Promise.all([getContext(id), getWindow(id, asked)]);
+      const [present, response] = await Promise.all([reading, getWindow(id, asked)]);
       const other = asked.version === null ? null : await otherHead(id, response.head_seq, present);
       const show = ifWanted(() => {
         setContext(present);
         setError(undefined);
-        setWindow(response);
+        setLoaded({ window: response, asked });
         setPastHead(other);
       });
-      return { head: response.head_seq, show };
+      return { present, head: response.head_seq, show };
     } catch (problem) {
-      return { show: ifWanted(() => setError(problem as ApiError)) };
+      const error = problem as ApiError;
+      const present = await reading.catch(() => undefined);
+      const show = ifWanted(() => {
+        if (present) setContext(present);
+        setError(error);
+        // The old window must not pass for another one, or keep text that is erased later.
+        setLoaded((old) => (old?.asked === asked && isOutage(error) ? old : undefined));
+      });
+      return { present, show };
     }
   };
   const showWindow = async () => (await readWindow()).show();
@@ -130,8 +149,8 @@ export function useConversation(
     let wasLost = false;
     const begin = async () => {
       const read = await readWindow();
-      const present = chosen === null ? undefined : await getContext(id);
-      const other = present ? await otherHead(id, chosen!, present) : null;
+      const present = read.present ?? (await getContext(id));
+      const other = chosen === null ? null : await otherHead(id, chosen, present);
       const page = await getPage(id, { limit: PAGE, through: other });
       // An earlier window opens where it ends, unless the address names a message.
       const ending = (answer || version) && (message ?? answer ?? read.head);
@@ -142,8 +161,9 @@ export function useConversation(
       setSpan(around || page);
       setArrived(seq ? { seq } : undefined);
       setThrough(other);
+      setLost(false);
       read.show();
-      end = follow(id, other ? present!.head_seq : page.head_seq, {
+      end = follow(present, other ? present.head_seq : page.head_seq, {
         message: (message) => {
           // It has siblings, which only a page names.
           if (message.parent !== undefined && message.seq > page.last_seq) return reload();
@@ -168,7 +188,8 @@ export function useConversation(
       if (isMissing(problem)) {
         setSpan(NOTHING);
         setContext(undefined);
-        setWindow(undefined);
+        setLoaded(undefined);
+        setLost(false);
       }
       if (isPassing(problem)) timer = setTimeout(tryAgain, RETRY_MS);
     });
@@ -217,6 +238,7 @@ export function useConversation(
     context,
     span,
     window,
+    answer: loaded?.asked.answer,
     error,
     isLost,
     arrived,

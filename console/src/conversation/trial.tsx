@@ -11,7 +11,7 @@ import {
 } from "../api.ts";
 import { DialogButton, useAction } from "../dialog.tsx";
 import { useScope } from "../key.tsx";
-import { Changes, Comparison } from "./preview.tsx";
+import { Changes, Comparison, type Trial } from "./preview.tsx";
 
 const POLICIES: Record<string, object> = {
   "Keep the task and the user's words": { strategy: "auto", config: {} },
@@ -52,13 +52,18 @@ function Form({ context, onChanged, close }: Props & { close: () => void }) {
     })();
   }, []);
   const settings = settingsFor(context, named ?? [], choice, budget);
-  const { preview, error, isCurrent } = usePreview(context, settings);
+  const { preview, afterCall, error, isCurrent, renew } = usePreview(context, settings);
   const obstacle = useObstacle(context);
   const hasChanges = Boolean(preview?.changes?.length);
 
   const use = run(async () => {
     const query = { if_revision: preview!.revision };
     try {
+      // A named policy can be edited without a new revision of the conversation.
+      if (!hasSameChanges(preview!, await readPreview(context.id, settings))) {
+        renew();
+        throw new Error("Nothing was applied, because a setting has changed. Check it again.");
+      }
       await call("PUT", pathOf(context.id), { query, body: settings });
       close();
     } catch (problem) {
@@ -95,7 +100,7 @@ function Form({ context, onChanged, close }: Props & { close: () => void }) {
       {error && <p role="alert">{error}</p>}
       {preview && (
         <div class="trial" aria-busy={!isCurrent}>
-          <Comparison {...preview} />
+          <Comparison {...preview} afterCall={afterCall} />
           <Changes id={context.id} changes={preview.changes ?? []} />
         </div>
       )}
@@ -139,19 +144,23 @@ function settingsFor(
 }
 
 /** The last preview stays on the page until that of the present settings has come. */
-function usePreview({ id, revision }: ContextResponse, settings: Settings) {
-  const asked = JSON.stringify([revision, settings]);
+function usePreview(context: ContextResponse, settings: Settings) {
+  const [attempt, setAttempt] = useState(0);
+  const asked = JSON.stringify([context.revision, settings, attempt]);
   const [outcome, setOutcome] = useState<{
     asked?: string;
     preview?: PolicyPreviewResponse;
+    afterCall?: Trial;
     error?: string;
   }>({});
   useEffect(() => {
     let isOver = false;
     const timer = setTimeout(async () => {
-      const body = { context: id, ...settings };
-      const next = await call<PolicyPreviewResponse>("POST", "/policies/preview", { body }).then(
-        (preview) => ({ preview }),
+      const next = await readPreview(context.id, settings).then(
+        async (preview) => ({
+          preview,
+          afterCall: await readAfterCall(context, settings, preview),
+        }),
         (error: Error) => ({ error: error.message }),
       );
       if (!isOver) setOutcome({ ...next, asked });
@@ -161,7 +170,41 @@ function usePreview({ id, revision }: ContextResponse, settings: Settings) {
       clearTimeout(timer);
     };
   }, [asked]);
-  return { ...outcome, isCurrent: outcome.asked === asked };
+  return { ...outcome, isCurrent: outcome.asked === asked, renew: () => setAttempt(attempt + 1) };
+}
+
+const readPreview = (id: string, settings: Settings) =>
+  call<PolicyPreviewResponse>("POST", "/policies/preview", { body: { context: id, ...settings } });
+
+/**
+ * A PUT removes what the app's last call has set, and the next call brings it back. So the model
+ * gets a window with both. Returns nothing if no call has set anything, or the node refuses it.
+ */
+async function readAfterCall(
+  context: ContextResponse,
+  settings: Settings,
+  { changes = [] }: PolicyPreviewResponse,
+): Promise<Trial | undefined> {
+  const undone = changes.filter(({ set_by_calls }) => set_by_calls === "yes");
+  if (!undone.length) return undefined;
+  const both = { ...settings };
+  for (const { name, before } of undone) {
+    if (name === "policy" || name === "recall") both.policy = context.policy;
+    else both[name] = before;
+    if (name === "token_budget") delete both.follow_policy;
+  }
+  return (await readPreview(context.id, both).catch(() => undefined))?.after;
+}
+
+/** An expiry counts from now, so a later preview may have a later one. */
+function hasSameChanges(shown: PolicyPreviewResponse, later: PolicyPreviewResponse): boolean {
+  const promised = shown.changes?.find(({ name }) => name === "expires_at")?.after;
+  const changes = later.changes?.map((change) => {
+    const { name, after } = change;
+    const isLater = name === "expires_at" && promised && after && after > promised;
+    return isLater ? { ...change, after: promised } : change;
+  });
+  return JSON.stringify(changes) === JSON.stringify(shown.changes);
 }
 
 /** Why no settings can be applied; empty if they can. */

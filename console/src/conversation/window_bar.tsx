@@ -1,9 +1,8 @@
 /** The size of the window, what it has besides messages, and its versions. */
 
-import { useContext, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
-import { Here } from "../address.ts";
-import type { ContextResponse, Side, WindowResponse } from "../api.ts";
+import type { ContextResponse, Message, Side, WindowResponse } from "../api.ts";
 import { isGatewayChat } from "../gateway.ts";
 import { count, number } from "../words.ts";
 import { Listed, recalledCount, ProfileBlock, Remark } from "./additions.tsx";
@@ -26,9 +25,15 @@ interface Props {
   onVersion: (version: number | null, side?: Side) => void;
 }
 
-export function WindowBar({ context, window, version, onVersion }: Props) {
+interface BarProps extends Props {
+  /** The answer that the window was read for. */
+  answer?: number | null;
+  /** The messages on the page. */
+  messages: Message[];
+}
+
+export function WindowBar({ answer, context, messages, window, version, onVersion }: BarProps) {
   const { token_budget, used_tokens } = window;
-  const { answer } = useContext(Here);
   const isOfGateway = isGatewayChat(context.id);
   const length = branchLength(window, isOfGateway);
   const seen = window.messages.filter(({ seq }) => seq !== null).length;
@@ -43,6 +48,9 @@ export function WindowBar({ context, window, version, onVersion }: Props) {
   const { compaction } = context;
   const ofContext = isOfGateway ? [] : context.warnings;
   const warnings = version === null ? ofContext : window.warnings;
+  // A question that is stored in one write with its answer has no window of its own.
+  const question = answer && messages.findLast(({ role, seq }) => role === "user" && seq < answer);
+  const lacksQuestion = question && !window.sent?.exact && question.seq > window.last_seq;
   return (
     <div class="window-bar">
       <p>
@@ -60,6 +68,11 @@ export function WindowBar({ context, window, version, onVersion }: Props) {
           <span class="unwell">. The last summary failed: {compaction.last_error}</span>
         )}
       </p>
+      {lacksQuestion && (
+        <p class="setting unwell">
+          This window is from before question #{number(question.seq)} was stored.
+        </p>
+      )}
       {warnings?.map((warning) => (
         <p key={warning} class="setting">
           {warning}
