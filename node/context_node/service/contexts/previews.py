@@ -110,16 +110,18 @@ class Previews(Operations):
         states = await self.settings.dry_run(replica, context_id, request.settings)
         messages = await self._newest(replica, require_context(replica, context_id))
         views = [await copied_view(replica, state, context_id, self.rules) for state in states]
-        results = []
+        changes = setting_changes(states[0], states[0].contexts[context_id], views[0], views[1])
+        results, trial = [], None
         for view in views:
-            trial = await self._replay(messages, view.plan, view.meta.config, view.preamble)
+            if trial is None or changes:  # The same settings give the same replay.
+                trial = await self._replay(messages, view.plan, view.meta.config, view.preamble)
             results.append(await in_thread(_stored_result, view, trial, request))
         return PolicyPreview(
             min(messages, default=1),
             max(messages, default=0),
             results[0],
             results[1],
-            changes=setting_changes(states[0], states[0].contexts[context_id], views[0], views[1]),
+            changes=changes,
             revision=views[0].meta.revision,
         )
 
