@@ -151,3 +151,12 @@ test("a policy is also shown with the prompt and budget of the app's next call",
   await use(page, "prompted");
   assert.equal(promised, `${(await read()).used_tokens} tokens`);
 });
+
+test("a preview that has failed can be tried again", async () => {
+  await addChat("again", {});
+  const page = await openTrial("again");
+  await page.route(/preview/, (route) => route.abort(), { times: 1 });
+  await page.getByLabel("Budget in tokens").fill("600");
+  await page.getByRole("button", { name: "Try again" }).click();
+  assert.deepEqual(await use(page, "again"), ["Budget"]);
+});

@@ -89,6 +89,15 @@ export function useConversation(
   const [through, setThrough] = useState<number | null>(null);
 
   const reload = () => setAttempt((count) => count + 1);
+  /** Show an error. Nothing of a purged conversation stays on the page. */
+  const fail = (error: ApiError) => {
+    setError(error);
+    if (!isMissing(error)) return;
+    setSpan(NOTHING);
+    setContext(undefined);
+    setLoaded(undefined);
+    setLost(false);
+  };
   /** Read the wanted window. `show` puts it on the page, or else the error. */
   const readWindow = async () => {
     const asked = wanted.current;
@@ -115,7 +124,7 @@ export function useConversation(
       const present = await reading.catch(() => undefined);
       const show = ifWanted(() => {
         if (present) setContext(present);
-        setError(error);
+        fail(error);
         // The old window must not pass for another one, or keep text that is erased later.
         setLoaded((old) => (old?.asked === asked && isOutage(error) ? old : undefined));
       });
@@ -184,13 +193,7 @@ export function useConversation(
     };
     begin().catch((problem: ApiError) => {
       if (isOver) return;
-      setError(problem);
-      if (isMissing(problem)) {
-        setSpan(NOTHING);
-        setContext(undefined);
-        setLoaded(undefined);
-        setLost(false);
-      }
+      fail(problem);
       if (isPassing(problem)) timer = setTimeout(tryAgain, RETRY_MS);
     });
     return () => {
@@ -227,7 +230,7 @@ export function useConversation(
     try {
       add(await getPage(id, { ...query, limit: PAGE, through }));
     } catch (problem) {
-      setError(problem as ApiError);
+      fail(problem as ApiError);
     } finally {
       isLoading.current = false;
     }

@@ -97,7 +97,16 @@ function Form({ context, onChanged, close }: Props & { close: () => void }) {
           />
         </label>
       </div>
-      {error && <p role="alert">{error}</p>}
+      {error && isCurrent && (
+        <p role="alert">
+          {error} <button onClick={renew}>Try again</button>
+        </p>
+      )}
+      {!preview && !isCurrent && (
+        <p class="quiet" role="status">
+          Trying it on a copy…
+        </p>
+      )}
       {preview && (
         <div class="trial" aria-busy={!isCurrent}>
           <Comparison {...preview} afterCall={afterCall} />
