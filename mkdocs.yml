@@ -34,52 +34,37 @@ markdown_extensions:
       base_path: [!relative $config_dir]
       check_paths: true
 nav:
-  - Overview: index.md
-  - Build a chat:
+  - Start:
+      - Overview: index.md
       - Quick start: using/quickstart.md
+  - Build:
       - A chat in Python: clients/python.md
       - A chat in TypeScript: clients/typescript.md
-      - Take your chat to production: using/production.md
-      - Answers that outlive a deploy: using/deploys.md
-  - Run a cluster:
+      - A page without a framework: clients/browser.md
+      - Production and deploys: using/production.md
+      - Agent frameworks: clients/python-agents.md
+      - Retrieval, guards and refusals: using/requests.md
+      - Users, teams and staff: using/users.md
+      - Recipes and tests: using/chat.md
+      - Moving in: using/moving.md
+      - Console: using/console.md
+  - Windows:
+      - Windows: using/windows.md
+      - Policies: using/policies.md
+      - Formats and self-hosted models: using/formats.md
+      - Search and memory: using/memory.md
+  - HTTP:
+      - Overview: api/index.md
+      - Contexts and branches: api/contexts.md
+      - Messages and files: api/messages.md
+      - Turns: api/turns.md
+      - Streams and pages: api/streams.md
+  - Operate:
       - Install on Kubernetes: operating/install.md
       - Choose the sizes: operating/sizing.md
       - Go to production: operating/production.md
       - Back up, restore and upgrade: operating/maintenance.md
   - Reference:
-      - For apps:
-          - Recipes: using/chat.md
-          - Retrieval, guards and refusals: using/requests.md
-          - Test your app: using/testing.md
-          - Users, teams and staff: using/users.md
-          - Agent frameworks in Python: clients/python-agents.md
-          - Agent frameworks in TypeScript: clients/typescript-agents.md
-          - A page without a framework: clients/browser.md
-          - A React page on Python: clients/python-react.md
-          - Python client: reference/python.md
-          - TypeScript client: reference/typescript.md
-          - From Postgres and Redis: using/moving.md
-          - Windows: using/windows.md
-          - The default window: using/agents.md
-          - Policies: using/policies.md
-          - Formats: using/formats.md
-          - Self-hosted models: using/self-hosted.md
-          - Search and memory: using/memory.md
-          - Console: using/console.md
-      - HTTP API:
-          - Overview: api/index.md
-          - Contexts: api/contexts.md
-          - Messages: api/messages.md
-          - Windows: api/windows.md
-          - Branches and forks: api/branches.md
-          - Files: api/files.md
-          - Search: api/search.md
-          - Turns: api/turns.md
-          - Streams: api/streams.md
-          - Pages: api/pages.md
-          - Exports and erasures: api/privacy.md
-          - Keys, usage and health: api/node.md
-          - Clients for Go and Java: api/generated-clients.md
       - For clusters:
           - Kubernetes in detail: operating/kubernetes.md
           - A cluster without Kubernetes: operating/cluster.md
@@ -89,7 +74,6 @@ nav:
           - Tenants and keys: operating/tenants.md
           - Privacy: operating/privacy.md
           - Files: operating/files.md
-          - Embeddings: operating/embeddings.md
           - Backups: operating/backups.md
           - Archive: operating/archive.md
           - Analytics with SQL: operating/analytics.md
@@ -107,7 +91,7 @@ nav:
       - Changelog: changelog.md
   - Extras:
       - The library: using/library.md
-      - Frameworks: clients/frameworks.md
+      - Adapters for frameworks: clients/frameworks.md
       - The gateway: using/gateway.md
   - Internals:
       - Architecture: internals/architecture.md

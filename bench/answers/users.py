@@ -72,7 +72,7 @@ class User:
 
 
 async def _watch_tab(events: AsyncIterator[tuple[str, Json]], turn: Turn) -> None:
-    """Apply the events of docs/api/pages.md. The hand-tuned app's texts also have an offset."""
+    """Apply the events of docs/api/streams.md. The hand-tuned app's texts also have an offset."""
     shown = ""
     async for name, data in events:
         if name == "text":

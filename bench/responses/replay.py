@@ -37,7 +37,7 @@ from reading import Json, Reading, read
 from recorded import Recording, find_recordings
 from support.api.cluster_calls import send
 from support.machine.environments import PYTHON_SDKS
-from support.machine.manual import block_with
+from support.machine.manual import blocks
 from support.nodes.processes import clean_environment, running_process
 
 HERE = Path(__file__).resolve().parent
@@ -160,8 +160,7 @@ def run_client(
         | {"is_streamed": each.is_streamed, "last_answer": LAST_ANSWER}
         for id, each in by_id.items()
     ]
-    page = "docs/reference/python.md"
-    recipes = [block_with(f"def ask_{name}(", page, "python") for name in ("gemini", "bedrock")]
+    recipes = blocks("docs/using/formats.md", "python", "Stream from any SDK")
     task = {"store_url": store_url, "models_url": models_url, "checkout": str(checkout)}
     # In 0.4, a stream of strings cannot end with the whole response, so that comes alone.
     more = {"jobs": jobs, "recipes": "\n".join(recipes), "returns_whole": checkout != ROOT}

@@ -42,7 +42,7 @@ def started(
         skip_outside_ci(missing)
     framework, folder = request.param, tmp_path_factory.mktemp("app")
     create_app(folder, (NPM_PACKAGES / "node_modules").iterdir())
-    code = block_with(WORDS[framework], "docs/clients/typescript-agents.md")
+    code = block_with(WORDS[framework], "docs/clients/python-agents.md")
     write_module(folder / "recipe.mjs", code)
     script = shutil.copy(ROOT / "tests/support/clients/framework_worker.mjs", folder)
     app = App(Recipe(framework, WORDS[framework], "ai-sdk", "gpt-5.2"), folder / "log")

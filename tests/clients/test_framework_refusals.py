@@ -65,7 +65,7 @@ def worker(
         if missing := build_client() or install(NPM_PACKAGES):
             skip_outside_ci(missing)
         create_app(folder := tmp_path_factory.mktemp("app"), NPM_PACKAGES.glob("node_modules/*"))
-        code = block_with(WORDS[name], "docs/clients/typescript-agents.md")
+        code = block_with(WORDS[name], "docs/clients/python-agents.md")
         write_module(folder / "recipe.mjs", code)
         script = shutil.copy(ROOT / "tests/support/clients/framework_worker.mjs", folder)
         environment = {**command[1], "MASTRA_TELEMETRY_DISABLED": "1"}

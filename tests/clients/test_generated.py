@@ -70,7 +70,7 @@ class Project:
 
 
 def documented(words: str) -> str:
-    return block_with(words, "docs/api/generated-clients.md", "bash")
+    return block_with(words, "docs/api/index.md", "bash")
 
 
 def need(*programs: str) -> None:

@@ -12,7 +12,6 @@ from support.machine.environments import PYTHON_SDKS
 from support.machine.manual import block_with
 from support.nodes.processes import RunningNode
 
-PAGE = "docs/reference/python.md"
 ANSWER = "It is 21 degrees and sunny."
 
 pytestmark = pytest.mark.slow
@@ -89,14 +88,16 @@ asyncio.run(main())
 
 @pytest.mark.full
 def test_a_turn_asks_the_model_once(run: Callable[[str], str], provider: Provider) -> None:
-    assert run(block_with("def reply(", PAGE, "python") + TURN) == f"{[ANSWER] * 2}\n"
+    code = block_with("def reply(", "docs/api/turns.md", "python")
+    assert run(code + TURN) == f"{[ANSWER] * 2}\n"
     assert len(provider.answered) == 2  # with the tool's result once more
 
 
 @pytest.mark.full
 def test_a_bot_sends_each_answer_once(run: Callable[[str], str], provider: Provider) -> None:
     """The second answer is for the two messages that have waited."""
-    assert run(block_with("def on_message(", PAGE, "python") + BOT) == f"7 {ANSWER}\n" * 2
+    code = block_with("def on_message(", "docs/clients/python.md", "python")
+    assert run(code + BOT) == f"7 {ANSWER}\n" * 2
     assert len(provider.answered) == 2
 
 

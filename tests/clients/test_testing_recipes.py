@@ -15,7 +15,7 @@ from support.machine.manual import block_with, blocks
 from support.machine.missing import skip_outside_ci
 from support.nodes.processes import clean_environment
 
-PAGE = "docs/using/testing.md"
+PAGE, SECTION = "docs/using/chat.md", "Test your app"
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.full]
 def python_app(folder: Path) -> list[str]:
     WEB_APPS.install()
     files = ["chat.py", "conftest.py", "test_chat.py"]
-    for name, code in zip(files, [FASTAPI, *blocks(PAGE, "python")], strict=True):
+    for name, code in zip(files, [FASTAPI, *blocks(PAGE, "python", SECTION)], strict=True):
         (folder / name).write_text(code)
     return [str(WEB_APPS.folder / "bin/python"), "-m", "pytest"]
 
@@ -34,7 +34,7 @@ def typescript_app(folder: Path) -> list[str]:
     create_app(folder, [INSTALLED / "ai"])
     store = block_with("new Store(", "docs/clients/typescript.md")
     files = ["store.js", "start-node.js", "chat.test.js"]
-    for name, code in zip(files, [store, *blocks(PAGE, "ts")], strict=True):
+    for name, code in zip(files, [store, *blocks(PAGE, "ts", SECTION)], strict=True):
         write_module(folder / name, code)
     return ["node", "--test", "--test-reporter=tap", "chat.test.js"]
 

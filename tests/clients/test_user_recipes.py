@@ -45,9 +45,9 @@ async def test_a_human_takes_over_and_gives_back(node: RunningNode, store: Store
         yield "Bot."
 
     async with AsyncStore(node.url) as own:
-        app = recipe("take_over", store=own, ask=ask, MODEL="gpt-5.2")
+        app = recipe("hand_to_staff", store=own, ask=ask, MODEL="gpt-5.2")
         await (await app["send"]("help", "ann", asked("One"))).result()
-        await app["take_over"]("help", "Angry customer.")
+        await app["hand_to_staff"]("help", "Angry customer.")
         await app["send"]("help", "ann", asked("Two"))
         await app["reply"]("help", "Human.")
         await own.context("help").update(metadata={"human": None})

@@ -43,41 +43,36 @@ FOR_CLAUDE = {
     'format="openai"': 'format="anthropic"',
 }
 
+PAYING = """
+TOOLS = [{"name": "pay", "parameters": {"type": "object"}, "needs_approval": True}]
+run_tool = lambda call: "Paid."
+"""
+
 SYNC = f"""
-import json
-from contextstore import ChatRequest, NotFound, Store
+from contextstore import Store
 from openai import OpenAI
 
 MODEL, store, model = "gpt-5.2", Store(), OpenAI()
-{FASTAPI[FASTAPI.index("def ask(") : FASTAPI.index("@app.post")]}
+{FASTAPI[FASTAPI.index("def ask(") : FASTAPI.index("async def answer(")]}
+{PAYING}
 """
 
 DJANGO = f"""{SYNC}
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
-from django.http import HttpResponse, StreamingHttpResponse
-from django.urls import path
-from django.utils.deprecation import MiddlewareMixin
 
 current_user = lambda request: request.COOKIES["user"]
-{recipe("StreamingHttpResponse(")}
-
-class Missing(MiddlewareMixin):
-    def process_exception(self, request, error):
-        return HttpResponse(status=404) if isinstance(error, NotFound) else None
-
-urlpatterns = [path("chats/<chat_id>/live", chat_view)]
-settings.configure(ROOT_URLCONF="recipe", ALLOWED_HOSTS=["*"], MIDDLEWARE=["recipe.Missing"])
+{recipe("from django")}
+settings.configure(ROOT_URLCONF="recipe", ALLOWED_HOSTS=["*"], MIDDLEWARE=["recipe.Refusals"])
 app = get_wsgi_application()
 """
 
 FLASK = f"""{SYNC}
-from flask import Flask, Response, request
+from flask import Flask
 
 app = Flask("recipe")
-app.register_error_handler(NotFound, lambda error: ("", 404))
 current_user = lambda request: request.cookies["user"]
-{recipe("@app.route(")}
+{recipe("from flask")}
 """
 
 
@@ -147,27 +142,26 @@ def test_an_answer_outlives_its_tab_and_a_shutdown_of_gunicorn(
     assert "Traceback" not in (log := "".join(server.errors)), log
 
 
-def for_react(words: str) -> str:
-    return block_with(words, "docs/clients/python-react.md", "python")
+def test_an_answer_has_the_sources_of_its_passages(
+    node: RunningNode, provider: Provider, tmp_path: Path
+) -> None:
+    port, path = free_port(), f"/chats/{uuid4().hex}/live"
+    code = FASTAPI.replace("run_tool=run_tool", "run_tool=run_tool, passages=search")
+    (tmp_path / "recipe.py").write_text(code + recipe("def search("))
+    environment = {"CONTEXTSTORE_URL": node.url, **provider.environment}
+    with serving("uvicorn", "recipe:app", port, tmp_path, **environment), browser(port) as http:
+        http.post(path, json={"message": asking("q", "Can I send it back?")}).raise_for_status()
+        with open_tab(http, path) as tab:
+            assert tab.read_ending(2)[1] == "completed"
 
+    sources = [part for part in tab.messages[1]["parts"] if part["type"] == "source-url"]
+    assert [source["url"] for source in sources] == ["/help/returns"]
 
-PAYING = """
-TOOLS = [{"name": "pay", "parameters": {"type": "object"}, "needs_approval": True}]
-run_tool = lambda call: "Paid."
-"""
 
 FOR_REACT = {
-    "fastapi": FASTAPI + PAYING + for_react("from fastapi"),
-    "django": f"""{SYNC}{PAYING}
-from django.conf import settings
-from django.core.wsgi import get_wsgi_application
-
-current_user = lambda request: request.COOKIES["user"]
-{for_react("from django")}
-settings.configure(ROOT_URLCONF="recipe", ALLOWED_HOSTS=["*"], MIDDLEWARE=["recipe.Refusals"])
-app = get_wsgi_application()
-""",
-    "flask": FLASK + PAYING + for_react("from flask"),
+    "fastapi": FASTAPI + PAYING + recipe("def post_chat("),
+    "django": DJANGO,
+    "flask": FLASK,
 }
 
 OWN_PROTOCOL = f"""{FASTAPI}
@@ -176,7 +170,7 @@ async def ask(window):
     yield "."
 
 to_event = lambda item: getattr(item, "ending", item) + "|"
-{for_react("def stream_answer")}
+{recipe("def stream_answer")}
 @app.post("/own/{{chat_id}}")
 def own(chat_id: str):
     question = dict(id="q", role="user", content="Oslo?")
@@ -206,7 +200,7 @@ def test_use_chat_gets_an_approval_a_reload_and_a_stop(
     node: RunningNode, tmp_path: Path, framework: str
 ) -> None:
     port, id = free_port(), uuid4().hex
-    live, server = f"/api/chat/{id}/live", "uvicorn" if framework == "fastapi" else "gunicorn"
+    live, server = f"/chats/{id}/live", "uvicorn" if framework == "fastapi" else "gunicorn"
     (tmp_path / "recipe.py").write_text(FOR_REACT[framework])
     with ExitStack() as stack:
         puppet = stack.enter_context(running_puppet())

@@ -28,10 +28,6 @@ def node(tmp_path: Path) -> Iterator[RunningNode]:
         yield node
 
 
-def examples(page: str, language: str, node: RunningNode) -> str:
-    return "\n".join(blocks(page, language)).replace("http://127.0.0.1:4000", node.url)
-
-
 def run(
     command: Sequence[str], provider: Provider, **extra: str
 ) -> "subprocess.CompletedProcess[str]":
@@ -53,7 +49,8 @@ def history(node: RunningNode, chat: str) -> list[dict[str, Any]]:
 @pytest.mark.full
 def test_each_python_example_answers_once(node: RunningNode) -> None:
     chat, turns = "weather", 6
-    code = examples("docs/using/formats.md", "python", node)
+    examples = blocks("docs/using/formats.md", "python", "Call each SDK")
+    code = "\n".join(examples).replace("http://127.0.0.1:4000", node.url)
     assert code.count("\nreply(") == turns
     command = [PYTHON.arguments[0], "-c", code]
     with running() as provider:
@@ -80,6 +77,8 @@ def app(tmp_path: Path) -> Path:
     return tmp_path / "app"
 
 
+STEP = block_with("new OpenAI()", "docs/using/windows.md")
+TURN = block_with("chat.turn(", "docs/api/turns.md")
 DECLARED = """
 declare const instructions: string;
 declare const tools: OpenAI.ChatCompletionTool[];
@@ -90,11 +89,12 @@ DECLARED_FOR_ROUTE = 'declare const instructions: string, tools: import("ai").To
 
 @pytest.mark.full
 def test_strict_typescript_accepts_the_examples(app: Path) -> None:
-    page = "docs/reference/typescript.md"
-    parts = [block_with(words, page) for words in ("new OpenAI()", "chat.turn(", "chat.history(")]
-    (app / "chat.ts").write_text(parts[0] + DECLARED + parts[1] + parts[2])
-    (app / "route.ts").write_text(DECLARED_FOR_ROUTE + block_with("function POST", page))
-    (app / "steps.ts").write_text(DECLARED_FOR_ROUTE + block_with("withWindow(", page))
+    reading = block_with("chat.history(", "docs/api/streams.md")
+    route = block_with("return resume(", "docs/clients/typescript.md")
+    steps = block_with("withWindow(", "docs/clients/frameworks.md")
+    (app / "chat.ts").write_text(STEP + DECLARED + TURN + reading)
+    (app / "route.ts").write_text(DECLARED_FOR_ROUTE + route)
+    (app / "steps.ts").write_text(DECLARED_FOR_ROUTE + steps)
     (app / "node_modules/@types").symlink_to(CLIENT / "node_modules/@types")
     command = [CLIENT / "node_modules/.bin/tsc", "--noEmit", "--strict", "--skipLibCheck"]
     command += ["--target", "es2022", "--module", "nodenext", "--types", "node"]
@@ -121,9 +121,7 @@ console.log(await reply("chat-42", question) === await reply("chat-42", question
 
 def test_the_examples_of_the_typescript_client_run(node: RunningNode, app: Path) -> None:
     """Those with OpenAI's client."""
-    page = "docs/reference/typescript.md"
-    first, turn = (block_with(words, page) for words in ("new OpenAI()", "chat.turn("))
-    program = (first + turn + TURNS).replace('"http://127.0.0.1:4000"', "undefined")
+    program = (STEP + TURN + TURNS).replace('"http://127.0.0.1:4000"', "undefined")
     write_module(file := app / "chat.mjs", program)
     with running() as provider:
         result = run([NODE.arguments[0], str(file)], provider, CONTEXTSTORE_URL=node.url)

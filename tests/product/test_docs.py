@@ -78,6 +78,9 @@ def test_the_examples_of_quick_start_windows_formats_and_promises_work(tmp_path:
         )
         assert send(f"{node.url}/v1/contexts/trip/context")["messages"][1]["covers"] == [2, 5]
     assert '"used_tokens":38' in windows and '"to_seq":5,"state":"evicted"' in windows
+    assert "Fix the failing test." in windows and "of message seq 3 omitted" in windows
+    assert windows.count(" 15000 ") == 1, "only the history has the middle"
+    assert '"keep":{"messages":1}' in windows
     assert '"role":"model"' in formats and "<said_by user (Bob)>" in formats
     assert promises.count('"seq":1,') == 2
 
@@ -95,11 +98,10 @@ def test_every_policy_on_the_policies_page_is_accepted(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_examples_of_the_agents_page_work(tmp_path: Path) -> None:
+def test_the_requests_of_the_memory_page_work(tmp_path: Path) -> None:
     with running_node(tmp_path / "data", "--shards", "2") as node:
-        output = run_examples(blocks(page("using/agents.md"), "sh"), node, tmp_path)
-    assert "Fix the failing test." in output and "of message seq 3 omitted" in output
-    assert output.count(" 15000 ") == 1, "only the history has the middle"
+        output = run_examples(blocks(page("using/memory.md"), "sh"), node, tmp_path)
+    assert '"results":[' in output and "Lives in Oslo." in output
 
 
 @pytest.mark.slow

@@ -15,7 +15,8 @@ RECIPES = {
     f"{page}: {section.splitlines()[0]}": "\n".join(blocks)
     for page in ("chat.md", "memory.md", "requests.md")
     for section in (USING / page).read_text("utf-8").split("\n## ")
-    if (blocks := re.findall(r"```python\n(.*?)```", section, re.DOTALL))
+    if not section.startswith("Test your app")  # clients/test_testing_recipes.py runs its files.
+    and (blocks := re.findall(r"```python\n(.*?)```", section, re.DOTALL))
 }
 
 

@@ -104,6 +104,7 @@ def test_each_recipe_still_matches_the_manual() -> None:
 
 def test_each_example_of_the_frameworks_page_is_run() -> None:
     page = "docs/clients/frameworks.md"
-    recipes = [run.recipe for run in RUNS.values() if run.recipe.page == page]
-    used = {block_with(words, page, "python") for each in recipes for words in each.blocks}
-    assert [block for block in blocks(page, "python") if block not in used] == []
+    runs = [run for run in RUNS.values() if run.recipe.page == page]
+    used = {block_with(words, page, run.language) for run in runs for words in run.recipe.blocks}
+    examples = blocks(page, "python") + blocks(page, "ts")
+    assert [block for block in examples if block not in used] == []

@@ -1270,7 +1270,7 @@ class AsyncContext:
                 app checks again whether its user may read.
 
         Returns:
-            The response's `body`, `status` and `headers`. docs/api/pages.md has the protocol.
+            The response's `body`, `status` and `headers`. docs/api/streams.md has the protocol.
         """
         served = await self._store._run(serve(self._calls, str(url), headers, limit, duration_s))
         return Served(self._relayed(served.body), served.status, served.headers)

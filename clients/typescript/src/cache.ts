@@ -1,5 +1,5 @@
 /**
- * The windows that a client has read, so that a node sends only what is new (`docs/api/windows.md`).
+ * The windows that a client has read, so a node sends only what is new (docs/using/windows.md).
  *
  * Apps and SDKs change the messages that they get, so each window is a copy. The copies share their
  * strings, which makes them faster than a JSON parser.

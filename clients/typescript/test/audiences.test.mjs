@@ -20,7 +20,9 @@ const tools = { look: { inputSchema, execute: async () => "Found." } };
 
 /** Run the example of the manual that has these words. */
 function recipe(words, more = "") {
-  const code = examples(read("using/moving.md")).find((each) => each.includes(words));
+  const code = examples(read("using/users.md") + read("using/chat.md")).find((each) =>
+    each.includes(words),
+  );
   assert(code.trimEnd().split("\n").length <= 15);
   const imports = `import { streamText } from "ai";
     import { openChat, respond } from "contextstore-client/ai-sdk";
@@ -180,7 +182,7 @@ test("the recipe for a human agent's takeover", async () => {
   const asking = page.sendMessage({ text: "A human, please." });
   await until(async () => /1 2/.test(await shown(chat)));
 
-  await app.takeOver(staff, "sam", "marker_none");
+  await app.handToStaff(staff, "sam", "marker_none");
   await asking;
   await app.reply(staff, "Sam", "How can I help?");
   await page.sendMessage({ text: "A refund." });

@@ -5,12 +5,24 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { after, test } from "node:test";
 
+import { streamText } from "ai";
 import { MockLanguageModelV4, simulateReadableStream } from "ai/test";
+import { respond } from "contextstore-client/ai-sdk";
 import { examples, read, run } from "./manual.mjs";
 import { mockModel } from "./models.mjs";
 import { store } from "./support.mjs";
 
-const EXAMPLES = examples(read("reference/typescript.md"));
+/**
+ * The first example of a page that has these words.
+ *
+ * @param {string} words
+ * @param {string} page
+ */
+function example(words, page) {
+  const code = examples(read(page)).find((each) => each.includes(words));
+  assert(code, `No example of ${page} has ${words}`);
+  return code;
+}
 
 test("the examples with OpenAI's client", async () => {
   /** @type {any[]} */
@@ -28,9 +40,9 @@ test("the examples with OpenAI's client", async () => {
   process.env.OPENAI_BASE_URL = `http://127.0.0.1:${address.port}`;
   process.env.OPENAI_API_KEY = "none";
 
-  const [first, turn, reading] = ["new Store(", "async function reply(", "page.head_seq"].map(
-    (text) => EXAMPLES.find((code) => code.includes(text)) ?? "",
-  );
+  const first = example("new Store(", "using/windows.md");
+  const turn = example("async function reply(", "api/turns.md");
+  const reading = example("page.head_seq", "api/streams.md");
   const id = `page-${Date.now()}`;
   const { reply } = await run(
     "turn",
@@ -76,7 +88,8 @@ test("the route of useChat stores an answer, also if the page is closed", async 
     doStream: async () => ({ stream: simulateReadableStream({ chunks, chunkDelayInMs: 10 }) }),
   });
   Object.assign(globalThis, { AI_SDK_DEFAULT_PROVIDER: { languageModel: () => model } });
-  const { DELETE, GET, POST } = await run("route", `let instructions, tools; ${EXAMPLES[1]}`);
+  const routes = example("return resume(", "clients/typescript.md");
+  const { DELETE, GET, POST } = await run("route", `let instructions, tools; ${routes}`);
 
   const id = `route-${Date.now()}`;
   await store.context(id).append({ role: "system", content: "Be brief." });
@@ -106,6 +119,7 @@ test("the route of useChat stores an answer, also if the page is closed", async 
 });
 
 for (const [index, section] of read("using/chat.md").split("\n## ").entries()) {
+  if (section.startsWith("Test your app")) continue; // test_testing_recipes.py runs its files.
   const code = examples(section).join("\n");
   if (code) test(`the recipe ${section.split("\n")[0]}`, () => run(`recipe-${index}`, code));
 }
@@ -114,7 +128,7 @@ test("the app that outlives a deploy answers, and names itself", async () => {
   const app = await run(
     "deploys",
     `const model = (await import("./models.mjs")).mockModel(["On its way."]), toolsOf = () => ({});
-     ${examples(read("using/deploys.md"))}`,
+     ${example("keepTakingOver", "using/production.md")}`,
   );
   const message = { id: "q", role: "user", parts: [{ type: "text", text: "Where is it?" }] };
   const response = await app.answer(app.store.context(`deployed-${Date.now()}`), { message });
@@ -122,7 +136,20 @@ test("the app that outlives a deploy answers, and names itself", async () => {
   await app.store.close();
 });
 
-test("the chat with useChat, and the recipes for moving an app", async () => {
+test("the answer has the sources of the passages", async () => {
+  const { search } = await run("passages", example("function search", "clients/typescript.md"));
+  const message = { id: "q", role: "user", parts: [{ type: "text", text: "Can I return it?" }] };
+  const model = mockModel(["Yes [1]."]);
+  const response = await respond(
+    store.context(`passages-${Date.now()}`),
+    /** @type {any} */ ({ message }),
+    (window) => streamText({ model, ...window }),
+    { passages: search },
+  );
+  assert.match(await response.text(), /source-url.*\/help\/returns/);
+});
+
+test("the chat with useChat, and its recipes", async () => {
   const model = mockModel(["On its way."]);
   const usage = { inputTokens: {}, outputTokens: {} };
   const title = { content: [{ type: "text", text: "An order" }], finishReason: {}, usage };
@@ -131,13 +158,17 @@ test("the chat with useChat, and the recipes for moving an app", async () => {
     return /** @type {any} */ (title);
   };
   Object.assign(globalThis, { AI_SDK_DEFAULT_PROVIDER: { languageModel: () => model } });
+  const [chatPage] = read("clients/typescript.md").split("## Without `useLiveChat`");
+  const code = [
+    ...examples(chatPage),
+    ...["nameChat", "questionsSince", "download"].map((name) => example(name, "using/chat.md")),
+    example("shareCopy", "using/users.md"),
+  ];
   const app = await run(
     "moving",
     `export const session = { user: "mia" };
      const currentUser = () => session.user, after = () => {};
-     ${examples(read("clients/typescript.md") + read("using/moving.md"))
-       .join("\n")
-       .replace(/.*next\/server.*/, "")}`,
+     ${code.join("\n").replace(/.*next\/server.*/, "")}`,
   );
   const id = `moved-${Date.now()}`;
   const url = `data:application/zip;base64,${btoa("a".repeat(100_000))}`;

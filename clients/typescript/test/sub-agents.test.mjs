@@ -16,9 +16,7 @@ import { mockModel } from "./models.mjs";
 import { outline, Page } from "./pages.mjs";
 import { newChat, take } from "./support.mjs";
 
-const [merging, withChat] = examples(
-  read("clients/typescript-agents.md").split("## Sub-agents")[1],
-);
+const [withChat, merging] = examples(read("clients/python-agents.md").split("## Sub-agents")[1]);
 const store = new Store({ prefix: `sub-${Date.now()}:` });
 const given = (globalThis.given = { store, tools: {} });
 const PRELUDE = 'const { store, tools } = given, model = "openai/gpt-5.2";';

@@ -25,7 +25,7 @@ from contextstore import Answer, Context, Store, Window
 
 Json = dict[str, Any]
 
-MANUAL = Path(__file__).parents[3] / "docs/reference/python.md"
+MANUAL = Path(__file__).parents[3] / "docs/using/formats.md"
 LINK = "https://example.com/tides"
 
 # The SDKs warn when they dump another provider's values.
@@ -73,7 +73,8 @@ class Model:
         }
         if not is_streamed:
             return names["gemini"].models.generate_content(model="m", **window.request)
-        blocks = re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)
+        section = MANUAL.read_text().split("## Stream from any SDK")[1]
+        blocks = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
         exec(next(each for each in blocks if f"def ask_{self.format}(" in each), names)
         return names[f"ask_{self.format}"](window)
 

@@ -6,9 +6,11 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def blocks(page: str, language: str) -> list[str]:
-    """The code blocks of a page in this language."""
+def blocks(page: str, language: str, section: str | None = None) -> list[str]:
+    """The code blocks in this language of a page, or of its section with this `##` heading."""
     text = (ROOT / page).read_text(encoding="utf-8")
+    if section is not None:
+        text = text.split(f"\n## {section}\n")[1].split("\n## ")[0]
     return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)
 
 

@@ -23,6 +23,7 @@ from support.nodes.processes import clean_environment, running_node
 
 ROOT = Path(__file__).resolve().parents[3]
 QUICK_START = "docs/using/quickstart.md"
+STEP_PAGE = "docs/using/windows.md"
 ANSWER = "It is on its way."
 SAY = {
     "python": "print(answer.choices[0].message.content)",
@@ -83,7 +84,7 @@ def example(language: str, page: str) -> str:
 
 
 def with_python(folder: Path, environment: dict[str, str]) -> None:
-    code = example("python", "README.md")
+    code = example("python", STEP_PAGE)
     (folder / "chat.py").write_text(f"{code}{SAY['python']}\n")
     url = f"http://127.0.0.1:{free_port()}"
     environment["CONTEXTSTORE_URL"] = url
@@ -114,8 +115,7 @@ def responds(url: str) -> bool:
 
 
 def with_node(folder: Path, environment: dict[str, str]) -> None:
-    page = "docs/reference/typescript.md"
-    code = example("ts", page).replace('{ baseUrl: "http://127.0.0.1:4000" }', "")
+    code = example("ts", STEP_PAGE).replace('{ baseUrl: "http://127.0.0.1:4000" }', "")
     (folder / "chat.mjs").write_text(f"{code}{SAY['node']}\n")
     with running_node(folder / "data") as node:
         environment["CONTEXTSTORE_URL"] = node.url

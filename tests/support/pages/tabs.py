@@ -34,7 +34,7 @@ def outline(message: Json) -> list[str]:
 
 
 class Tab:
-    """Does what docs/api/pages.md asks of a page, in a thread. `open_chat` is the app's check."""
+    """Does what docs/api/streams.md asks of a page, in a thread. `open_chat` is the app's check."""
 
     def __init__(self, open_chat: Callable[[], Context], duration_s: float = 0.5) -> None:
         self.messages: list[Json] = []

@@ -1,6 +1,6 @@
 """Passes a node's responses for web pages on to a browser. This module does no I/O.
 
-The node has the whole protocol (docs/api/pages.md). An app's server only checks who may read.
+The node has the whole protocol (docs/api/streams.md). An app's server only checks who may read.
 """
 
 import json

@@ -18,7 +18,7 @@ const JSON_HEADERS = { "Content-Type": "application/json", "Cache-Control": "no-
 
 /**
  * Respond to a `LivePage` or a React hook: with the chat's events, older messages, all
- * branches, or a file. The protocol is that of docs/api/pages.md.
+ * branches, or a file. The protocol is that of docs/api/streams.md.
  *
  *     export const GET = async (request) => follow(await openChat(request), request);
  *

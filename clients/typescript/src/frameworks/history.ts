@@ -32,7 +32,7 @@ export interface Stored {
   hidden?: true;
 }
 
-/** The newest messages of a chat and its state, as docs/api/pages.md describes them. */
+/** The newest messages of a chat and its state, as docs/api/streams.md describes them. */
 export type ChatPage<M extends UIMessage = UIMessage> = Omit<UiPageResponse, "messages"> & {
   messages: M[];
 };

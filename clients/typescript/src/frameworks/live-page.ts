@@ -1,4 +1,4 @@
-/** One chat in a browser: what the store has, and what its user has typed (docs/api/pages.md). */
+/** One chat in a browser: what the store has, and what its user has typed (docs/api/streams.md). */
 
 import type { UIMessage } from "ai";
 import { checkOptions } from "../options.js";

@@ -1,4 +1,4 @@
-/** Applies the events of docs/api/pages.md to a page of messages. This module is pure. */
+/** Applies the events of docs/api/streams.md to a page of messages. This module is pure. */
 
 import type { UIMessage } from "ai";
 import type { ChatPage } from "./history.js";

@@ -1,4 +1,4 @@
-/** Passes a node's streams for pages on to a browser. The node has the protocol: docs/api/pages.md. */
+/** Passes a node's streams for pages on to a browser. The node has the protocol: docs/api/streams.md. */
 
 import { UI_MESSAGE_STREAM_HEADERS, type UIMessageChunk } from "ai";
 import { buildQuery, type Context } from "../context.js";

@@ -1,4 +1,4 @@
-/** Sends a page's requests to its app, and reads what the responses mean (docs/api/pages.md). */
+/** Sends a page's requests to its app, and reads what the responses mean (docs/api/streams.md). */
 
 import { fileLinks, withQuery } from "./links.js";
 

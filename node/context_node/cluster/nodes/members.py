@@ -4,7 +4,7 @@ A dedicated Raft group, the *system group*, stores the member list. Nodes outsid
 list from their peers, so their copy may be stale.
 
 This module also builds the *shard map*, which tells clients which node leads each shard. The map is
-only a hint, because any node can handle any request. See `docs/api/node.md`.
+only a hint, because any node can handle any request. See `docs/api/index.md`.
 """
 
 import logging

@@ -17,7 +17,7 @@ from context_node.state.api.views import Frame, TurnView
 
 
 class PageEvent(NamedTuple):
-    """An event as docs/api/pages.md lists them."""
+    """An event as docs/api/streams.md lists them."""
 
     name: str
     data: object
