@@ -61,54 +61,34 @@ nav:
       - Streams and pages: api/streams.md
   - Operate:
       - Install on Kubernetes: operating/install.md
-      - Choose the sizes: operating/sizing.md
-      - Go to production: operating/production.md
-      - Back up, restore and upgrade: operating/maintenance.md
+      - Kubernetes: operating/kubernetes.md
+      - Without Kubernetes: operating/cluster.md
+      - Sizing: operating/sizing.md
+      - Backups and upgrades: operating/backups.md
+      - Archive, SQL and files: operating/archive.md
+      - Security and tenants: operating/security.md
+      - Privacy: operating/privacy.md
+      - Monitoring and log events: operating/monitoring.md
+      - Troubleshooting: operating/troubleshooting.md
   - Reference:
-      - For clusters:
-          - Kubernetes in detail: operating/kubernetes.md
-          - A cluster without Kubernetes: operating/cluster.md
-          - One machine: operating/one-machine.md
-          - Operations: operating/operations.md
-          - Security: operating/security.md
-          - Tenants and keys: operating/tenants.md
-          - Privacy: operating/privacy.md
-          - Files: operating/files.md
-          - Backups: operating/backups.md
-          - Archive: operating/archive.md
-          - Analytics with SQL: operating/analytics.md
-          - Monitoring: operating/monitoring.md
-          - Troubleshooting: operating/troubleshooting.md
-          - Resources: reference/resources.md
-          - Settings: reference/settings.md
-          - Command line: reference/cli.md
-          - Log events: reference/events.md
-      - Promises and figures:
-          - Promises: promises.md
-          - Figures: figures.md
-          - Compared with a table in Postgres: figures/report.md
-          - Recall, compared with memory libraries: figures/recall.md
+      - Promises: promises.md
+      - Figures: figures.md
+      - Recall, compared with memory libraries: figures/recall.md
+      - Resources: reference/resources.md
+      - Settings: reference/settings.md
+      - Command line: reference/cli.md
       - Changelog: changelog.md
   - Extras:
       - The library: using/library.md
       - Adapters for frameworks: clients/frameworks.md
       - The gateway: using/gateway.md
   - Internals:
-      - Architecture: internals/architecture.md
-      - Rules by number: internals/rules.md
+      - Architecture and rules: internals/architecture.md
       - Testing: internals/testing.md
-      - Design:
-          - Overview: design/index.md
-          - Windows: design/windows.md
-          - Turns: design/answers.md
-          - Formats: design/formats.md
-          - Storage: design/storage.md
-          - Cluster: design/cluster.md
-          - Requests: design/requests.md
-          - Erasure: design/erasure.md
-          - Search: design/search.md
-          - Kubernetes: design/kubernetes.md
-          - Dependencies: design/dependencies.md
+      - Dependencies: design/dependencies.md
+      - Design of windows: design/windows.md
+      - Design of turns: design/answers.md
+      - Design of storage and the cluster: design/storage.md
 validation:
   omitted_files: warn
   absolute_links: warn

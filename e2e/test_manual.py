@@ -1,7 +1,7 @@
 """The manual's path from `make kube` to an upgraded cluster for production, as it is written.
 
-Every block of shell commands on these pages runs, in order. Only what a reader has to fill in is
-replaced, and the image gets to the machines without Docker and a registry.
+Every block of shell commands for Kubernetes on these pages runs, in order. Only what a reader has
+to fill in is replaced, and the image gets to the machines without Docker and a registry.
 """
 
 import os
@@ -34,6 +34,7 @@ FILLED_IN = {
     ":VERSION": f":{NEXT_VERSION}",
 }
 PUBLISHING = re.compile(r"^(make image|docker push) .*\n", re.MULTILINE)
+WITHOUT_KUBERNETES = re.compile(r"^contextstore backup ", re.MULTILINE)
 REPOSITORY = "registry.example/contextstore"
 
 
@@ -41,7 +42,8 @@ class Page:
     """The blocks of shell commands of one page, which must all be run or skipped."""
 
     def __init__(self, name: str) -> None:
-        self.left = [*map(textwrap.dedent, blocks(f"docs/operating/{name}.md", "sh"))]
+        scripts = map(textwrap.dedent, blocks(f"docs/operating/{name}.md", "sh"))
+        self.left = [script for script in scripts if not WITHOUT_KUBERNETES.search(script)]
 
     def take(self, words: str) -> str:
         """Return the next block, which must have these words, with the blanks filled in."""
@@ -78,12 +80,12 @@ def kubernetes() -> Iterator[Kind | Localkube]:
 def test_the_commands_of_the_manual_work_as_written(
     kubernetes: Kind | Localkube, tmp_path: Path
 ) -> None:
-    pages = [Page(name) for name in ("install", "sizing", "production", "maintenance")]
+    pages = [Page(name) for name in ("install", "sizing", "backups")]
     install(pages[0])
     # Two clusters at once would only slow a small machine down.
     kubectl("delete", "contextcluster/demo")
-    cluster = go_to_production(pages[2], kubernetes, tmp_path)
-    maintain(pages[3], kubernetes, cluster)
+    cluster = go_to_production(pages[0], kubernetes, tmp_path)
+    maintain(pages[2], kubernetes, cluster)
     assert [page.left for page in pages] == [[]] * len(pages)
 
 

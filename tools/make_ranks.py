@@ -1,6 +1,6 @@
 """Packs the vocabularies of published tokenizers into library/context_windows/tokens/ranks/.
 
-Downloads nothing. Give it packages or `.tiktoken` files; docs/design/formats.md has the reasons:
+Downloads nothing. Give it packages or `.tiktoken` files, which docs/design/dependencies.md lists:
 
     # The makers' own packages.
     pip download --no-deps mistral-common==1.13.1 dashscope==2.0.2

@@ -2,7 +2,6 @@
 
 import math
 import textwrap
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -60,7 +59,7 @@ def _blocks(figures: Figures, picture: str) -> Iterator[str]:
     usable, messages = len(data.questions), sum(map(len, data.conversations))
     yield "# Recall, compared with memory libraries"
     yield (
-        f"Written by `make bench NAME=recall DATA={figures.name}` on {time.strftime('%Y-%m-%d')}."
+        f"Written by `make bench NAME=recall DATA={figures.name}`."
         " The score is the share of questions with all their evidence in the window. **It is not"
         " the accuracy of answers**: no model answers, so do not compare it with published results."
     )

@@ -1,6 +1,6 @@
 """`make bench NAME=step`: compares an agent's step with a table in Postgres, and writes a page.
 
-`--page docs/figures/report.md` renews the page in the docs. Exits with 1 if a window is wrong.
+Exits with 1 if a window is wrong.
 """
 
 import argparse

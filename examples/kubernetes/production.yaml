@@ -1,4 +1,4 @@
-# A cluster that follows the checklist of docs/operating/production.md. It needs a bucket, and two
+# A cluster that follows the checklist of docs/operating/install.md. It needs a bucket, and two
 # Secrets that you keep outside the namespace too, for example in a secret manager:
 #
 #   s3        AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY

@@ -1,5 +1,5 @@
 # A node, a gateway and hourly backups, and with COMPOSE_PROFILES=archive also Postgres.
-# docs/operating/one-machine.md shows how to make the image and the file .env.
+# docs/operating/cluster.md shows how to make the image and the file .env.
 name: contextstore
 
 x-ours: &ours

@@ -7,7 +7,7 @@ the gateway fits it with the library. If a request continues a stored response, 
 from the store, where responses that continue each other form one context.
 
 The gateway itself keeps only caches. It accesses the store through the Python client, with the
-caller's API key. docs/design/formats.md explains the design.
+caller's API key. docs/design/answers.md explains the design.
 
 Each folder uses only those after it:
 

@@ -31,7 +31,7 @@ def known_metrics() -> set[str]:
     """The metrics in the documentation, which other tests compare with a node, and those of the
     operator."""
     files = (
-        "docs/operating/operations.md",
+        "docs/operating/monitoring.md",
         "docs/operating/archive.md",
         "docs/using/gateway.md",
         "operator/context_operator/manager.py",

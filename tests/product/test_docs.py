@@ -159,9 +159,8 @@ def test_the_errors_table_has_every_code_with_its_status() -> None:
 
 @pytest.mark.slow
 def test_the_metrics_table_has_every_metric(tmp_path: Path) -> None:
-    documented = set(
-        re.findall(r"`(contextstore_\w+)", page("operating/operations.md").split("## Metrics")[1])
-    )
+    table = page("operating/monitoring.md").split("## Metrics")[1].split("## ")[0]
+    documented = set(re.findall(r"`(contextstore_\w+)", table))
     with running_node(tmp_path, "--shards", "2") as node:
         text = download(f"{node.url}/metrics").decode()
     assert documented == set(re.findall(r"^# HELP (contextstore_\w+)", text, re.MULTILINE))

@@ -36,8 +36,8 @@ pytestmark = [
 
 ROOT = Path(__file__).resolve().parents[2]
 CARGO = ROOT / os.environ.get("CARGO_TARGET_DIR", "build/cargo")
-PAGE = "docs/operating/one-machine.md"
-DOCKER, COMPOSE, COMPOSE_RESTORE, SYSTEMD, SYSTEMD_RESTORE = blocks(PAGE, "sh")
+PAGE = "docs/operating/cluster.md"
+DOCKER, COMPOSE, COMPOSE_RESTORE, SYSTEMD, SYSTEMD_RESTORE = blocks(PAGE, "sh", "One machine")
 CONTEXTS, GATEWAY = "http://127.0.0.1:4000/v1/contexts", "http://127.0.0.1:4080"
 MESSAGE = {"message": {"role": "user", "content": "Hello"}}
 IMAGE = f"contextstore:{__version__}"

@@ -10,7 +10,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs/promises.md").read_text(encoding="utf-8")
-RULES = (ROOT / "docs/internals/rules.md").read_text(encoding="utf-8")
+RULES = (ROOT / "docs/internals/architecture.md").read_text(encoding="utf-8")
 COUNTS = {"H": 12, "W": 24, "S": 8, "B": 6}
 NUMBERS = [f"{kind}{at}" for kind, count in COUNTS.items() for at in range(1, count + 1)]
 

@@ -1,4 +1,4 @@
-"""Checks the invariants I1 to I16 and the rules P1 to P14 (docs/internals/rules.md) during a run.
+"""Checks invariants I1 to I16 and rules P1 to P14 (docs/internals/architecture.md) during a run.
 
 `watching` reports what stores, replicas and engines do. The validator changes nothing in them. The
 first violation names its rule and ends the run.

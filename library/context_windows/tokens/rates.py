@@ -1,7 +1,7 @@
 """Selects the model profile to count tokens with, and computes the token cost of images.
 
 The formulas are from developers.openai.com ("images-vision"), platform.claude.com ("vision") and
-ai.google.dev ("tokens"). docs/design/formats.md compares them with real bills.
+ai.google.dev ("tokens"). docs/figures.md compares them with real bills.
 """
 
 import math

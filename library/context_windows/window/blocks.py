@@ -6,7 +6,7 @@ into one generated user message, called a *block*.
 Invariants: a block comes directly before the question for which it was recalled, and copies no
 message that is in the window. At most one block contains the user's profile, and that block belongs
 to no question. At most one has an app's passages, and comes before its question's other block.
-docs/design/search.md gives the reasons.
+docs/design/windows.md gives the reasons.
 """
 
 from collections.abc import Iterable, Sequence

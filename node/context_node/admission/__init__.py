@@ -15,5 +15,5 @@ Raft traffic, health probes and administrative requests are never queued.
 - `rates` and `storage_limits` enforce the limits of API keys.
 - `streams` limits the memory used by event streams.
 
-See docs/design/requests.md for the design.
+See docs/design/answers.md for the design.
 """

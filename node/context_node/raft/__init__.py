@@ -23,7 +23,7 @@ send, data to store and entries to apply. Without snapshots and reads, the loop 
             group.applied(index)
 
 Raft is safe only if the caller follows the steps below. Numbers such as P9 refer to the rules in
-docs/internals/rules.md.
+docs/internals/architecture.md.
 
 At startup, pass `Group` what you recovered from disk:
 

@@ -1,7 +1,7 @@
 """Loads a node's replicas from its data directory, at startup and after a disk fault.
 
 The loaded data is synced to disk before the node serves it, so that a power failure cannot undo
-what clients have seen (rule P9 in docs/internals/rules.md).
+what clients have seen (rule P9 in docs/internals/architecture.md).
 """
 
 import asyncio

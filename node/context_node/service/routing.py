@@ -15,7 +15,7 @@ When you write such a method:
 
 The receiving node never forwards a call again, and applies its usual overload limits to it. A write
 whose response is lost is not resent, because it may already have taken effect (rule P13 in
-docs/internals/rules.md).
+docs/internals/architecture.md).
 """
 
 import inspect

@@ -1,4 +1,4 @@
-"""Orders the writes to one context. docs/design/requests.md has the reasons.
+"""Orders the writes to one context. docs/design/answers.md has the reasons.
 
 The leader decides a write from the state that it reads, and the log entry names that state. If it
 has changed by the time the entry is applied, the state machine raises `Stale`, and the leader

@@ -2,7 +2,7 @@
 
 Every database is in WAL mode, without automatic checkpoints. Callers coordinate their own threads,
 so a connection fails instead of waiting for a lock. Opening a database makes everything recovered
-from its WAL durable (rule P9 in docs/internals/rules.md).
+from its WAL durable (rule P9 in docs/internals/architecture.md).
 
 Three kinds of damage raise `StorageCorrupt` (rule P14):
 

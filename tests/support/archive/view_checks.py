@@ -10,7 +10,8 @@ from context_windows.messages.parts import CALL, RESULT, TEXT, is_denial, read_p
 from support.api.http_api import Api
 from support.archive.archive_rows import query
 
-MANUAL = (Path(__file__).parents[3] / "docs/operating/analytics.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[3] / "docs/operating/archive.md").read_text("utf-8")
+MANUAL = PAGE[PAGE.index("## Reports in SQL") : PAGE.index("## Tables")]
 QUESTIONS: dict[str, str] = dict(re.findall(r"### ([^\n]*\?)\n.*?```sql\n(.*?)```", MANUAL, re.S))
 
 MESSAGES = "seq, text, is_active, is_erased, message_id, parent_seq, metadata"

@@ -22,7 +22,7 @@ PROXIES = {"nginx": "nginx", "haproxy": "haproxy", "traefik": "toml"}
 def running_proxy(name: str, node_url: str, folder: Path, more: str = "") -> Iterator[str]:
     """Yield the URL of a proxy for a node. `more` is added to its settings."""
     address, file = f"127.0.0.1:{free_port()}", folder / f"proxy.{PROXIES[name]}"
-    text = block_with(":4000", "docs/operating/one-machine.md", PROXIES[name]) + more
+    text = block_with(":4000", "docs/operating/cluster.md", PROXIES[name]) + more
     text = text.replace("127.0.0.1:4000", node_url.removeprefix("http://"))
     text = text.replace("127.0.0.1:8080", address)
     if name == "traefik":

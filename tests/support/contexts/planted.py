@@ -20,8 +20,8 @@ class Mutant:
 
     name: str
     cites: str
-    """The rule that the bug breaks (docs/promises.md, docs/internals/rules.md), and reports of the
-    same bug in other systems."""
+    """The rule that the bug breaks (docs/promises.md, docs/internals/architecture.md), and
+    reports of the same bug in other systems."""
     edits: tuple[tuple[str, str, str], ...]
     """(module, part of its source, replacement)"""
 

@@ -3,7 +3,7 @@ declared in `rpc`.
 
 A request is forwarded at most once: a node that turns out not to be the leader returns an error,
 and the caller tries another node. If the response to a write is lost, the write is not sent again,
-because it may already have taken effect (rule P13 in `docs/internals/rules.md`).
+because it may already have taken effect (rule P13 in `docs/internals/architecture.md`).
 """
 
 import asyncio

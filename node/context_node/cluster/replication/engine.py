@@ -6,7 +6,7 @@ one fsync.
 
 The order of these steps is essential. An entry counts as stored only after its fsync. After a
 failed write, nothing more is written or acknowledged. See the durability rules P1 to P14 in
-`docs/internals/rules.md`.
+`docs/internals/architecture.md`.
 """
 
 import asyncio
@@ -386,7 +386,7 @@ class Engine:
 
         - If one replica's database is corrupt, only that replica stops.
         - If the disk is full, all replicas refuse writes, but their data stays readable.
-        - After any other error, all replicas stop (rule P10 in `docs/internals/rules.md`).
+        - After any other error, all replicas stop (rule P10 in `docs/internals/architecture.md`).
         """
         if self.is_failed:
             return

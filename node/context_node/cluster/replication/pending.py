@@ -247,7 +247,7 @@ class HeldMessages:
     """Holds back outgoing Raft messages until the log writes that they depend on have been fsynced.
     For example, a vote must be on disk before it is sent.
 
-    See the durability rules in `docs/internals/rules.md` (P1 and P2).
+    See the durability rules in `docs/internals/architecture.md` (P1 and P2).
     """
 
     def __init__(self) -> None:

@@ -2,7 +2,7 @@
 requests.
 
 The replica applies committed log entries in order. It answers a write only after applying it to the
-in-memory state (rule P4 in `docs/internals/rules.md`).
+in-memory state (rule P4 in `docs/internals/architecture.md`).
 
 `engine.py` drives the replica, and `flusher.py` writes its changes to the database.
 """

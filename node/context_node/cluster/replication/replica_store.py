@@ -1,6 +1,6 @@
 """Opens, creates and removes a node's replicas, and installs Raft snapshots atomically.
 
-Two safety rules apply (see `docs/internals/rules.md`):
+Two safety rules apply (see `docs/internals/architecture.md`):
 
 - A replica keeps its Raft vote when it is reopened or replaced by a snapshot.
 - A replica that is too corrupt to open is *quarantined*: it never runs or votes

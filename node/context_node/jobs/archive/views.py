@@ -1,5 +1,5 @@
 """The SQL views that analysts query in the Postgres archive, with their supporting tables. See
-`docs/operating/analytics.md`.
+`docs/operating/archive.md`.
 
 Users' reports depend on the views. A release may append a column, but must never remove or rename
 one.

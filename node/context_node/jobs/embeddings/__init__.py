@@ -5,7 +5,7 @@
     found = await embeddings.related(context.id, context.meta, branch, "Where does she live?")
 
 Each node computes the vectors for its own replicas. They can always be recomputed, so they are
-never replicated or backed up (see docs/design/search.md).
+never replicated or backed up (see docs/design/windows.md).
 
 - `indexer`: embeds new messages in the background.
 - `store`: keeps the vectors in a SQLite file.

@@ -7,7 +7,7 @@ The leader searches first, and attaches the best matches to the append's Raft co
 then picks the matches that fit, and inserts them into the window as one message (see
 `state/apply/recalls.py`).
 
-If the search fails or times out, the append still succeeds. See docs/design/search.md.
+If the search fails or times out, the append still succeeds. See docs/design/windows.md.
 """
 
 import asyncio

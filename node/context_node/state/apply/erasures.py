@@ -4,7 +4,7 @@ Any summary or quotation of the message is removed too. The gap that a summary l
 older summaries and original messages, as far as the token budget allows.
 
 An erasure works directly on the database, so the caller must write out buffered changes both before
-and right after it. See docs/design/erasure.md.
+and right after it. See docs/design/storage.md.
 """
 
 from collections.abc import Iterator, Sequence

@@ -4,5 +4,5 @@
     wanted = words.query_words("Which trains?")       # ["which", "train"]
 
 The index is in `storage/databases/search_index.py`, and `service/search/searcher.py` runs searches.
-See docs/design/search.md for the design.
+See docs/design/windows.md for the design.
 """

@@ -1,7 +1,7 @@
 """Tracks text that recall copies between a user's chats, so that erasing a message also removes its
 copies.
 
-Two rules make the copies easy to find (see docs/design/erasure.md):
+Two rules make the copies easy to find (see docs/design/storage.md):
 
 - A chat is permanently marked as shared before any text is copied from it.
 - Copied text is kept only in current windows. It is left out of saved past windows,

@@ -2,7 +2,7 @@
 
 Raft log entries are first applied in memory. `flush` then writes the changes and the last applied
 log index in one transaction. That transaction is durable only once `checkpoint` returns True or the
-database is reopened. Until then, the log must keep the entries (see docs/internals/rules.md).
+database is reopened. Until then, the log must keep the entries (docs/internals/architecture.md).
 
 Failures:
 

@@ -1,7 +1,7 @@
 """Stores the Raft logs of all of a node's shards in one SQLite database.
 
 Writes from several shards are combined into a *batch*, which takes one row and one fsync. The store
-makes these guarantees (see docs/internals/rules.md):
+makes these guarantees (see docs/internals/architecture.md):
 
 - Once `commit` or `synced` succeeds, all earlier writes survive a power failure.
 - Data read at startup is made durable before use, in case the last fsync failed.
@@ -221,7 +221,7 @@ class LogStore:
         commit.
 
         `generation` identifies the shard's new database file. That file must already be fsynced,
-        with all entries up to `index` applied (rule P6 in docs/internals/rules.md).
+        with all entries up to `index` applied (rule P6 in docs/internals/architecture.md).
         """
         self._file.check_usable()
         self.notes.note_written()
