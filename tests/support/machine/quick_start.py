@@ -91,7 +91,7 @@ def with_python(folder: Path, environment: dict[str, str]) -> None:
     environment["CONTEXTSTORE_PORT"] = url.rpartition(":")[2]
     environment["PATH"] = f"{folder / '.venv/bin'}:{environment['PATH']}"
     run("python3 -m venv .venv", folder, environment)
-    run(told("pip install context*.whl", QUICK_START), folder, environment)
+    run(told("pip install contextstore_server-*.whl", QUICK_START), folder, environment)
     command = told("contextstore dev", QUICK_START)
     with (folder / "node.log").open("w") as log:
         node = subprocess.Popen(
