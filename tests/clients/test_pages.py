@@ -160,6 +160,31 @@ def test_a_visitor_loses_a_chat_that_is_made_private(store: Store, chat: Context
         tab.wait(lambda: tab.is_refused, "the refusal")
 
 
+def test_a_tab_knows_how_full_the_window_is(store: Store, chat: Context) -> None:
+    def open_chat(access: Any = "follow") -> Context:
+        return store.open_chat(chat.id, "ann", access, budget=300)
+
+    def size() -> Json:
+        window = open_chat("read").info()
+        return {"used_tokens": window.used_tokens, "token_budget": window.token_budget}
+
+    changes = [
+        lambda: post(open_chat("create"), asked("q", "One")),
+        lambda: post(open_chat("create"), asked("r", "Track")),
+        lambda: chat.append({"role": "user", "content": "word " * 150}),
+        lambda: chat.append({"role": "user", "content": "more " * 200}),  # The window is trimmed.
+        lambda: chat.update(budget=400),
+        lambda: chat.clear(),
+    ]
+    with Tab(open_chat, 60) as tab:
+        assert tab.chat["window"] is None
+        for change in changes:
+            before = tab.chat["window"]
+            change()
+            tab.wait(lambda: tab.chat["window"] == size(), "the window's size")
+            assert read_page(open_chat())["chat"]["window"] == size() != before
+
+
 def test_a_tab_follows_every_kind_of_change(chat: Context) -> None:
     post(chat, asked("q", "One"))
     changes = [

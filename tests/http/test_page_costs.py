@@ -61,6 +61,8 @@ class Tab:
     def __init__(self) -> None:
         self.messages: list[Json] = []
         self.received_bytes = self.pages = 0
+        self.used_tokens: list[int] = []
+        """The size of the window, by each event `chat`."""
 
     @property
     def text(self) -> str:
@@ -75,6 +77,9 @@ class Tab:
                     for name, data in lines.events(piece):
                         self.messages = after_event(self.messages, name, json.loads(data))
                         self.pages += name == "page"
+                        if name == "chat":
+                            size = json.loads(data)["chat"]["window"]
+                            self.used_tokens.append(size["used_tokens"])
             await asyncio.sleep(page_streams.RETRY_MS / 1000)
 
 
@@ -112,6 +117,29 @@ async def test_each_step_of_a_chats_first_answer_is_sent_once() -> None:
 
     print(f"{tab.received_bytes} bytes for {24 * len(output)}")
     assert tab.pages == 1 and tab.received_bytes < 1.2 * 24 * len(output)
+
+
+async def test_the_windows_size_comes_with_each_step_and_not_with_words() -> None:
+    async with http_api() as api:
+        await (chat := Chat(api.session, api.server.url, "c")).ask()
+        async with opened(chat) as tab:
+
+            async def wait_for_size() -> None:
+                used = (await chat.read(""))["used_tokens"]
+                await until(lambda: tab.used_tokens[-1:] == [used], "the window's size")
+
+            await chat.write(*step(0, "word " * 100))
+            await wait_for_size()
+            before = [*tab.used_tokens]
+            for number in range(20):
+                await chat.say(f"<{number}> ")
+                await until(lambda: tab.text == chat.text, "the word")
+            assert tab.used_tokens == before
+
+            await chat.write({"role": "assistant", "content": chat.text}, finish_reason="stop")
+            await wait_for_size()
+
+    assert tab.pages == 1 and len(tab.used_tokens) == len(before) + 1
 
 
 @needs_proc

@@ -70,6 +70,22 @@ test("a second tab sees an answer grow, and stops it for both", async (context) 
   for (const tab of tabs) await tab.shows(["Count.", "One two"]);
 });
 
+test("each tab knows how full the window is", async (context) => {
+  const chat = newChat();
+  const tabs = [await openTab(context, chat, mockModel(["Cold."])), await openTab(context, chat)];
+  await until(() => !tabs[1].current.isLoading);
+  assert.equal(tabs[1].current.window, null);
+
+  await tabs[0].current.sendMessage({ text: "Oslo?" });
+
+  await until(async () => (await chat.info()).turn?.state === "completed");
+  const { used_tokens, token_budget } = await chat.info();
+  for (const tab of tabs) {
+    await until(() => tab.current.window?.used_tokens === used_tokens);
+    assert.deepEqual(tab.current.window, { used_tokens, token_budget });
+  }
+});
+
 test("each tab offers to go on after the limit on steps", async (context) => {
   const [chat, model] = [newChat(), mockModel([{ toolName: "track" }, "Done."])];
   const tabs = [await openTab(context, chat), await openTab(context, chat, model)];

@@ -10,7 +10,7 @@ import { IconButton } from "./buttons";
 import { Composer } from "./composer";
 import { MessageView, PendingView } from "./message";
 import { useShell } from "./shell";
-import { Window } from "./window";
+import { Window, WindowMeter } from "./window";
 
 /** A chat: its messages, the field for the next question, and what the model sees. */
 export function Chat({
@@ -80,6 +80,7 @@ export function Chat({
             popoverTarget="sidebar"
           />
           <h1>{title}</h1>
+          {live.chat.window && <WindowMeter {...live.chat.window} />}
           {last && (
             <IconButton
               label="Clear context"

@@ -23,6 +23,18 @@ const Line = ({ text }: { text: string }) => (
   </details>
 );
 
+/** How full the window is. The page gets these figures with its events, so this reads nothing. */
+export function WindowMeter(size: { used_tokens: number; token_budget: number }) {
+  return (
+    <meter
+      aria-label="How full the model's window is"
+      title={`The model sees ${format(size.used_tokens)} of ${format(size.token_budget)} tokens`}
+      max={size.token_budget}
+      value={size.used_tokens}
+    />
+  );
+}
+
 /** What the model sees, and what the chat has cost. It is for developers. */
 export function Window({ id, messages, consoleUrl, onClose }: Props) {
   const [seen, setSeen] = useState<Awaited<ReturnType<typeof inspect>>>();

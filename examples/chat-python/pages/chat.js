@@ -57,6 +57,13 @@ function draw() {
   find("#editing").hidden = !chat.editedId;
   find("#stop").hidden = turn?.state !== "running" && turn?.state !== "waiting";
   find("#status").textContent = isOffline ? "No connection. Trying again…" : NOTICES[access];
+  drawWindow(chat.page.state.chat.window);
+}
+
+function drawWindow(size) {
+  const { used_tokens: value = 0, token_budget: max = 1 } = size ?? {};
+  const title = `The model sees ${value.toLocaleString("en")} of ${max.toLocaleString("en")} tokens`;
+  Object.assign(find("meter"), { max, value, title });
 }
 
 function openChat() {
@@ -68,7 +75,8 @@ function openChat() {
   const page = new LivePage(liveUrl(id), { user, postUrl: `/chats/${id}` });
   let old = page.state;
   const unsubscribe = page.subscribe((state) => {
-    const hasChanged = ["turn", "chat", "isOffline"].some((name) => state[name] !== old[name]);
+    const isRenamed = state.chat.title !== old.chat.title;
+    const hasChanged = isRenamed || state.turn !== old.turn || state.isOffline !== old.isOffline;
     const isLost = state.access !== old.access && /signed-out|other-user/.test(state.access);
     old = state;
     draw();

@@ -285,6 +285,20 @@ test("refunds have true states, and are paid once", ON_EXAMPLES, async () => {
   await look(tab, "unknown");
 });
 
+test("each tab shows how full the window is", ON_EXAMPLES, async () => {
+  const { id, tab } = await visit();
+  const watcher = await openTab(id);
+  for (const question of ["One", "Two"]) {
+    await ask(tab, id, question);
+    const { used_tokens, token_budget } = await info(id);
+    for (const each of [tab, watcher]) {
+      const size = () => each.getByRole("meter").evaluate(({ value, max }) => [value, max]);
+      await eventually(size, [used_tokens, token_budget]);
+    }
+  }
+  await look(tab, "window");
+});
+
 test("a denial that comes after an approval says so", ON_EXAMPLES, async () => {
   const { id, tab } = await visit();
   await send(tab, "A refund for C-1");

@@ -7,7 +7,7 @@ export const EMPTY: ChatPage<any> = {
   messages: [],
   previous: null,
   turn: null,
-  chat: { title: null, visibility: null, cleared_seq: 0 },
+  chat: { title: null, visibility: null, cleared_seq: 0, window: null },
 };
 
 /** Return the page after an event. A message that has not changed stays the same object. */

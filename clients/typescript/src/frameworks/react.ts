@@ -50,7 +50,7 @@ export interface LiveChatOptions extends Pick<MessagesOptions, "user" | "fetch">
  *   `access`, `draft` and `setDraft` are new. So is `unsent`, the questions that have not reached
  *   the store. They stay until `regenerate({ messageId })` sends them, or `discard(id)` removes
  *   them. `canGoOn` says that the limit on steps has cut the newest answer, which `regenerate()`
- *   then goes on with.
+ *   then goes on with. `window` has `used_tokens` and `token_budget`, or is null for a new chat.
  */
 export function useLiveChat<Chat extends ChatHelpers>(
   chat: Chat,
@@ -166,7 +166,8 @@ export function useLiveChat<Chat extends ChatHelpers>(
     draft: live.drafts[""] ?? "",
     setDraft: page.setDraft,
   };
-  const added = { hasOlder, loadOlder, isOffline, isLoading, access, canGoOn, ...typed };
+  const { window } = live.chat;
+  const added = { hasOlder, loadOlder, isOffline, isLoading, access, canGoOn, window, ...typed };
   return { ...chat, status, error, sendMessage, regenerate, stop, ...added };
 }
 

@@ -17,7 +17,7 @@ from context_node.http.calls import Call
 from context_node.http.handlers.audiences import page_for
 from context_node.http.handlers.streams import Source, StreamEnd, with_files
 from context_node.http.schema.queries import StreamQuery, UiEventsQuery, UiQuery
-from context_node.http.schema.responses import ChatState, UiPageResponse
+from context_node.http.schema.responses import ChatState, UiPageResponse, WindowSize
 from context_node.service.pages.answer_chunks import AnswerChunks
 from context_node.service.pages.page_events import Outdated, PageEvent, PageEvents
 from context_node.service.pages.page_reads import UiPage, Viewer, read_page
@@ -90,9 +90,11 @@ def page_response(view: ContextView | None, page: UiPage) -> UiPageResponse:
 
 
 def _chat_state(view: ContextView | None) -> ChatState:
-    metadata = {} if view is None else view.metadata
-    cleared_seq = 0 if view is None else view.cleared_seq or 0
-    return ChatState(metadata.get("title"), metadata.get("visibility"), cleared_seq)
+    if view is None:
+        return ChatState(None, None, 0, None)
+    title, visibility = view.metadata.get("title"), view.metadata.get("visibility")
+    window = WindowSize(view.used_tokens, view.token_budget) if view.status == "active" else None
+    return ChatState(title, visibility, view.cleared_seq or 0, window)
 
 
 def frames_of(call: Call, view: ContextView, memory: StreamMemory) -> Source:
@@ -122,6 +124,8 @@ class PageSource:
         self._view: ContextView | None = None
         self._frames: Source | None = None
         self._events: PageEvents | None = None
+        self._chat = _chat_state(None)
+        """What the browser has of it."""
         self._page_id = ""
         """Names the state of the chat while the browser has exactly that. Otherwise empty."""
         self._is_over = False
@@ -198,10 +202,12 @@ class PageSource:
             elif frame.event in ("tombstoned", "purged"):
                 self._end_as_deleted()
             elif frame.event == "context_metadata":
-                await self._note_metadata()
+                self._note_chat(await self._read_view(self._view))
             else:
                 self._note_frame(events, frame)
                 self._needs_trim = events.tail.size_bytes > 0
+                if events.may_resize_window(frame):
+                    await self._note_window(self._view)
         except Outdated:
             await self._begin_again(self._view)
             return
@@ -276,11 +282,11 @@ class PageSource:
             await self._read_view(view)
             self._events = PageEvents(page, turn, query.files)
             self._file_keys = page.file_keys
-        self._page_id = page_id if is_idle else ""
+        self._page_id, self._chat = page_id if is_idle else "", _chat_state(view)
 
-    async def _read_view(self, known: ContextView) -> ContextView:
+    async def _read_view(self, known: ContextView, local: int | None = None) -> ContextView:
         """Read the context again. Raises `StreamEnd` if the app has to check its reader anew."""
-        view = await self._call.service.reads.get_context(known.id)
+        view = await self._call.service.reads.get_context(known.id, local)
         is_same = all(
             view.metadata.get(name) == known.metadata.get(name) for name in _ACCESS_FIELDS
         )
@@ -292,10 +298,16 @@ class PageSource:
             raise StreamEnd("connect again")
         return view
 
-    async def _note_metadata(self) -> None:
-        assert self._view is not None
-        view = await self._read_view(self._view)
-        self._queue(PageEvent("chat", {"chat": _chat_state(view)}))
+    async def _note_window(self, known: ContextView) -> None:
+        """The frames come from this node's replica, so a local read is new enough."""
+        # If the chat is gone or has other readers now, a later frame ends the stream.
+        with suppress(ContextNotFound, StreamEnd):
+            self._note_chat(await self._read_view(known, local=0))
+
+    def _note_chat(self, view: ContextView) -> None:
+        if (chat := _chat_state(view)) != self._chat:
+            self._chat = chat
+            self._queue(PageEvent("chat", {"chat": chat}))
 
     def _end_as_deleted(self) -> None:
         self._queue(PageEvent("deleted", {}))

@@ -77,6 +77,13 @@ class AppendResponse(msgspec.Struct, frozen=True):
     window_error: "Problem | UnsetType" = UNSET
 
 
+class WindowSize(msgspec.Struct, frozen=True):
+    """How full a chat's window is. These are the context's fields of the same names."""
+
+    used_tokens: Count
+    token_budget: int
+
+
 class ChatState(msgspec.Struct, frozen=True):
     """What a page may know about its chat."""
 
@@ -85,6 +92,8 @@ class ChatState(msgspec.Struct, frozen=True):
     """These fields of the context's metadata, or null."""
     cleared_seq: Count
     """The last message that a clear has hidden from the model, or 0."""
+    window: WindowSize | None
+    """Null if the chat is missing or deleted. Events renew it after each step, not each word."""
 
 
 class UiPageResponse(msgspec.Struct, frozen=True):

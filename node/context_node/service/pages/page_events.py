@@ -101,6 +101,12 @@ class PageEvents:
             case _:
                 raise Outdated
 
+    def may_resize_window(self, frame: Frame) -> bool:
+        """Whether to read the window's size again after this frame's events. A message that is
+        being written counts once it is finished."""
+        is_written = bool(self.tail.rows) and self.tail.rows[-1].is_unfinished
+        return frame.event not in ("message", "delta") or not is_written
+
     def _note_turn(self, turn: TurnView | None) -> list[PageEvent]:
         if turn == self.turn:
             return []
