@@ -211,6 +211,25 @@ test("a question that was not sent stays, until it is sent or discarded", async 
   assert.deepEqual(tab.current.unsent, []);
 });
 
+test("a question whose check is late is unsent, and does not leave later", async (context) => {
+  let respond = () => {};
+  const chat = newChat();
+  const tab = await openTab(context, chat, mockModel(["Booked."]));
+  tab.network.delay = new Promise((done) => (respond = () => done(undefined)));
+
+  const sent = tab.current.sendMessage({ text: "Discarded" });
+  await tab.shows([], "submitted");
+  await sent;
+  await until(() => tab.current.unsent.length);
+  await tab.shows(["Discarded"]);
+  tab.current.discard(tab.current.unsent[0].id);
+  respond();
+
+  await tab.current.sendMessage({ text: "A table" });
+  await until(() => tab.current.messages.at(-1).metadata?.stored);
+  await tab.shows(["A table", "Booked."]);
+});
+
 test("an edit that was not sent stays for a retry", async (context) => {
   const chat = newChat();
   const tab = await openTab(context, chat, mockModel(["Cold.", "Warm."]));

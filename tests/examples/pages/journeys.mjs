@@ -231,6 +231,23 @@ test("what one user has typed is neither shown to the next nor sent as theirs", 
   await assertStored(id, ["Ada's question"]);
 });
 
+test("a first question is not sent as a user whose sign-in the tab has missed", async () => {
+  const { user, id, tab } = await visit();
+  await field(tab).fill("Ada's question");
+  await site.signIn(profile, randomUUID());
+  const checked = tab.waitForResponse(/\?check/);
+  await tab.keyboard.press("Enter");
+  await checked;
+
+  await site.signIn(profile, user);
+  await go(tab, id);
+  await shown(tab, "Not sent");
+  assert.equal(await info(id), undefined);
+  await button(tab, "Send again").click();
+  await answered(tab, id, "Ada's question");
+  await assertStored(id, ["Ada's question"]);
+});
+
 test("an open tab empties when another user signs in", async () => {
   const { id, tab } = await visit();
   await ask(tab, id, "Ada's secret");

@@ -104,13 +104,17 @@ export class LivePage<M extends UIMessage = UIMessage> {
   }
 
   /** Keep the text of the field for a new question, or for the edit of this one. */
-  readonly setDraft = (text: string, editedId = "") => this.typed.setDraft(editedId, text);
+  readonly setDraft = (text: string, editedId = "") => {
+    // What the next user types into this page must not replace the draft that it hides from them.
+    if (this.state.access !== "other-user") this.typed.setDraft(editedId, text);
+  };
 
   /**
    * Send a question, or an edit of the one with this id, and clear its draft. It is in `pending`
    * until the store has it, so this never throws.
    */
   readonly send = (content: string | UIMessage["parts"], editedId = ""): Promise<void> => {
+    if (this.state.access === "other-user") return Promise.resolve();
     const parts =
       typeof content === "string" ? [{ type: "text", text: content } as const] : content;
     const id = editedId || crypto.getRandomValues(new BigUint64Array(2)).join("-");
@@ -245,8 +249,13 @@ export class LivePage<M extends UIMessage = UIMessage> {
       init.signal?.throwIfAborted();
       const [user, exists] = ["Chat-User", "Chat-Exists"].map((name) => response.headers.get(name));
       if (typeof user === "string") this.noteUser(decodeURIComponent(user));
-      if (exists === "true") this.typed.chatExists = true;
+      if (exists === "true") this.typed.noteChat();
       if (exists === "false" && hasExisted) this.noteDeleted();
+      if (exists === "false" && this.typed.chatExists) {
+        // An item that was loaded just now says otherwise, and it may be newer than this response.
+        void response.body?.cancel();
+        return this.enter(query, init);
+      }
       const staysDeleted = this.state.access === "deleted" && exists === "false";
       if (!staysDeleted && this.state.access !== "open") this.set({ access: "open" });
       return response;

@@ -14,7 +14,8 @@ import { ENDING, STORED, UNFINISHED } from "./marks.js";
 import type { ChatPage } from "./history.js";
 import { hasUnsentDecisions, merged } from "./own-messages.js";
 import type { LivePage, LiveState } from "./live-page.js";
-import { NO_CONNECTION, refusal, type RouteError } from "./route.js";
+import { NO_CONNECTION } from "./route.js";
+import { CheckedSends } from "./checked-sends.js";
 import { useBrowserCalls } from "./browser-calls.js";
 import { type MessagesOptions, useMessages } from "./use-messages.js";
 
@@ -66,6 +67,7 @@ export function useLiveChat<Chat extends ChatHelpers>(
   const hasFailed = chat.status === "error";
   /** The questions that the page has been given to keep, or has given to `useChat`. */
   const known = useMemo(() => new WeakSet<UIMessage>(), [page]);
+  const sends = useMemo(() => new CheckedSends(page), [page]);
   const unsent: Chat["messages"] = useMemo(
     () => pending.filter(({ status }) => status === "unsent").map(({ message }) => message),
     [pending],
@@ -87,10 +89,12 @@ export function useLiveChat<Chat extends ChatHelpers>(
   useEffect(() => {
     if (!hasFailed) return;
     const sending = page.state.pending.filter(({ status }) => status === "sending");
-    for (const { message } of sending) page.typed.markUnsent(message.id, NO_CONNECTION);
+    const posted = sending.filter(({ message }) => known.has(message));
+    for (const { message } of posted) page.typed.markUnsent(message.id, NO_CONNECTION);
   }, [chat.error]);
   useEffect(() => {
-    if (isAsking) return;
+    // An app may have cut the messages off for the question that is held, as for an edit.
+    if (isAsking || sends.isHolding) return;
     chat.setMessages((shown) => {
       keepQuestions(page, shown, known); // `sendMessage` may have run since this render.
       const { pending: own, messages } = page.state;
@@ -120,15 +124,17 @@ export function useLiveChat<Chat extends ChatHelpers>(
   // The answer has ended well, but the effect above clears the error only after this render.
   const isAboutToClear = isCut && isCurrent && hasRecovered(live, failed);
   const isWritten = isCurrent ? isRunning(live) || isAboutToClear : mayGoOn && !isAsking;
-  const status: ChatStatus = isWritten ? "streaming" : chat.status;
+  const ownStatus = sends.isHolding && !isAsking ? "submitted" : chat.status;
+  const status: ChatStatus = isWritten ? "streaming" : ownStatus;
   const error = isWritten && isCut ? undefined : chat.error;
   const mayBeOutdated = !isCurrent || live.isOffline;
   const latest = useRef({ chat, status, options, mayBeOutdated, wantsStop: false });
   Object.assign(latest.current, { chat, status, options, mayBeOutdated });
   const sendMessage: Chat["sendMessage"] = useCallback(
-    async (...request) => {
-      if (page.state.access === "other-user") throw refusal("other-user");
-      await latest.current.chat.sendMessage(...request);
+    async (question, ...more) => {
+      const post = (given: unknown) => latest.current.chat.sendMessage(given, ...more);
+      if (!question || (question.role ?? "user") !== "user") return post(question);
+      await sends.send(question, latest.current.chat.messages.at(-1)?.id, post);
     },
     [page],
   );
@@ -137,7 +143,8 @@ export function useLiveChat<Chat extends ChatHelpers>(
       const { chat, mayBeOutdated } = latest.current;
       const question = page.typed.find(request?.messageId ?? chat.messages.at(-1)?.id);
       if (question) page.typed.keep(question);
-      if ((question || mayBeOutdated) && (await isRefused(page))) return;
+      const obstacle = (question || mayBeOutdated) && (await sends.obstacle());
+      if (obstacle) return question && page.typed.markUnsent(question.message.id, obstacle);
       if (!question || page.typed.isWanted(question.message)) await chat.regenerate(request);
     },
     [page],
@@ -183,14 +190,6 @@ function keepQuestions(page: LivePage, shown: UIMessage[], known: WeakSet<UIMess
     if (after) page.typed.markUnsent(after, NO_CONNECTION);
     page.typed.keep({ message, isEdit, after, at: Date.now() });
   }
-}
-
-/** Whether the page has lost its user or its chat. If the route is away, `useChat` reports that. */
-function isRefused(page: LivePage): Promise<boolean> {
-  return page.checkAccess().then(
-    () => false,
-    (error: RouteError) => Boolean(error.access),
-  );
 }
 
 function isRunning({ turn, messages }: ChatPage): boolean {

@@ -13,7 +13,7 @@ const PREFIX = "contextstore:";
 export const USER_KEY = `${PREFIX}user`;
 
 /** A question counts as unsent after this time, and 1 ms more for each 100 characters. */
-const LATE_MS = 4_000;
+export const LATE_MS = 4_000;
 const FILES_LOST = "Its files were too large to keep, so it would be sent without them.";
 
 /** A question that is not among a page's stored messages yet. */
@@ -52,14 +52,15 @@ export function forgetChat(user: string | number, url: string): void {
 }
 
 /**
- * By the URL of its live route, a text that a user has typed in each chat. The store does not know a
- * new chat before its first question, so add those to your list of chats.
+ * By the URL of its live route, a text that a user has typed in each new chat. The store does not
+ * know a chat before its first question, so add these to your list of chats.
  */
 export function typedChats(user: string | number): Map<string, string> {
-  const entries = itemsOf(`${user}`).map(([key, [, url]]) => {
-    const { text, question }: Partial<Item> = JSON.parse(read(key) ?? "{}");
+  const entries = itemsOf(`${user}`).flatMap(([key, [, url]]) => {
+    const { text, question, chatExists }: Partial<Item> = JSON.parse(read(key) ?? "{}");
+    if (chatExists) return []; // The store lists it, unless another device has deleted it.
     const texts = question?.message.parts.flatMap((part) => ("text" in part ? part.text : []));
-    return [url, text ?? texts?.join(" ") ?? ""] as const;
+    return [[url, text ?? texts?.join(" ") ?? ""] as const];
   });
   return new Map(entries);
 }
@@ -84,7 +85,7 @@ export class Typed {
   open(user: string): void {
     if (this.user === undefined) {
       this.user = user;
-      for (const [id, text] of Object.entries(this.drafts)) this.setDraft(id, text);
+      for (const [id, text] of Object.entries(this.drafts)) this.addToDraft(id, text);
       for (const each of this.pending) if (each.status !== "sent") this.save(each);
     }
     const known = this.pending.filter((each) => this.saved.has(each.message.id));
@@ -106,6 +107,16 @@ export class Typed {
     } else if (this.find(id)?.at !== item.question.at) {
       this.saved.add(id);
       this.put({ ...item.question, status });
+    }
+  }
+
+  /** The store has the chat. The items say so too, so that a later page can notice a delete. */
+  noteChat(): void {
+    if (this.chatExists) return;
+    this.chatExists = true;
+    for (const [key, [, url]] of this.user === undefined ? [] : itemsOf(this.user)) {
+      const item = url === this.url && read(key);
+      if (item) write(key, JSON.stringify({ ...JSON.parse(item), chatExists: true }));
     }
   }
 
@@ -164,6 +175,13 @@ export class Typed {
     this.chatExists = false;
     for (const id of Object.keys(this.drafts)) this.setDraft(id, "");
     for (const { message } of this.pending) this.remove(message.id);
+  }
+
+  /** A field is empty until its draft is loaded, so what was typed by then does not replace it. */
+  private addToDraft(id: string, text: string): void {
+    const { text: old = "" }: Partial<Item> = JSON.parse(read(this.keyOf("draft", id)) ?? "{}");
+    // A browser may have restored the field itself.
+    this.setDraft(id, text.startsWith(old) ? text : [old, text].filter(Boolean).join(" "));
   }
 
   private put(question: Pending): void {
