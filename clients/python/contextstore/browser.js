@@ -227,7 +227,7 @@ var EMPTY = {
   messages: [],
   previous: null,
   turn: null,
-  chat: { title: null, visibility: null, cleared_seq: 0 }
+  chat: { title: null, visibility: null, cleared_seq: 0, window: null }
 };
 function withEvent(page, event, data) {
   switch (event) {
@@ -283,10 +283,11 @@ function forgetChat(user, url) {
   for (const [key, name] of itemsOf(`${user}`)) if (name[1] === url) announce(key, null);
 }
 function typedChats(user) {
-  const entries = itemsOf(`${user}`).map(([key, [, url]]) => {
-    const { text, question } = JSON.parse(read(key) ?? "{}");
+  const entries = itemsOf(`${user}`).flatMap(([key, [, url]]) => {
+    const { text, question, chatExists } = JSON.parse(read(key) ?? "{}");
+    if (chatExists) return [];
     const texts = question?.message.parts.flatMap((part) => "text" in part ? part.text : []);
-    return [url, text ?? texts?.join(" ") ?? ""];
+    return [[url, text ?? texts?.join(" ") ?? ""]];
   });
   return new Map(entries);
 }
@@ -309,7 +310,7 @@ var Typed = class {
   open(user) {
     if (this.user === void 0) {
       this.user = user;
-      for (const [id, text] of Object.entries(this.drafts)) this.setDraft(id, text);
+      for (const [id, text] of Object.entries(this.drafts)) this.addToDraft(id, text);
       for (const each of this.pending) if (each.status !== "sent") this.save(each);
     }
     const known = this.pending.filter((each) => this.saved.has(each.message.id));
@@ -330,6 +331,15 @@ var Typed = class {
     } else if (this.find(id)?.at !== item.question.at) {
       this.saved.add(id);
       this.put({ ...item.question, status });
+    }
+  }
+  /** The store has the chat. The items say so too, so that a later page can notice a delete. */
+  noteChat() {
+    if (this.chatExists) return;
+    this.chatExists = true;
+    for (const [key, [, url]] of this.user === void 0 ? [] : itemsOf(this.user)) {
+      const item = url === this.url && read(key);
+      if (item) write(key, JSON.stringify({ ...JSON.parse(item), chatExists: true }));
     }
   }
   setDraft(id, text) {
@@ -378,6 +388,11 @@ var Typed = class {
     this.chatExists = false;
     for (const id of Object.keys(this.drafts)) this.setDraft(id, "");
     for (const { message } of this.pending) this.remove(message.id);
+  }
+  /** A field is empty until its draft is loaded, so what was typed by then does not replace it. */
+  addToDraft(id, text) {
+    const { text: old = "" } = JSON.parse(read(this.keyOf("draft", id)) ?? "{}");
+    this.setDraft(id, text.startsWith(old) ? text : [old, text].filter(Boolean).join(" "));
   }
   put(question) {
     const { id } = question.message;
@@ -510,12 +525,15 @@ var LivePage = class {
     this.connection.setPaused(isPaused);
   }
   /** Keep the text of the field for a new question, or for the edit of this one. */
-  setDraft = (text, editedId = "") => this.typed.setDraft(editedId, text);
+  setDraft = (text, editedId = "") => {
+    if (this.state.access !== "other-user") this.typed.setDraft(editedId, text);
+  };
   /**
    * Send a question, or an edit of the one with this id, and clear its draft. It is in `pending`
    * until the store has it, so this never throws.
    */
   send = (content, editedId = "") => {
+    if (this.state.access === "other-user") return Promise.resolve();
     const parts = typeof content === "string" ? [{ type: "text", text: content }] : content;
     const id = editedId || crypto.getRandomValues(new BigUint64Array(2)).join("-");
     const message = { id, role: "user", parts };
@@ -633,8 +651,12 @@ var LivePage = class {
       init.signal?.throwIfAborted();
       const [user, exists] = ["Chat-User", "Chat-Exists"].map((name) => response.headers.get(name));
       if (typeof user === "string") this.noteUser(decodeURIComponent(user));
-      if (exists === "true") this.typed.chatExists = true;
+      if (exists === "true") this.typed.noteChat();
       if (exists === "false" && hasExisted) this.noteDeleted();
+      if (exists === "false" && this.typed.chatExists) {
+        void response.body?.cancel();
+        return this.enter(query, init);
+      }
       const staysDeleted = this.state.access === "deleted" && exists === "false";
       if (!staysDeleted && this.state.access !== "open") this.set({ access: "open" });
       return response;

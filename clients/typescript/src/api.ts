@@ -1007,6 +1007,16 @@ export interface components {
             visibility: unknown;
             /** @description The last message that a clear has hidden from the model, or 0. */
             cleared_seq: number;
+            /** @description Null if the chat is missing or deleted. Events renew it after each step, not each word. */
+            window: components["schemas"]["WindowSize"] | null;
+        };
+        /**
+         * WindowSize
+         * @description How full a chat's window is. These are the context's fields of the same names.
+         */
+        WindowSize: {
+            used_tokens: number;
+            token_budget: number;
         };
         /**
          * TurnResponse
@@ -1218,6 +1228,7 @@ export type Takeover = components['schemas']['Takeover'];
 export type TicketResponse = components['schemas']['TicketResponse'];
 export type UiPageResponse = components['schemas']['UiPageResponse'];
 export type ChatState = components['schemas']['ChatState'];
+export type WindowSize = components['schemas']['WindowSize'];
 export type TurnResponse = components['schemas']['TurnResponse'];
 export type ToolCall = components['schemas']['ToolCall'];
 export type LiveStatus = components['schemas']['LiveStatus'];
