@@ -14,7 +14,7 @@ from support.machine.missing import skip_outside_ci
 pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.crash]
 
 NEXTJS = ROOT / "examples/chat-nextjs"
-JOURNEYS = Path(__file__).with_name("pages") / "journeys.mjs"
+PAGES = Path(__file__).with_name("pages")
 
 
 def manual_app() -> str:
@@ -46,14 +46,24 @@ def nextjs() -> None:
     assert built.returncode == 0, built.stdout
 
 
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(400)
 @pytest.mark.parametrize("site", ["python", "manual", "nextjs", "useLiveChat"])
 def test_no_text_is_lost_or_sent_twice(nextjs: None, site: str, tmp_path: Path) -> None:
-    """To keep its screenshots, name a folder in SCREENSHOTS."""
+    travel(PAGES / "journeys.mjs", site, tmp_path)
+
+
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("site", ["python", "nextjs"])
+def test_the_examples_are_fit_to_copy(nextjs: None, site: str, tmp_path: Path) -> None:
+    travel(PAGES / "examples.mjs", site, tmp_path)
+
+
+def travel(journeys: Path, site: str, tmp_path: Path) -> None:
+    """To keep the screenshots, name a folder in SCREENSHOTS."""
     install_servers()
     (tmp_path / "manual.py").write_text(manual_app(), "utf-8")
     result = npm(
-        *("exec", "--", "node", "--test", "--test-force-exit", str(JOURNEYS)),
+        *("exec", "--", "node", "--test", "--test-force-exit", str(journeys)),
         folder=NEXTJS,
         SITE=site,
         FOLDER=str(tmp_path),
