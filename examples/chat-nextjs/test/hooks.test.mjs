@@ -5,6 +5,10 @@ import { randomUUID } from "node:crypto";
 import { resolve } from "node:path";
 import { after, afterEach, before, test } from "node:test";
 
+import { jsonSchema, simulateReadableStream, streamText } from "ai";
+import { MockLanguageModelV4 } from "ai/test";
+import { load, openChat, respond } from "contextstore-client/ai-sdk";
+
 import { bundlePage, HTML } from "./hooks/bundle.mjs";
 import { button, DEADLINE_MS, eventually, field, photo, picture, send } from "./page.mjs";
 import { start, twoFreePorts } from "./servers.mjs";
@@ -143,6 +147,52 @@ for (const backend of ["next", "python"]) {
     const image = tabs[1].getByRole("img");
     await eventually(() => image.evaluate((each) => each.naturalWidth), 1600);
     assert.match(await image.getAttribute("src"), /^\/api\/chats\/.*\?file=[0-9a-f]{64}$/);
+  });
+}
+
+/** Stand in for the route's `POST`, with a model that calls a tool which runs in the browser. */
+async function callPlace(route) {
+  const id = new URL(route.request().url()).pathname.split("/").at(-1);
+  const check = await profile.request.get(`${route.request().url()}?check`);
+  const chat = await openChat(servers.store, id, check.headers()["chat-user"], "create");
+  const usage = { inputTokens: { total: 1 }, outputTokens: { total: 1 } };
+  const chunks = [
+    { type: "tool-call", toolCallId: "c", toolName: "place", input: "{}" },
+    { type: "finish", finishReason: { unified: "tool-calls" }, usage },
+  ];
+  const doStream = async () => ({ stream: simulateReadableStream({ chunks }) });
+  const ask = (window) => streamText({ model: new MockLanguageModelV4({ doStream }), ...window });
+  const tools = { place: { inputSchema: jsonSchema({ type: "object" }) } };
+  const response = await respond(chat, route.request().postDataJSON(), ask, { tools });
+  await route.fulfill({ body: await response.text(), contentType: "text/event-stream" });
+}
+
+const ENDS = {
+  "is reloaded": (tab) => tab.reload(),
+  "is closed": (tab) => tab.close(),
+  async crashes(tab) {
+    const session = await profile.newCDPSession(tab);
+    session.send("Page.crash").catch(() => {});
+    await tab.waitForEvent("crash");
+  },
+};
+for (const [name, end] of Object.entries(ENDS)) {
+  test(`the call of a page that ${name} is unknown, but not before`, async () => {
+    const [asker, other] = await openTabs("next");
+    await asker.route(/chats\/[^?]*$/, callPlace, { times: 1 });
+    const call = () => other.locator("code").allInnerTexts();
+    await send(asker, "Where am I?");
+    await eventually(call, ["place: input-available"]);
+    await other.reload();
+    await has(other, "ready");
+    await eventually(call, ["place: input-available"]);
+    const chat = servers.store.context(other.url().split("/").at(-1));
+    assert.equal((await chat.info()).turn.state, "paused");
+
+    await end(asker);
+
+    await eventually(call, ["place: output-error"]);
+    assert.match(JSON.stringify(await load(chat)), /"outcome":"unknown"/);
   });
 }
 

@@ -4,6 +4,9 @@
  * Only the page that has asked gets the call of a tool that runs in the browser. When that page
  * goes, it leaves a note. The next page of this browser that sees the call still waiting stops the
  * turn, and the node records the outcome as unknown.
+ *
+ * A tab that crashes or is discarded cannot write as it goes. So where the browser has Web Locks, a
+ * page also leaves its note at once, and that counts only when the page has lost its lock.
  */
 
 import { type ChatStatus, getToolName, isToolUIPart, type UIMessage } from "ai";
@@ -12,11 +15,11 @@ import type { ChatPage } from "./history.js";
 import type { LivePage, LiveState } from "./live-page.js";
 import { read, write } from "./unsent.js";
 
-/** The key of a chat's note, which has the id of the question. */
+/** The key of a chat's note, which has the id of the question. It also names the lock. */
 const keyOf = (url: string) => `contextstore:asked:${url}`;
 
-/** The listeners that would leave this tab's notes, by the URL of the live route. */
-const listeners = new Map<string, () => void>();
+/** By the URL of the live route, what ends this tab's claim on the calls. */
+const claims = new Map<string, AbortController>();
 
 /** @param formTools - The tools that a person answers, on any page. */
 export function useBrowserCalls(
@@ -34,11 +37,18 @@ export function useBrowserCalls(
   useEffect(() => {
     if (!live.isCurrent || !live.turn) return;
     const { state } = live.turn;
-    if (!["waiting", "running", "paused"].includes(state)) return endCalls(url);
+    // While another tab's question is on its way, the turn that has ended is the one before.
+    const isSending = live.pending.some(({ status }) => status === "sending");
+    if (!["waiting", "running", "paused"].includes(state) && !isSending) return endCalls(url);
     if (!awaitsPage(live, formTools)) return;
     const stopIfGone = () => {
       if (read(keyOf(url)) === questionId) live.page.stop().catch(console.error);
     };
+    if (navigator.locks) {
+      const watch = new AbortController();
+      navigator.locks.request(keyOf(url), { signal: watch.signal }, stopIfGone).catch(() => {});
+      return () => watch.abort();
+    }
     const onStorage = ({ key }: StorageEvent) => key === keyOf(url) && stopIfGone();
     stopIfGone();
     window.addEventListener("storage", onStorage);
@@ -48,18 +58,23 @@ export function useBrowserCalls(
 
 /** This page gets the calls of the answer to this question, until `endCalls`. */
 function takeCalls(url: string, questionId: string): void {
-  endCalls(url);
+  const [old, claim] = [claims.get(url), new AbortController()];
+  claims.set(url, claim);
+  const ended = new Promise((done) => (claim.signal.onabort = done));
   const leave = () => void write(keyOf(url), questionId);
+  write(keyOf(url), null);
   window.addEventListener("pagehide", leave);
-  listeners.set(url, leave);
+  void ended.then(() => window.removeEventListener("pagehide", leave));
+  // The lock passes straight from the page that has asked before, so no watcher gets it in between.
+  navigator.locks?.request(keyOf(url), { steal: true }, () => (leave(), ended)).catch(() => {});
+  old?.abort();
 }
 
 /** No call waits for a page any more. */
 function endCalls(url: string): void {
-  const leave = listeners.get(url);
-  if (leave) window.removeEventListener("pagehide", leave);
-  listeners.delete(url);
   write(keyOf(url), null);
+  claims.get(url)?.abort();
+  claims.delete(url);
 }
 
 /** Whether a page's turn waits for a tool in a browser. A person may answer those of `formTools`. */
