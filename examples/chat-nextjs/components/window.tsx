@@ -25,13 +25,11 @@ const Line = ({ text }: { text: string }) => (
 
 /** How full the window is. The page gets these figures with its events, so this reads nothing. */
 export function WindowMeter(size: { used_tokens: number; token_budget: number }) {
+  const { used_tokens: used, token_budget: budget } = size;
   return (
-    <meter
-      aria-label="How full the model's window is"
-      title={`The model sees ${format(size.used_tokens)} of ${format(size.token_budget)} tokens`}
-      max={size.token_budget}
-      value={size.used_tokens}
-    />
+    <label title={`The model sees ${format(used)} of ${format(budget)} tokens`}>
+      Window <meter max={budget} value={used} />
+    </label>
   );
 }
 
