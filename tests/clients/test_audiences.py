@@ -168,3 +168,16 @@ def test_a_user_cannot_reach_a_note_by_its_name(chat: Context, own: Context) -> 
             with pytest.raises(NotFound):
                 refused(name)
     assert "walrus" in str(chat.page().messages)
+
+
+def test_the_preview_follows_a_switch_between_edits_of_the_first_question(chat: Context) -> None:
+    chat.append(asked("Oslo?"), {"role": "assistant", "content": "Cold."})
+    chat.switch_branch(before=1)
+    chat.append(asked("Rome?"))
+    previews = [chat.info().preview]
+
+    for head in 2, 3:
+        chat.switch_branch(head=head)
+        previews.append(chat.info().preview)
+
+    assert previews == ["Rome?", "Oslo?", "Rome?"]

@@ -4,7 +4,6 @@ Appending a message with the id of an unfinished one updates that message instea
 streaming answer is saved as it grows.
 """
 
-import re
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple
@@ -16,6 +15,7 @@ from context_node.state.api.results import Appended
 from context_node.state.api.searches import RecallResult
 from context_node.state.api.usage import Payer, add_usage
 from context_node.state.apply.archive_positions import bring_back
+from context_node.state.apply.chat_previews import may_be_preview, note_question
 from context_node.state.apply.checks import (
     check_active,
     check_guards,
@@ -31,7 +31,6 @@ from context_node.state.apply.pins import with_unit
 from context_node.state.apply.recalls import compact_with_recall, question_position
 from context_node.state.apply.switches import carry_out_switch, check_may_branch, prepare_switch
 from context_node.state.apply.withdrawals import check_not_withdrawn
-from context_node.state.messages.texts import said_text
 from context_node.state.shard.branches import count_in
 from context_node.state.shard.changes import Found
 from context_node.state.shard.commands import AppendMessages, FoundCall, PutConfig
@@ -40,7 +39,6 @@ from context_node.state.shard.context import (
     Context,
     ContextMeta,
     IdRow,
-    Preview,
     extra_tokens,
     rowid,
 )
@@ -68,7 +66,6 @@ from context_windows.compaction.plan import Outcome, Plan
 from context_windows.compaction.shortening import with_earlier_edits
 from context_windows.compaction.speaker_changes import note_speaker
 from context_windows.formats.reading.usage import COUNT_MAX
-from context_windows.messages.audience import is_for_page
 from context_windows.messages.parts import PROVIDER_SUMMARY, RESULT
 from context_windows.messages.rewrites import is_overtaken
 from context_windows.preparation.prepared_messages import PreparedMessage
@@ -94,12 +91,6 @@ from context_windows.window.window import Window
 QUESTIONS_MAX = 8
 """How many recent user messages a context tracks in order to match answers to questions. This
 matters when a user asks again before the previous answer has arrived."""
-
-PREVIEW_CHARS_MAX = 100
-_PREVIEW_READ_CHARS_MAX = 4_096
-"""How many characters of a chat's first user message are examined to make the short preview for
-lists of chats."""
-_BLANKS = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
 
 
 class Growth(NamedTuple):
@@ -800,7 +791,7 @@ def _record_message(
         meta.sharing = msgspec.structs.replace(meta.sharing, withheld_seq=seq)
     if seq == 1 or not message.at_ms or at_ms > meta.last_message_at_ms:
         meta.last_message_at_ms = at_ms
-    if message.role == "user" and _may_be_preview(message, body, revision_of_rules):
+    if message.role == "user" and may_be_preview(message, body, revision_of_rules):
         note_question(meta, seq, body)
     history.size_bytes += len(body)
     history.tokens = min(history.tokens + message.tokens, HISTORY_TOKENS_MAX)
@@ -858,26 +849,6 @@ def _undo_former_revision(
     if former.opened.usage is not None:
         history.usage = add_usage(history.usage, former.opened.usage, -1)
     drop_files(state, context, former.row.seq, kept=new.files)
-
-
-def _may_be_preview(message: PreparedMessage, body: bytes, revision: int) -> bool:
-    if message.hidden:
-        return previous_rules.apply_to(revision, up_to=5)
-    return revision <= 5 or b'"audience"' not in body or is_for_page(msgspec.json.decode(body))
-
-
-def note_question(meta: ContextMeta, seq: int, body: bytes) -> None:
-    """Use the start of a user message as the preview that labels the chat in lists. Only the first
-    user message with text, or an edit of that message, sets the preview."""
-    tree, former = meta.tree, meta.history.preview.seq
-    if 0 < former < seq and not (tree.parents and tree.parent(seq) == tree.parent(former)):
-        return
-    said = said_text(msgspec.json.decode(body)["parts"])
-    text = _BLANKS.sub(" ", said[:_PREVIEW_READ_CHARS_MAX]).strip()
-    if len(text) > PREVIEW_CHARS_MAX:
-        text = text[: PREVIEW_CHARS_MAX - 1].rstrip() + "…"
-    if text or former == seq:
-        meta.history.preview = Preview(text, seq if text else 0)
 
 
 def _window_version_fields(

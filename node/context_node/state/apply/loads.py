@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from context_node.state.api.errors import ContextExists, Stale, Unavailable, Unprocessable
 from context_node.state.api.results import Done, Put
 from context_node.state.apply import rewrites
-from context_node.state.apply.appends import note_question
+from context_node.state.apply.chat_previews import note_question
 from context_node.state.apply.erasures import RETURNING_BYTES_MAX, ROWS_PER_READ, erase
 from context_node.state.apply.files import end_upload
 from context_node.state.apply.patched_metadata import put_rows

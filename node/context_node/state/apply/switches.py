@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from context_node.state.api.errors import Stale, Unprocessable
 from context_node.state.api.results import Rewritten
 from context_node.state.apply.archive_positions import bring_back
+from context_node.state.apply.chat_previews import note_switch
 from context_node.state.apply.checks import check_guards
 from context_node.state.shard.branches import BRANCHES_MAX, seqs_in
 from context_node.state.shard.commands import NewHead, Rules, SwitchBranch
@@ -173,6 +174,7 @@ def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules:
         held, told_now = held_ranges(context.window_extents()), told_ranges(switch.window.items)
         hidden = (*hidden, *without(held, told_now))
     context.window = switch.window
+    note_switch(meta, context.window.items, rules.compaction_revision)
     plan = state.plan(context, rules)  # adopts the policy that `prepare_switch` has used
     if stays and plan.strategy.compactor:
         # The compactor makes up for the summaries that have left, and for what is shown again.
