@@ -13,7 +13,7 @@ from context_node.state.api.requests import ReadWindow
 from context_node.state.api.sent import Sent, decode_sent, encode_sent
 from context_node.state.shard.context import calibration, extra_tokens
 from context_node.state.shard.turns import Turn, TurnChange
-from context_node.state.window.stored_items import info_decoder
+from context_node.state.window.stored_items import info_decoder, shared_blocks
 from context_windows.window.preambles import Preamble
 
 
@@ -39,6 +39,7 @@ def handed(ref: ContextRef, read: ReadWindow, version: int) -> Handed:
         has_cache_marks=read.has_cache_marks,
         without=(*read.without, *blank),
         note=read.note,
+        has_shared=bool(meta.sharing.received_seq and shared_blocks(ref.context.window_extents())),
     )
     return Handed(turn.token, turn.draft_seq, sent, _in_force(ref), meta.window.preamble.digest)
 

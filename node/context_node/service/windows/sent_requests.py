@@ -32,6 +32,8 @@ NO_PROMPT = "The instructions and tools of that time are not stored, so they are
 CHANGED = "The model got messages that were erased or have got other content since: {seqs}."
 CHANGED_SEQS_MAX = 10
 """How many of them the warning names. `sent.changed` has all."""
+REDACTED = "A message was erased since, so a summary, a quote or the passages are missing here."
+SHARED = "The request also quoted the user's other chats. Such quotes are not stored."
 
 
 class Step(NamedTuple):

@@ -35,7 +35,14 @@ from context_node.service.tool_rules import may_run_now
 from context_node.service.windows.kept_prompts import read_prompt
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.rendering import MayRun, RenderedWindow, Variant
-from context_node.service.windows.sent_requests import NO_PROMPT, Step, changed_warning, find_step
+from context_node.service.windows.sent_requests import (
+    NO_PROMPT,
+    REDACTED,
+    SHARED,
+    Step,
+    changed_warning,
+    find_step,
+)
 from context_node.service.windows.window_cache import (
     Entry,
     Fitted,
@@ -514,7 +521,8 @@ async def _sent_view(
     else:
         _set_prompt(view, view.preamble if _has_same_prompt(view) else None)
     changed = tuple(sorted({*found.changed} - {*sent.without}))
-    view.warnings += tuple(filter(None, [step.warning, changed_warning(changed)]))
+    missing = changed_warning(changed), REDACTED * found.is_redacted, SHARED * sent.has_shared
+    view.warnings += tuple(filter(None, [step.warning, *missing]))
     view.sent = SentView(step.seq, not view.warnings, sent.format or None, changed)
     return view
 

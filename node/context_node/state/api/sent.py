@@ -32,6 +32,8 @@ class Sent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     without: tuple[int, ...] = ()
     note: str = ""
     """It names no more than tools, and so needs no erasure either."""
+    has_shared: bool = False
+    """Whether the window quoted other contexts, which no past window does."""
 
 
 encode_sent = msgspec.msgpack.Encoder().encode

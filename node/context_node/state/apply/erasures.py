@@ -478,18 +478,20 @@ def _erase_past(
     versions: set[int] = set()  # of the rewrites that gave an erased summary
     records = past_records(context, rows, command.first_version, command.last_version)
     earlier = context.meta.tree.branch(scope.seq)
+    is_marked = command.rules.compaction_revision > 5
     for version, head, old in records:
         if (lost := scope.on(context.meta.tree.branch(head))) is None:
             # An answer's passages are stored before its later steps.
             if head in earlier and any(map(scope.takes_passages, old.extents)):
-                new = replace(old, extents=[*filterfalse(scope.takes_passages, old.extents)])
+                extents = [*filterfalse(scope.takes_passages, old.extents)]
+                new = replace(old, extents=extents, is_redacted=True)
                 state.changes.add_rewrite(context, version, encode_rewrite(new))
             continue
         versions.update(each.origin[0] for each in own_summaries(old) if lost.reaches(each))
         extents = redacted_extents(old.extents, lost)
         if extents != old.extents:
             ranges = merged([*old.uncovered, *uncovered(old.extents, lost)])
-            new = replace(old, extents=extents, uncovered=tuple(ranges))
+            new = replace(old, extents=extents, uncovered=tuple(ranges), is_redacted=is_marked)
             state.changes.add_rewrite(context, version, encode_rewrite(new))
     was_patched = rows.patched(context.ordinal, scope.seq) is not None
     for key, result in rows.keys(context.ordinal):

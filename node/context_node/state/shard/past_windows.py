@@ -76,6 +76,8 @@ class RewriteRecord(msgspec.Struct, frozen=True, array_like=True):
     """Whether compaction had removed anything from the window by the time of this snapshot."""
     speakers: int = UNNAMED
     prompt: Prompt | None = None
+    is_redacted: bool = False
+    """Whether an erasure has taken text from this snapshot. Set from revision 6 of the rules on."""
 
     @property
     def head_seq(self) -> int:
@@ -215,6 +217,8 @@ class PastWindow(NamedTuple):
     newest message of the time, unless the user had gone back to an earlier answer."""
     changed: tuple[int, ...] = ()
     """The seqs of its messages that are erased, or have other content now."""
+    is_redacted: bool = False
+    """Whether an erasure has taken a summary, a quote or passages from it."""
 
 
 def past_window(
@@ -270,7 +274,7 @@ def past_window(
         if info.version == first_version:  # the first append begins the stable part
             window.mark_stable(newest)
     window.settle()
-    return PastWindow(window, newest, head, tuple(changed))
+    return PastWindow(window, newest, head, tuple(changed), bool(rewrite and rewrite.is_redacted))
 
 
 def are_alone(infos: Iterable[Info]) -> bool:
