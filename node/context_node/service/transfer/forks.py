@@ -64,7 +64,7 @@ from context_node.state.shard.past_windows import RewriteRecord, encode_rewrite,
 from context_node.state.shard.preamble_changes import encode_preamble
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.sharing import Sharing
-from context_node.state.window.stored_items import without_shared
+from context_node.state.window.stored_items import passages_extent, without_shared
 from context_windows.compaction.explanations import first_change
 from context_windows.messages.parts import encode_json
 from context_windows.messages.rewrites import Rewrite, with_rewrite
@@ -277,6 +277,9 @@ class Forks(Operations):
             base_version, prompt_seq = min(version, window.base_version), window.prompt_seq
             rewrites, changed_seq, too_old = window.rewrites, window.changed_seq, window.too_old
             old.window.trimmed_for, speakers = window.trimmed_for, window.speakers
+        if (passages := passages_extent(extents)) is not None:  # Their answer does not go on here.
+            extents = [each for each in extents if each is not passages]
+            changed_seq = passages.seq if changed_seq is None else min(changed_seq, passages.seq)
         withheld_seq = min(old.sharing.withheld_seq, seq)
         point = ForkPoint(old.incarnation, len(old.history.erasures), seq, version, withheld_seq)
         source = _unchanged(replica, source_id, point)

@@ -439,7 +439,7 @@ def _carry_out_append(
     meta.version += 1
     items = _add_messages(state, context, command, former, late, is_draft=is_draft)
     turn = meta.turn if command.turn is None else command.turn.new
-    has_lost_passages = passages is not None and drop_stale_passages(context, passages.seq, turn)
+    has_lost_passages = passages is not None and drop_stale_passages(window, passages.seq, turn)
     _mark_changes(state, context, former, late)
     if command.extra_tokens is not None:
         context.calibrate(command.extra_tokens)

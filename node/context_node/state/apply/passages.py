@@ -1,4 +1,4 @@
-"""Puts an app's passages into the window, and takes them out at the next question."""
+"""Puts an app's passages into the window, and takes them out when their answer ends."""
 
 from context_node.state.shard.commands import Rules
 from context_node.state.shard.context import Context
@@ -7,6 +7,7 @@ from context_node.state.shard.turns import Passages, Turn
 from context_windows.compaction.compacting import compact
 from context_windows.window.blocks import has_message, with_block
 from context_windows.window.synthetic_items import stored_block
+from context_windows.window.window import Window
 
 
 def add_passages(state: ShardState, context: Context, passages: Passages, rules: Rules) -> None:
@@ -22,14 +23,11 @@ def add_passages(state: ShardState, context: Context, passages: Passages, rules:
     state.note_rewrite(context, compact(window, state.plan(context, rules)), "append")
 
 
-def drop_stale_passages(context: Context, question_seq: int, turn: Turn | None) -> bool:
-    """Remove the passages for this question if a later one has come, unless the turn still needs
-    them. Returns whether it has."""
-    questions = context.meta.history.questions
-    if not questions or questions[-1][0] <= question_seq:
-        return False
+def drop_stale_passages(window: Window, question_seq: int, turn: Turn | None) -> bool:
+    """Remove the passages for this question, unless the turn is still answering it. Returns whether
+    it has."""
     is_going_on = turn is not None and turn.state in ("running", "paused")
     if turn is not None and is_going_on and turn.first.seq <= question_seq <= turn.last.seq:
         return False
-    context.window.replace_items([at for at in context.window.items if not at.is_passages()])
+    window.replace_items([item for item in window.items if not item.is_passages()])
     return True

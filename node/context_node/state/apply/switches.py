@@ -20,6 +20,7 @@ from context_node.state.api.results import Rewritten
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.chat_previews import note_switch
 from context_node.state.apply.checks import check_guards
+from context_node.state.apply.passages import drop_stale_passages
 from context_node.state.shard.branches import BRANCHES_MAX, seqs_in
 from context_node.state.shard.commands import NewHead, Rules, SwitchBranch
 from context_node.state.shard.context import Context, ContextMeta
@@ -66,7 +67,7 @@ def switch_branch(state: ShardState, context: Context, command: SwitchBranch) ->
     check_guards(command, context.meta.version, context.meta.last_seq)
     switch = prepare_switch(state, context, command.head, command.rules, command.hiding)
     if switch is not None:
-        carry_out_switch(state, context, switch, command.rules)
+        carry_out_switch(state, context, _without_stale_passages(context, switch), command.rules)
         state.touch(context)
     return Rewritten(context.meta.version), None if switch is None else compaction_event(context)
 
@@ -225,6 +226,16 @@ def told_ranges(items: Iterable[Item]) -> list[Range]:
     return merged(
         (item.seq, item.to_seq) for item in items if type(item) in (MessageItem, SummaryItem)
     )
+
+
+def _without_stale_passages(context: Context, switch: Switch) -> Switch:
+    """An earlier window may have the passages of an answer that has ended since."""
+    block = passages_block(switch.window.items) if context.meta.had_passages else None
+    if block is None or not drop_stale_passages(switch.window, block.seq, context.meta.turn):
+        return switch
+    changed_seq = switch.head.changed_seq
+    changed_seq = block.seq if changed_seq is None else min(changed_seq, block.seq)
+    return switch._replace(head=replace(switch.head, changed_seq=changed_seq))
 
 
 def _with_passages(items: list[Item], before: Sequence[Item]) -> list[Item]:
