@@ -37,6 +37,7 @@ from context_node.state.api.errors import ApiError
 from context_node.state.api.views import Page, TrialResult
 from context_node.state.messages.file_references import for_clients
 from context_node.state.messages.histories import write_history
+from context_windows.messages.audience import WITHDRAWN
 from context_windows.messages.file_stubs import SIGN, file_keys, inline_bytes, may_have_files
 from context_windows.window.items import FileRef
 
@@ -330,8 +331,9 @@ def message_as(message: bytes, format: str) -> bytes:
 
 def _history_as(messages: Sequence[bytes], format: str) -> list[bytes]:
     """Convert stored messages to a format such as `openai`. One stored message may become
-    several."""
+    several. Withdrawn messages are left out, because these formats cannot mark them."""
     stored = msgspec.json.decode(b"[%b]" % b",".join(messages))
+    stored = [at for at in stored if not (at.get("hidden") and WITHDRAWN in at["metadata"])]
     return [msgspec.json.encode(message) for message in write_history(stored, format)]
 
 
