@@ -3,16 +3,20 @@ has the real SDKs."""
 
 import json
 import random
+import re
 import threading
+from datetime import UTC, datetime
+from decimal import Decimal
 from pathlib import Path
+from uuid import UUID
 
 import httpx
 import pytest
 
-from contextstore import Conflict, Decision, InvalidRequest, Passage, Store
+from contextstore import Conflict, Decision, InvalidRequest, Passage, Store, Withdrawn
 from support.machine.waiting import wait_until
 from support.nodes.processes import running_node
-from support.requests.scripts import Model, call, question, seen_in, steps_of
+from support.requests.scripts import Model, Refused, call, question, seen_in, steps_of
 
 SECRET = Passage("Our margin is 40 percent.", title="Margins")
 
@@ -56,13 +60,114 @@ def test_a_passage_cannot_end_its_block(chat):
     assert "<b>bold</b>" in block
 
 
-def test_a_source_with_a_script_as_its_link_fails_the_answer_with_the_field(chat):
-    found = [Passage("A fact.", url="javascript:alert(1)")]
+def sources_of(chat):
+    return [at for each in chat.history() for at in each["parts"] if "sourceId" in at]
+
+
+def test_a_passage_that_is_too_large_leaves_room_for_later_ones(store):
+    chat, model = store.context("oversized", budget=1_000), Model()
+    found = [Passage("word " * 300_000, title="Book"), Passage("A fact.", title="Leaflet")]
+
+    chat.respond(question(1), model, passages=found).result()
+
+    assert 'id=\\"2\\" title=\\"Leaflet' in seen_in(model.windows[0])
+    assert [(at["sourceId"], at["title"]) for at in sources_of(chat)] == [("2", "Leaflet")]
+
+
+def test_only_a_safe_url_is_a_link_and_no_url_fails_the_answer(chat):
+    links = [
+        "https://a.example/b",
+        "HTTP://a.example",
+        "/help",
+        "docs/a.pdf",
+        "../a?at=1:2",
+        "#top",
+    ]
+    others = ["s3://bucket/key", "javascript:alert(1)", " JavaScript:alert(1)", "data:text/html,a"]
+    others += ["java\tscript:alert(1)", "\x01javascript:alert(1)", "C:\\a.pdf", "/" + "a" * 5_000]
+    found = [Passage("A fact.", url=url) for url in (*links, *others, "", " ")]
+
+    answer = chat.respond(question(1), model := Model(), passages=found).result()
+
+    sources = sources_of(chat)
+    assert answer.ending == "completed"
+    assert seen_in(model.windows[0]).count("A fact.") == len(found)
+    assert [at.get("url") for at in sources] == [*links, *[None] * len(others)]
+    assert sources[len(links)]["title"] == "s3://bucket/key"
+
+
+def test_the_fields_of_a_database_row_do_not_fail_the_answer(chat):
+    id, day = UUID(int=7), datetime(2026, 1, 2, tzinfo=UTC)
+    metadata = {"price": Decimal("9.90"), "at": [day], "score": float("nan"), id: {"id": id}}
+    found = [
+        Passage("A fact.", id=id, title="t" * 2_000, url=Path("a.pdf"), metadata=metadata),
+        {"text": "Another.", "id": "", "title": ""},
+        {"text": None, "title": "Nothing"},
+    ]
 
     answer = chat.respond(question(1), Model(), passages=found).result()
 
-    assert answer.ending == "failed"
-    assert "passages[0].url" in str(answer.error)
+    (source,) = sources_of(chat)
+    assert (answer.ending, source["sourceId"], source["url"]) == ("completed", str(id), "a.pdf")
+    assert source["title"] == "t" * 999 + "…"
+    assert source["providerMetadata"]["app"] == {
+        "price": "9.90",
+        "at": [day.isoformat()],
+        "score": None,
+        str(id): {"id": str(id)},
+    }
+
+
+def test_only_the_first_thousand_passages_count(store, caplog):
+    chat, model = store.context("thousand", budget=100_000), Model()
+
+    chat.respond(question(1), model, passages=["A fact."] * 1_001).result()
+
+    assert seen_in(model.windows[0]).count("A fact.") == 1_000
+    assert "Only 1000 of 1001 passages" in caplog.text
+
+
+@pytest.mark.parametrize("step", [0, 1])
+def test_the_sources_are_those_that_the_model_has_read_after_a_lower_budget(store, step):
+    chat = store.context(f"refitted-{step}", budget=7_000)
+    found = [Passage("word " * 1_200, title=f"Page {number}") for number in range(5)]
+    found.append(Passage("word " * 700, title="Page 5"))
+    refusal = Refused("prompt is too long: 5000 tokens > 3000 maximum")
+    model = Model(*[call(1)] * step, refusal)
+
+    chat.respond(question(1), model, passages=found, run_tool=str).result()
+
+    del model.windows[step]
+    read = {at for each in model.windows for at in re.findall(r"Page \d", seen_in(each))}
+    assert seen_in(model.windows[-1]).count("<passage ") < 4
+    assert [at["title"] for at in sources_of(chat)] == sorted(read)
+
+
+@pytest.mark.parametrize("end", ["Fine.", OSError(), Withdrawn("No."), "stop"], ids=repr)
+def test_w10_passages_leave_the_window_when_their_answer_ends(chat, end):
+    model = Model(call(1), call(2), end)
+
+    def pay(asked):
+        if (end, asked.id) == ("stop", "c2"):
+            chat.stop()
+
+    chat.respond(question(1), model, passages=[SECRET], run_tool=pay).result()
+
+    windows = [chat.window("openai"), chat.fork(3).window("openai")]
+    chat.hide(2)
+    windows.append(chat.window("openai"))
+    chat.switch_branch(head=4)
+    windows.append(chat.window("openai"))
+    assert ["40 percent" in seen_in(each) for each in windows] == [False] * 4
+
+
+def test_a_retry_goes_on_with_the_passages_of_its_finished_steps(chat):
+    model = Model(call(1), OSError())
+    for found in SECRET, "Another find.":
+        chat.respond(question(1), model, passages=[found], run_tool=str).result()
+
+    assert [seen_in(each).count("40 percent") for each in model.windows] == [1, 1, 1]
+    assert len(sources_of(chat)) == 1
 
 
 def test_an_approval_goes_on_with_the_same_passages(chat):
@@ -141,6 +246,37 @@ def test_h8_a_stored_request_lacks_what_was_erased_and_says_so(chat):
     window = chat.window("openai", for_seq=4)
     assert "Question 1" not in seen_in(window)
     assert window.body["sent"] == {"seq": 4, "exact": False, "format": "openai", "changed": [1]}
+
+
+@pytest.mark.parametrize("through", ["note", "recall", "passages"])
+def test_w24_a_request_is_not_exact_once_an_erasure_has_taken_a_quote_from_it(store, through):
+    chat, model = store.context(f"quoting-{through}", budget=1_500), Model(call(1))
+    chat.append(question(0), {"role": "assistant", "content": "Hello."})
+    chat.append(question(1, "My locker code is AB-4711."), {"role": "assistant", "content": "OK."})
+    for number in range(2, 8):
+        chat.append(question(number, "Go on."), {"role": "assistant", "content": "word " * 400})
+    options = {"recall": through == "recall", "passages": [SECRET], "run_tool": str}
+    asked = chat.respond(question(9, "What is my locker code?"), model, **options)
+    asked.result()
+    first, last = steps_of(chat)
+    assert "AB-4711" in seen_in(model.windows[0])
+    assert chat.window("openai", for_seq=first).body["sent"]["exact"]
+
+    chat.erase_message(last if through == "passages" else 3)
+
+    kept = chat.window("openai", for_seq=first)
+    assert kept.request != model.windows[0].request
+    assert not kept.body["sent"]["exact"]
+    assert "erased" in kept.body["warnings"][0]
+
+
+def test_w24_a_request_that_was_made_after_an_erasure_is_exact(chat):
+    chat.respond(question(1), Model()).result()
+    chat.erase_message(1)
+
+    chat.respond(question(2), Model()).result()
+
+    assert chat.window("openai", for_seq=4).body["sent"]["exact"]
 
 
 def test_w24_a_prompt_with_the_date_is_kept_for_each_answer_also_in_a_fork(store):

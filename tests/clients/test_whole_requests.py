@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -356,24 +357,45 @@ def test_w24_the_request_of_each_step_is_what_the_model_has_received(
             raise Rejection(400, "The prompt was filtered.", code="content_filter")
         return too_large(request)
 
-    provider.answer = answer
+    def new_question(number: int) -> Json:
+        found = [{"text": f"Fact {number}. " + "word " * dice.randrange(200), "title": "A fact"}]
+        text = f"Item {number} " + "word " * dice.randrange(300) + "pay " * dice.randrange(3)
+        question = {"id": f"m{number}", "text": text, "passages": found * dice.randrange(3)}
+        question["name"] = dice.choice(["Ann", "Bob"]) if seed % 2 else None
+        if dice.random() < 0.1:
+            return {**question, "text": f"Forbidden {number}", "guard": "question"}
+        return question
+
+    provider.answer, answered = answer, list[int]()
     for number in range(30):
         if dice.random() < 0.3:
             settings["instructions"] = f"Rule {dice.randrange(4)}. " + "Be kind. " * 60
         if dice.random() < 0.15:
             settings["budget"] = dice.choice([2_000, 3_000, 6_000])
-        found = [{"text": f"Fact {number}. " + "word " * dice.randrange(200), "title": "A fact"}]
-        more = {**settings, "passages": found * dice.randrange(3)}
-        text = f"{number} " + "word " * dice.randrange(300) + "pay " * dice.randrange(3)
-        question = {"id": f"m{number}", "text": text + "poison" * (dice.random() < 0.12)}
+        question, other = new_question(number), None
+        question["text"] += "poison" * (dice.random() < 0.12)
         if last and (roll := dice.random()) < 0.25:
-            edit = {**question, "replaces": last["id"]}
+            edit = {**question, "replaces": last["id"], "name": last["name"]}
             question = edit if roll < 0.15 else {**last, "regenerate": f"r{number}"}
-        ending = ask(**question, **more)["ending"]
-        is_plain = ending == "completed" and not question.keys() & {"replaces", "regenerate"}
-        last = question if is_plain else {}
-        assert ending == "completed" or "poison" in question["text"]
+        elif dice.random() < 0.3:
+            other = {"chat": chat.id, "model": MODELS[name], "instructions": "Help.", **settings}
+            other |= new_question(100 + number)
+        result = ask(**question, **settings, **({"meanwhile": other} if other else {}))
+        for asked, outcome in (question, result), (other, result["meanwhile"]):
+            if asked and outcome:
+                is_bad = "guard" in asked or "poison" in asked["text"]
+                assert (outcome["ending"] == "completed") != is_bad
+        is_plain = not (question.keys() & {"replaces", "regenerate"} or result["meanwhile"])
+        last = question if is_plain and result["ending"] == "completed" else {}
+        if answered and dice.random() < 0.2:
+            chat.withdraw(steps_of(chat)[dice.choice(answered)], "Not fit to show.")
+        answered = [*range(len(provider.answered))][-6:]
 
+    for request in map(words, provider.answered):
+        assert "Forbidden" not in request
+        block = request.partition("<passages>")[2]
+        own = re.findall(r"Item (\d+)", block.partition("</passages>")[2])[:1]
+        assert {*re.findall(r"Fact (\d+)", block)} == {*own}
     assert provider.rejected
     assert_requests_are_kept(name, chat, provider)
 

@@ -21,7 +21,7 @@ from urllib.parse import urlencode
 import anyio
 
 from contextstore.core import history_tools, lists, searches, takeovers
-from contextstore.core.answering import Job, Passages
+from contextstore.core.answering import Job
 from contextstore.core.background import AsyncBackground
 from contextstore.core.contexts import (
     ContextCalls,
@@ -54,6 +54,7 @@ from contextstore.core.messages import Branch, JsonObject, Media, encode, with_b
 from contextstore.core.options import shared, timeout_for
 from contextstore.core.overloads import ChatSettings, ReadOptions, StepOptions, WindowOptions
 from contextstore.core.pages import ChunkRelay, Download, Relay, Served, serve
+from contextstore.core.passages import Passages
 from contextstore.core.privacy import (
     AuditEvent,
     Export,

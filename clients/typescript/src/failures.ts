@@ -75,7 +75,7 @@ export interface Failure {
   cause: string;
   [ERROR_TYPE]?: string;
   refusal?: Refusal;
-  withdraw?: "answer" | "question";
+  withdraw?: "answer" | "question" | "unanswered";
 }
 
 /**

@@ -22,14 +22,21 @@ function guard() {
   });
 }
 
-async function answer(asked) {
+/** `onStored` is called once the question is stored. */
+async function answer(asked, onStored) {
   const { model, instructions, budget, replaces, regenerate } = asked;
   const seen = { paid: 0, token_budget: null, hidden: [], text: "", ending: "failed" };
   const parts = [{ type: "text", text: asked.text }];
   if (asked.image) parts.push({ type: "file", mediaType: "image/png", url: asked.image });
   const message = { id: replaces ?? asked.id, role: "user", parts };
   const body = { message, messageId: replaces, trigger: regenerate && "regenerate-message" };
-  const execute = () => (seen.paid++, `Receipt for ${asked.text}`);
+  let other = null;
+  async function execute() {
+    if (asked.meanwhile && !seen.paid)
+      await new Promise((stored) => (other = answer(asked.meanwhile, stored)));
+    seen.paid++;
+    return `Receipt for ${asked.text}`;
+  }
   const inputSchema = ai.jsonSchema({ type: "object" });
   const passages = (query) => {
     seen.query = query;
@@ -57,16 +64,18 @@ async function answer(asked) {
   let stored;
   const response = await respond(store.context(asked.chat, { model, budget }), body, ask, {
     tools: { pay: { description: "Pays.", inputSchema, execute } },
+    name: asked.name,
     passages,
     onAnswer,
     waitUntil: (promise) => (stored = promise),
   });
+  onStored?.();
   const transport = new ai.DefaultChatTransport({ fetch: async () => response });
   const stream = await transport.reconnectToStream({ chatId: asked.chat });
   const onError = (error) => (seen.error = error.message);
   for await (seen.shown of ai.readUIMessageStream({ stream, onError }));
   await stored;
-  return seen;
+  return { ...seen, meanwhile: await other };
 }
 
 for await (const line of createInterface({ input: process.stdin }))

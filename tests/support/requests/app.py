@@ -24,13 +24,14 @@ def arguments(asked, seen):
             raise Rejected("We cannot help with that.")
         return [] if asked.get("in_ask") else [Passage(**at) for at in asked.get("passages", ())]
 
-    def pay(call):
-        seen["paid"] += 1
-        return f"Receipt for {asked['text']}"
-
-    options = {name: asked.get(name) for name in ("replaces", "regenerate")}
+    options = {name: asked.get(name) for name in ("replaces", "regenerate", "name")}
     question = {"id": asked["id"], "role": "user", "content": content}
-    return question, {**options, "format": FORMAT, "passages": search, "run_tool": pay}
+    return question, {**options, "format": FORMAT, "passages": search}
+
+
+def pay(asked, seen):
+    seen["paid"] += 1
+    return f"Receipt for {asked['text']}"
 
 
 def settings(asked):
@@ -54,44 +55,74 @@ def check(asked, text):
         raise Withdrawn("This answer was not fit to show.")
 
 
-def result(answer, seen):
+def result(answer, seen, others):
     fields = {name: getattr(answer, name) for name in ("text", "ending", "token_budget", "hidden")}
-    return json.dumps(fields | seen)
+    return fields | seen | {"meanwhile": next(iter(others), None)}
+
+
+def sends_another(asked, seen):
+    return "meanwhile" in asked and not seen["paid"]
 
 
 async def with_openai():
     client = openai.AsyncOpenAI(max_retries=0)
+
+    async def send(store, asked):
+        """Returns a coroutine that waits for the result."""
+        seen, others = {"paid": 0}, []
+        question, options = arguments(asked, seen)
+
+        async def ask(window):
+            said, request = "", request_of(window, asked)
+            async for chunk in await client.chat.completions.create(stream=True, **request):
+                yield chunk
+                said += "".join(each.delta.content or "" for each in chunk.choices)
+                check(asked, said)
+
+        async def run_tool(call):
+            if sends_another(asked, seen):
+                others.append(await send(store, asked["meanwhile"]))
+            return pay(asked, seen)
+
+        async def wait():
+            answer = await reply.result()
+            return result(answer, seen, [await each for each in others])
+
+        chat = store.context(asked["chat"], tools=TOOLS, **settings(asked))
+        reply = await chat.respond(question, ask, run_tool=run_tool, **options)
+        return wait()
+
     async with AsyncStore(STORE_URL) as store:
         while line := await asyncio.to_thread(sys.stdin.readline):
-            asked, seen = json.loads(line), {"paid": 0}
-
-            async def ask(window, asked=asked):
-                said, request = "", request_of(window, asked)
-                async for chunk in await client.chat.completions.create(stream=True, **request):
-                    yield chunk
-                    said += "".join(each.delta.content or "" for each in chunk.choices)
-                    check(asked, said)
-
-            chat = store.context(asked["chat"], tools=TOOLS, **settings(asked))
-            question, options = arguments(asked, seen)
-            reply = await chat.respond(question, ask, **options)
-            print(result(await reply.result(), seen), flush=True)
+            waiting = await send(store, json.loads(line))
+            print(json.dumps(await waiting), flush=True)
 
 
 def with_anthropic():
     client = anthropic.Anthropic(max_retries=0)
+
+    def send(store, asked):
+        """Returns a function that waits for the result."""
+        seen, others = {"paid": 0}, []
+        question, options = arguments(asked, seen)
+
+        def ask(window):
+            response = client.messages.create(max_tokens=2_000, **request_of(window, asked))
+            check(asked, "".join(getattr(each, "text", "") for each in response.content))
+            return response
+
+        def run_tool(call):
+            if sends_another(asked, seen):
+                others.append(send(store, asked["meanwhile"]))
+            return pay(asked, seen)
+
+        chat = store.context(asked["chat"], tools=TOOLS, **settings(asked))
+        reply = chat.respond(question, ask, run_tool=run_tool, **options)
+        return lambda: result(reply.result(), seen, [wait() for wait in others])
+
     with Store(STORE_URL) as store:
         for line in sys.stdin:
-            asked, seen = json.loads(line), {"paid": 0}
-
-            def ask(window, asked=asked):
-                response = client.messages.create(max_tokens=2_000, **request_of(window, asked))
-                check(asked, "".join(getattr(each, "text", "") for each in response.content))
-                return response
-
-            chat = store.context(asked["chat"], tools=TOOLS, **settings(asked))
-            question, options = arguments(asked, seen)
-            print(result(chat.respond(question, ask, **options).result(), seen), flush=True)
+            print(json.dumps(send(store, json.loads(line))()), flush=True)
 
 
 if FORMAT == "openai":

@@ -7,11 +7,14 @@ An app takes a question as `{"chat": …, "id": …, "text": …}`, and returns 
 - `image`: a link.
 - `passages`: what the app's search finds. With `in_ask`, the app adds their texts itself.
 - `replaces` or `regenerate`.
+- `name`: its sender's.
+- `meanwhile`: another question, which is sent while the first call of the tool runs.
 - `guard`: `question` or `answer`, which the app's own guard then objects to.
 - In TypeScript, `responses` for that API of OpenAI, and `stream` to return a stream of UI messages.
   Its errors are worded by the `writer`, or are their own `message`.
 
-The result also has `paid`, the number of its tool's calls, and `query`, which its search got.
+The result also has `paid`, the number of its tool's calls, and `query`, which its search got. Its
+`meanwhile` is the result for that question, if it was sent.
 """
 
 import json

@@ -4,7 +4,7 @@
 """
 
 import inspect
-from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import takewhile
 from typing import Any
@@ -15,8 +15,9 @@ from contextstore.core.errors import TOOL_FAILED, Stopped, ToolError, TurnTaken,
 from contextstore.core.exchange import Steps, logger
 from contextstore.core.messages import JsonObject
 from contextstore.core.outputs import Output
+from contextstore.core.passages import Passages, as_json
 from contextstore.core.refusals import AskAgain, follows_tools, refusal_in
-from contextstore.core.responses import Passage, ToolCall, Window
+from contextstore.core.responses import ToolCall, Window
 from contextstore.core.results import error_message, result_message
 from contextstore.core.turns import TurnCalls
 
@@ -48,9 +49,6 @@ class Answer:
     """The chat's lower budget for this model, if its provider has refused a window as too large."""
     hidden: tuple[int, ...] = ()
     """The seqs of earlier messages that are hidden now, because the provider refuses them."""
-
-
-Passages = Iterable[Passage | Mapping[str, Any] | str]
 
 
 @dataclass(frozen=True)
@@ -179,24 +177,18 @@ def take_steps(job: Job) -> Generator[Work, Any, None]:
             asked += 1
             while not (yield from _ask_model(job)):
                 if passages and turn.token_budget:  # Fewer of them may fit now.
-                    yield turn.give_passages(passages, job.read, is_repeat=True)
+                    yield turn.give_passages(passages, job.read)
 
 
 def _find_passages(job: Job) -> Generator[Work, Any, list[JsonObject]]:
     found, query = job.passages, job.turn.query
     if found is None or query is None or job.turn.state != "running":
         return []
-    given: Passages = (yield FindPassages(found, query)) if callable(found) else found
-    if isinstance(given, str | Mapping):
-        raise TypeError("The function given as passages must return a list.")
-    return [each for each in map(_passage, given or ()) if each.get("text") != ""]
-
-
-def _passage(given: Passage | Mapping[str, Any] | str) -> JsonObject:
-    if isinstance(given, str):
-        return {"text": given}
-    fields = dict(given if isinstance(given, Mapping) else vars(given))
-    return fields | ({"id": str(fields["id"])} if fields.get("id") is not None else {})
+    job.turn.is_searching = True
+    given = (yield FindPassages(found, query)) if callable(found) else found
+    passages = as_json(given)
+    job.turn.is_searching = False
+    return passages
 
 
 def _ask_model(job: Job) -> Generator[Work, Any, bool]:

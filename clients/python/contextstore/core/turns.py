@@ -19,6 +19,7 @@ from contextstore.core.errors import (
     ContextStoreError,
     InvalidRequest,
     NotFound,
+    Rejected,
     Stopped,
     Unavailable,
     Withdrawn,
@@ -31,6 +32,7 @@ from contextstore.core.leases import Lease, Role
 from contextstore.core.live import TIMEOUT_S, LiveChannel
 from contextstore.core.messages import JsonObject, encode, extract_messages
 from contextstore.core.pages import ChatRequest
+from contextstore.core.passages import PASSAGES_MAX
 from contextstore.core.refused_results import send_results
 from contextstore.core.responses import Decision, ToolCall, Window, parse_response
 from contextstore.core.takeovers import Takeover
@@ -85,6 +87,8 @@ class TurnCalls:
         self.question_seq = 0
         self.query: str | None = None
         """The text of the questions, if the answer needs the passages that this worker has."""
+        self.is_searching = False
+        """Whether the app is finding those passages. It then sees no other question."""
         self.withdrawal: str | None = None
         """The reason, if somebody else has withdrawn the answer that this worker was writing."""
         self.token_budget: int | None = None
@@ -102,6 +106,8 @@ class TurnCalls:
         self._window: tuple[WindowRead, Window] | None = None
         """The window that came with the beginning, until the app takes it."""
         self._finish_reason: object = None
+        self._sources: list[JsonObject] = []
+        """The answer's parts that name its passages."""
         self._repeat: tuple[JsonObject, WindowRead | None] = {}, None
         """The request with which a worker asks whether its turn has come."""
 
@@ -299,17 +305,20 @@ class TurnCalls:
                 body["window_version"] = seen.version
         return (yield from self._write(body, read))
 
-    def give_passages(
-        self, passages: list[JsonObject], read: WindowRead, *, is_repeat: bool = False
-    ) -> Steps[None]:
-        """Put passages into the window, and begin the draft with their sources."""
-        response, window = yield from self._exchange({"passages": passages}, read)
+    def give_passages(self, passages: list[JsonObject], read: WindowRead) -> Steps[None]:
+        """Put passages into the window, and begin the draft with their sources. These replace any
+        that the draft has from a request that was refused."""
+        response, window = yield from self._exchange({"passages": passages[:PASSAGES_MAX]}, read)
         self._window = (read, window) if window else None
         if (count := response.get("passages", 0)) < len(passages):
             text = "Only %d of %d passages fit the budget of %s."
             logger.warning(text, count, len(passages), self.path)
-        if not is_repeat:
-            self.draft.parts += response.get("sources", ())
+        draft = self.draft
+        stored = [each for each in self._sources if each not in draft.parts]
+        new = [each for each in response.get("sources", ()) if each not in stored]
+        if (parts := [*new, *[at for at in draft.parts if at not in self._sources]]) != draft.parts:
+            draft.parts, draft.live = parts, None
+        self._sources = [*stored, *new]
 
     def report_refusal(self, refusal: JsonObject, read: WindowRead) -> Steps[bool]:
         """Tell the node why the model's call has failed. Returns whether to call it again."""
@@ -438,6 +447,8 @@ class TurnCalls:
             body["messages"] = rest
         if ending == "failed":
             body |= failure_fields(error)
+        if isinstance(error, Rejected) and not self.is_searching:
+            body["withdraw"] = "unanswered"  # The guard may mean any question of the window's end.
         try:
             self._note((yield from self._send_last(body, timeout_s)).json())
         except Conflict as refusal:

@@ -350,15 +350,19 @@ async function callModel<TOOLS extends ToolSet>(
   };
   try {
     approvals.checkWindow((window.request as { tools?: object }).tools, tools);
+    writer.isSearching = true;
     const passages = await findPassages(options.passages, begun.query);
+    writer.isSearching = false;
     const given = passages.length ? await writer.givePassages(passages) : undefined;
-    for (const source of given?.sources ?? []) own.writer.write(source as UIMessageChunk);
+    own.setSources(given?.sources);
     own.onRefusal = async (refusal) => {
       if (!writer.mayAskAgain(own.stepCount)) return false;
       let step = await writer.changeWindow({ refusal });
       if (!step?.ask_again) return false;
-      // Fewer of them may fit now.
-      if (step.token_budget && passages.length) step = await writer.changeWindow({ passages });
+      if (step.token_budget && passages.length) {
+        step = await writer.givePassagesAgain(passages);
+        own.setSources(step?.sources);
+      }
       if (!step?.window) return false;
       writer.noteAskedAgain();
       await askWith(step.window, false);

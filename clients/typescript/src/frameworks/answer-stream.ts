@@ -17,6 +17,8 @@ export type Writer = UIMessageStreamWriter<any>;
 const OUTPUT = /^(text-delta|reasoning-delta|file|tool-.+)$/;
 const FILTERED: Refusal = { status: 200, body: '{"finish_reason":"content-filter"}' };
 
+type Source = Extract<UIMessageChunk, { sourceId: string }>;
+
 type OnError = (error: unknown) => string;
 
 /** A stream that ends after `close`, once all streams that were merged into it have ended. */
@@ -30,6 +32,9 @@ export function openStream(onError: OnError) {
   return { chunks, writer, close };
 }
 
+/** The chunks that may come although the provider refuses the request. */
+const BEFORE_SOURCES = /^(start|finish|error|abort|message-metadata|data-)/;
+
 export class AnswerStream {
   /** The app's writer. A stream that it merges while a call is running is that call's own. */
   readonly writer: Writer;
@@ -38,6 +43,10 @@ export class AnswerStream {
   onRefusal: (refusal: Refusal) => Promise<boolean> = async () => false;
   /** How many steps the answer's own streams have finished. */
   stepCount = 0;
+
+  /** The ids of the passages' sources that the answer has, and the sources that it is to get. */
+  private readonly sourceIds = new Set<string>();
+  private dueSources: Source[] = [];
 
   private readonly joined: ReturnType<typeof openStream>;
   /** The chunks that have come from the stream of a call. */
@@ -53,9 +62,27 @@ export class AnswerStream {
     this.joined = openStream(masks.onError);
     this.writer = {
       ...this.joined.writer,
-      write: (chunk) => this.joined.writer.write(masks.masked(chunk)),
+      write: (chunk) => {
+        if (!BEFORE_SOURCES.test(chunk.type)) this.writeSources();
+        this.joined.writer.write(masks.masked(chunk));
+      },
       merge: (stream) => this.keepOpen(this.merge(stream)),
     };
+  }
+
+  /**
+   * Name the passages of the next request. A page cannot give a source back, so it gets them only
+   * with the model's output, which shows that this request was accepted.
+   */
+  setSources(sources: object[] = []): void {
+    this.dueSources = (sources as Source[]).filter(({ sourceId }) => !this.sourceIds.has(sourceId));
+  }
+
+  private writeSources(): void {
+    for (const source of this.dueSources.splice(0)) {
+      this.sourceIds.add(source.sourceId);
+      this.joined.writer.write(source);
+    }
   }
 
   /** Add the stream of the answer's model. */

@@ -29,6 +29,7 @@ import { withInnerFitted } from "./inner-parts.js";
 import { withJoinedText } from "./joined-text.js";
 import { ENDING, ERROR } from "./marks.js";
 import { toModelMessages, withModelOutput, withModelOutputs } from "./model-outputs.js";
+import { PASSAGES_MAX } from "./passages.js";
 import type { ToolRuns } from "./tool-runs.js";
 import { HANDED_OVER } from "./relay.js";
 import { hasResultNotIn, withoutNewSteering, withRealErrors } from "./step-inputs.js";
@@ -69,12 +70,19 @@ export interface Begun {
 
 type ApprovalRequest = Extract<UIMessageChunk, { type: "tool-approval-request" }>;
 
+function warnIfLeftOut({ passages: count = 0 }: TurnStep, passages: object[]): void {
+  if (count < passages.length)
+    console.warn(`contextstore: Only ${count} of ${passages.length} passages fit.`);
+}
+
 /** Stores an answer while it grows, for everybody who follows the chat. */
 export class AnswerWriter {
   /** Whether the page that has asked still reads the response. Other pages read from the node. */
   hasPage = true;
   /** The answer, once this worker has ended it. A pause and a handover are no end. */
   answer: Answer | undefined;
+  /** Whether the app is finding the passages. It then sees no other question than their own. */
+  isSearching = false;
   readonly calls: CallStarts;
 
   private readonly draft: Draft;
@@ -161,13 +169,20 @@ export class AnswerWriter {
 
   /** Put passages into the window, before the model is called. */
   async givePassages(passages: object[]): Promise<TurnStep | undefined> {
-    const step = await this.turn.write({ passages }, undefined, WINDOW).catch((error) => {
+    const body = { passages: passages.slice(0, PASSAGES_MAX) };
+    const step = await this.turn.write(body, undefined, WINDOW).catch((error) => {
       if (!this.signal.aborted) throw error;
     });
     if (!step) return undefined;
-    if (step.passages! < passages.length)
-      console.warn(`contextstore: Only ${step.passages} of ${passages.length} passages fit.`);
+    warnIfLeftOut(step, passages);
     this.window = step.window ?? this.window;
+    return step;
+  }
+
+  /** The same after the budget has fallen, because fewer of them may fit now. */
+  async givePassagesAgain(passages: object[]): Promise<TurnStep | undefined> {
+    const step = await this.changeWindow({ passages: passages.slice(0, PASSAGES_MAX) });
+    if (step) warnIfLeftOut(step, passages);
     return step;
   }
 
@@ -300,6 +315,9 @@ export class AnswerWriter {
   async finish(ending: Ending, failure?: Failure): Promise<Ending> {
     const { turn, newest } = this;
     turn.errorType = failure?.[ERROR_TYPE];
+    // A guard in the app's callback may mean any question of the window's end.
+    if (failure?.withdraw === "question" && !this.isSearching)
+      failure = { ...failure, withdraw: "unanswered" };
     this.stopListening();
     await this.draft.close();
     try {
@@ -320,7 +338,10 @@ export class AnswerWriter {
     }
     if (turn.state === "paused") return "completed";
     if (turn.state !== "running" && turn.state !== "stopped") return turn.state as Ending;
-    await this.storeStopped(newest);
+    // A stop that has come before the guard's verdict must not leave the question in the window.
+    await (failure?.withdraw && !this.answer
+      ? turn.write({ ending, ...failure }).catch(() => {})
+      : this.storeStopped(newest));
     this.answer = { text: this.answer?.text ?? "", ending: "stopped" };
     return "stopped";
   }

@@ -179,7 +179,7 @@ async def _write_turn(
         step = await call.service.turns.write_turn(context_id, request, read, timeout_s)
     if body.passages is None or step.turn.passages is None:
         return await _respond(call, context_id, step, token, is_repaired)
-    named = sources(body.passages[: step.turn.passages])
+    named = sources(body.passages, step.turn.passages)
     return await _respond(call, context_id, step, token, is_repaired, sources=named)
 
 
@@ -380,7 +380,9 @@ def _write(token: str, append: Append, body: WriteBody) -> Write:
     if body.withdraw and not body.error:
         raise InvalidRequest("withdraw needs error, the reason for the user.", field="error")
     if body.withdraw and body.error:
-        withdrawal = Withdrawing(body.error, body.withdraw == "question")
+        withdrawal = Withdrawing(
+            body.error, body.withdraw != "answer", body.withdraw == "unanswered"
+        )
         return Write(token, append, "stopped", running=body.running, withdrawal=withdrawal)
     return Write(
         token,
@@ -455,7 +457,7 @@ async def _respond(
         answer=turn.answer if turn.answer is not None and call.may_read else UNSET,
         token_estimate=turn.token_estimate or UNSET,
         query=turn.query if turn.query is not None and call.may_read else UNSET,
-        passages=UNSET if turn.passages is None else turn.passages,
+        passages=UNSET if turn.passages is None else len(turn.passages),
         ask_again=turn.asks_again or UNSET,
         token_budget=turn.token_budget or UNSET,
         hidden=[*turn.hidden] or UNSET,

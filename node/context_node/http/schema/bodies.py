@@ -334,9 +334,10 @@ class WriteBody(CallBody, frozen=True):
     refusal: Refusal | None = None
     """The provider's error. Send it with `window` if you may call the model again, and in any case
     with the ending `failed`."""
-    withdraw: Literal["answer", "question"] | None = None
+    withdraw: Literal["answer", "question", "unanswered"] | None = None
     """With the ending `failed` and `error`: does what `POST /withdraw` does. The turn is then
-    `stopped`, so that no retry goes on with it."""
+    `stopped`, so that no retry goes on with it. `question` rejects all of the turn's questions, and
+    `unanswered` also their sender's earlier ones since the last answer."""
 
 
 class WithdrawBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

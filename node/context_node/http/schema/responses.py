@@ -167,7 +167,7 @@ class TurnResponse(msgspec.Struct, frozen=True):
     """After a begin with `passages`: the text of the questions. It is absent if the answer goes on
     with the passages that it has."""
     passages: Count | UnsetType = UNSET
-    """After a write with `passages`: how many of the first ones have fitted the budget."""
+    """After a write with `passages`: how many of them have fitted the budget."""
     sources: list[dict[str, Any]] | UnsetType = UNSET
     """Their parts for pages. Begin your answer with them."""
     ask_again: Literal[True] | UnsetType = UNSET

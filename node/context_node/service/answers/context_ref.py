@@ -124,6 +124,11 @@ class ContextRef:
             return None
         return Stored.decode(self.context.recent_row(seq)[1])
 
+    def left_open_for(self, token: str) -> list[Stored]:
+        """Return the messages that the end of a turn has left open for this token's writer."""
+        opened = [self.open_message(each.seq) for each in self.meta.opened]
+        return [each for each in opened if each is not None and each.marks.is_left_open_for(token)]
+
     def reserved_version(self, seq: int) -> int:
         """Return the version of the context at which the open draft `seq` got its place."""
         return info_decoder.decode(self.context.recent_row(seq)[2]).first_version

@@ -58,7 +58,7 @@ class EndedTurns:
         if not is_shown:  # The user is reading another branch.
             await self.log.switch(ref, shown_seq)
         # Call ids may come again, so a later result of this writer could land in these places.
-        for stored in _left_open(ref, token):
+        for stored in ref.left_open_for(token):
             await self.log.finalize_open_message(ref, stored.seq, stored.as_new())
 
     async def write(self, ref: ContextRef, token: str, writing: Writing) -> TurnResult:
@@ -79,7 +79,7 @@ class EndedTurns:
         await self.log.close_withdrawn(ref)
         messages = writing.output.messages
         state = "stopped" if ref.newest is None else ref.turn.state_for(token)
-        open_messages = _left_open(ref, token)
+        open_messages = ref.left_open_for(token)
         stopped = [each for each in open_messages if each.marks.ending == "stopped"]
         seq_by_call = {
             id: stored.seq for stored in open_messages for id in stored.marks.calls_with("unknown")
@@ -138,9 +138,3 @@ class EndedTurns:
         for id in others:  # The message stays in one piece, so the other places are emptied.
             await self.log.finalize_open_message(ref, seq_by_call[id], marks.BLANK)
         await self.log.finalize_open_message(ref, seq_by_call[first], message)
-
-
-def _left_open(ref: ContextRef, token: str) -> list[Stored]:
-    """Return the messages that the end of a turn has left open for the writer with this token."""
-    opened = [ref.open_message(each.seq) for each in ref.meta.opened]
-    return [each for each in opened if each is not None and each.marks.is_left_open_for(token)]

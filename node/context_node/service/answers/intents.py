@@ -34,6 +34,8 @@ class Writer(msgspec.Struct, frozen=True):
     guard: Guard
     user: str | None
     """The checked user whom it serves, as `Sender.user` has them. None if it has named none."""
+    has_passages: bool
+    """Whether it finds passages for its question, and may reject the question there."""
 
 
 class Ask(msgspec.Struct, frozen=True):
@@ -135,6 +137,7 @@ def read_begin(request: Begin, now_ms: int, guard: Guard, user: str | None) -> I
         now_ms,
         guard,
         user,
+        request.wants_query,
     )
     if page is not None and page.answer is not None:
         tools = PageTools(page.server_tools, page.page_tools)

@@ -10,10 +10,10 @@ You can return an item within 30 days.
 
 import re
 from collections.abc import Sequence
-from itertools import accumulate
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from context_node.service.answers.context_ref import ContextRef
 from context_node.service.answers.stored_answers import StoredAnswers
@@ -37,6 +37,11 @@ ROOM_SHARE = 0.75
 """The most that passages take of the tokens which the prompt, pinned messages and the question
 leave. The rest is for the newest messages."""
 
+ID_CHARS_MAX, TITLE_CHARS_MAX, URL_CHARS_MAX = 200, 1_000, 4_000
+
+_LINK = re.compile(r"https?://|[^:/?#]*(?:[/?#]|\Z)", re.I)
+"""Begins a web address or a relative one, which has no colon in its first segment (RFC 3986)."""
+
 _MARKUP = re.compile(
     r"<(?=\s*+/?\s*+(?:passage|recalled|s>|start_of_turn|end_of_turn)|[|\uff5c])", re.I
 )
@@ -44,22 +49,25 @@ _MARKUP = re.compile(
 
 
 async def fitted(ref: ContextRef, preparer: MessagePreparer, given: Sequence[Passage]) -> Passages:
-    """Return the block with as many of the first passages as fit the newest turn's window."""
+    """Return the block with the passages that fit the newest turn's window, in their order."""
     meta, window, seq = ref.meta, ref.context.window, ref.turn.last.seq
     old = own_block(ref)
     asked = sum(item.tokens for item in window.items if item.is_message(seq))
     taken = window.prefix_tokens - (old.tokens if old else 0) + asked
     room = (messages_budget(meta) - taken) * ROOM_SHARE
-    texts = [OPENING + CLOSING, *[_text(each, id) for id, each in _with_ids(given)]]
+    texts = [OPENING + CLOSING, *map(_text, _normalized(given))]
     message = NewMessage("user", [{"type": "text", "text": text} for text in texts])
     (counted,) = await preparer.make([message], meta.config.tokenizer, False, meta.config.model)
-    overhead = counted.tokens - sum(part.tokens for part in counted.parts)
-    frame, *sums = [overhead + each for each in accumulate(part.tokens for part in counted.parts)]
-    count = sum(tokens <= room for tokens in sums)
-    tokens = [frame, *sums][count]
-    part = {"type": "text", "text": "".join([OPENING, *texts[1 : count + 1], CLOSING])}
-    body = own_body("user", part, {"passages": {"question_seq": seq, "count": count}}, tokens)
-    return Passages(seq, body if count else b"", tokens)
+    sizes = [part.tokens for part in counted.parts[1:]]
+    tokens, indexes = counted.tokens - sum(sizes), []
+    for index, size in enumerate(sizes):
+        if tokens + size <= room:
+            tokens += size
+            indexes.append(index)
+    text = "".join([OPENING, *[texts[index + 1] for index in indexes], CLOSING])
+    metadata = {"passages": {"question_seq": seq, "indexes": indexes}}
+    body = own_body("user", {"type": "text", "text": text}, metadata, tokens)
+    return Passages(seq, body if indexes else b"", tokens)
 
 
 def own_block(ref: ContextRef) -> Recalled | None:
@@ -68,10 +76,11 @@ def own_block(ref: ContextRef) -> Recalled | None:
     return block if block is not None and block.seq >= ref.turn.first.seq else None
 
 
-def count_in_window(ref: ContextRef) -> int:
+def in_window(ref: ContextRef) -> list[int]:
+    """Return the indexes of those of the newest turn's passages that the window has."""
     if (block := own_block(ref)) is None or block.body is None:
-        return 0
-    return int(msgspec.json.decode(block.body)["metadata"]["passages"]["count"])
+        return []
+    return list(msgspec.json.decode(block.body)["metadata"]["passages"]["indexes"])
 
 
 async def query(history: StoredAnswers) -> str:
@@ -83,28 +92,46 @@ async def query(history: StoredAnswers) -> str:
     return "\n\n".join(said_text(each.parts) for each in asked)
 
 
-def sources(passages: Sequence[Passage]) -> list[dict[str, Any]]:
-    """Return the parts of a UI message that name the passages with a title or a link."""
-    parts = []
-    for id, passage in _with_ids(passages):
-        part: dict[str, Any] = {"type": "source-url", "sourceId": id, "url": passage.url}
-        if passage.url is None:
-            part = {"type": "source-document", "sourceId": id, "mediaType": "text/plain"}
-        if passage.title is not None:
-            part["title"] = passage.title
-        if passage.metadata:
-            part["providerMetadata"] = {"app": passage.metadata}
-        if passage.title or passage.url:
-            parts.append(part)
-    return parts
+def sources(given: Sequence[Passage], indexes: Sequence[int]) -> list[dict[str, Any]]:
+    """Return the parts of a UI message that name these passages, if they have a title or a url."""
+    passages = _normalized(given)
+    return [_source(passages[at]) for at in indexes if passages[at].title or passages[at].url]
 
 
-def _with_ids(passages: Sequence[Passage]) -> list[tuple[str, Passage]]:
-    return [(each.id or str(number), each) for number, each in enumerate(passages, 1)]
+def _source(passage: Passage) -> dict[str, Any]:
+    title, url = passage.title, passage.url
+    part: dict[str, Any] = {"type": "source-url", "sourceId": passage.id, "url": url}
+    # A page puts a link into `href`, where another scheme may run a script.
+    if url is None or len(url) > URL_CHARS_MAX or not _LINK.match(url):
+        part = {"type": "source-document", "sourceId": passage.id, "mediaType": "text/plain"}
+        title = title or _cut(url, TITLE_CHARS_MAX)
+    if title is not None:
+        part["title"] = title
+    if passage.metadata:
+        part["providerMetadata"] = {"app": passage.metadata}
+    return part
 
 
-def _text(passage: Passage, id: str) -> str:
-    named = {"id": id, "title": passage.title, "url": passage.url}
+def _normalized(passages: Sequence[Passage]) -> list[Passage]:
+    """Give each passage an id, and mend the fields that a document's own data may have spoilt."""
+    return [
+        replace(
+            each,
+            id=_cut(each.id, ID_CHARS_MAX) or str(number),
+            title=_cut(each.title, TITLE_CHARS_MAX),
+            url=(each.url or "").strip() or None,
+        )
+        for number, each in enumerate(passages, 1)
+    ]
+
+
+def _cut(text: str | None, chars_max: int) -> str | None:
+    text = (text or "").strip()
+    return (text if len(text) <= chars_max else text[: chars_max - 1] + "…") or None
+
+
+def _text(passage: Passage) -> str:
+    named = {"id": passage.id, "title": passage.title, "url": _cut(passage.url, URL_CHARS_MAX)}
     fields = "".join(f' {name}="{_attribute(at)}"' for name, at in named.items() if at)
     text = _MARKUP.sub("&lt;", passage.text.strip())
     return without_template_tokens(f"<passage{fields}>\n{text}\n</passage>\n")

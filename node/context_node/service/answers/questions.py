@@ -130,7 +130,8 @@ class Questions:
 
         question = Question(ref.meta.last_seq + 1 if ref.exists else 1, str(ask.message.id))
         if waiting or ref.state == "running":
-            question = replace(question, key=self._key(ref, senders.sender_of_new(ask.message)))
+            key = self._key(ref, writer, question.seq, senders.sender_of_new(ask.message))
+            question = replace(question, key=key)
         if ref.state == "running" or senders.joining(waiting, question.key) < len(waiting):
             callers = waiting_callers(ref, writer, question.seq)
             await self.log.add_waiting(ref, [*waiting, question], append, callers)
@@ -139,7 +140,9 @@ class Questions:
         await self.log.start(ref, turn, append, writer.first_form)
         return begun(ref, question.seq)
 
-    def _key(self, ref: ContextRef, sender: Sender) -> bytes:
+    def _key(self, ref: ContextRef, writer: Writer, seq: int, sender: Sender) -> bytes:
+        if writer.has_passages:  # Only its own request can search for it, and check it.
+            return senders.own_key(seq)
         has_keys = self.log.feature_level.reached() >= MEMBERS_LEVEL
         return senders.batch_key(ref.context, sender) if has_keys else b""
 
@@ -257,7 +260,7 @@ class Questions:
         seq = question.seq
         # A turn answers only its own branch, and has read the questions before its own.
         if ref.turn.tip_seq in ref.meta.branch and seq > ref.turn.last.seq:
-            own = Question(seq, question.name, self._key(ref, question.sender))
+            own = Question(seq, question.name, self._key(ref, writer, seq, question.sender))
             waiting = sorted([*ref.turn.waiting, own], key=lambda each: each.seq)
             await self.log.add_waiting(ref, waiting, callers=waiting_callers(ref, writer, seq))
         return TurnResult("waiting", seq)

@@ -39,6 +39,11 @@ def batch_key(context: Context, sender: Sender) -> bytes:
     return blake2b(named + context.preamble.tools, digest_size=8).digest()
 
 
+def own_key(seq: int) -> bytes:
+    """Return the `Question.key` of a question that no other turn may answer than its own."""
+    return b"seq-%d" % seq
+
+
 def joining(waiting: Sequence[Question], key: bytes) -> int:
     """Return how many of the waiting questions a turn with this key may answer."""
     others = (index for index, each in enumerate(waiting) if each.key not in (key, b""))

@@ -436,6 +436,17 @@ class StoredAnswers:
                     break
         return search.answer
 
+    async def whole_answer(self, seq: int) -> list[Stored]:
+        """Return all messages of the answer that has message `seq` or answers it, however many."""
+        answer = await self.answer(await self.question(seq), seq)
+        if not answer.messages:
+            return []
+        name, last_seq = answer.newest.marks.turn, answer.newest.seq
+        if name is None:
+            return [*answer.messages]
+        ranges = self.ref.meta.tree.branch(last_seq).between(answer.first.seq, last_seq)
+        return [each for each in await self.within(ranges) if each.marks.turn == name]
+
     async def _aside_question(self, message: Stored) -> int:
         """Return the seq before which the window shows a message without a turn, or 0. Such a
         message, like a reminder that was appended while the question waited, is not its answer."""

@@ -229,9 +229,17 @@ class TurnLog:
                     await self._drop_batch(ref, ending, batch)
                 self.answers.endings[ending] += 1
 
+    async def drop_question(self, ref: ContextRef, seq: int) -> None:
+        """Stop one question that waits. Those that would have shared its answer go on waiting."""
+        await self.close_withdrawn(ref)
+        if alone := tuple(each for each in ref.turn.waiting if each.seq == seq):
+            async with self.on_branch_of(ref, ref.turn.waiting[-1].seq):
+                await self._drop_batch(ref, "stopped", alone)
+            self.answers.endings["stopped"] += 1
+
     async def _drop_batch(self, ref: ContextRef, ending: Interruption, batch: Batch) -> None:
         old, seq = ref.turn, ref.meta.last_seq + 1
-        if batch not in old.batches:
+        if not all(each in old.waiting for each in batch):
             raise Stale("A question that waited was withdrawn.")
         rest = tuple(each for each in old.waiting if each not in batch)
         turn = Turn(batch[0].bare, batch[-1].bare, last_seq=seq, lost_tokens=old.lost_tokens)

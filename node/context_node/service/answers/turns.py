@@ -40,6 +40,7 @@ from context_node.service.answers.intents import (
     read_begin,
     read_write,
 )
+from context_node.service.answers.kept_calls import KeptCalls
 from context_node.service.answers.live_answers import LiveAnswers
 from context_node.service.answers.messages import Stored, answer_text, has_content, stays_open
 from context_node.service.answers.questions import Questions
@@ -163,7 +164,11 @@ class Turns(Operations):
         writing = read_write(request)
         attempt = partial(self._write, ref, request.token, writing, request.append, read, timeout_s)
         try:
-            async with self.write_locks.hold(context_id), self._withdrawing(ref, request):
+            async with (
+                self.write_locks.hold(context_id),
+                self.withdrawn.by_writer(ref, request.token, request.withdrawal),
+                KeptCalls(self.log, ref).taking_late_results(request.token),
+            ):
                 return await self.write_locks.repeat(context_id, attempt)
         except (ContextNotFound, ContextTombstoned):
             raise turn_ended("stopped") from None
@@ -236,21 +241,8 @@ class Turns(Operations):
             if not self._begins[context_id]:
                 del self._begins[context_id]
 
-    @asynccontextmanager
-    async def _withdrawing(self, ref: ContextRef, request: Write) -> AsyncIterator[None]:
-        """Withdraw a writer's own answer around its last write, which may have tools' results."""
-        how, turn = request.withdrawal, ref.newest
-        if how is None or turn is None or turn.token != request.token:
-            yield
-            return
-        await self.withdrawn.mark(ref, turn.last_seq, how.reason)
-        try:
-            yield
-        finally:  # A stop may have come first.
-            await self.withdrawn.withdraw(ref.id, turn.last_seq, how)
-
     async def _begin(self, ref: ContextRef, request: Begin, user: str | None) -> TurnResult:
-        is_new = not ref.exists
+        is_new, earlier = not ref.exists, ref.newest
         intent = read_begin(request, self.now_ms(), await self._guard(ref, request), user)
         result = await self.write_locks.repeat(ref.id, partial(self.questions.begin, ref, intent))
         if not result.is_own:
@@ -263,6 +255,7 @@ class Turns(Operations):
 
         if is_new:  # Its policy is known only now.
             await self.write_locks.repeat(ref.id, follow_policy)
+        await KeptCalls(self.log, ref).add_to_branch(earlier)
         await self._pause_if_due(ref, request.token)
         if not ref.is_run_by(request.token):
             return replace(result, state=ref.turn.state_for(request.token), is_own=False)
@@ -457,7 +450,7 @@ class Turns(Operations):
         if isinstance(writing, Store) and writing.starts_next and result.is_own:
             result = replace(result, started=ref.turn.started or ())
         if isinstance(writing, GivePassages) and result.is_own:
-            result = replace(result, passages=passages.count_in_window(ref))
+            result = replace(result, passages=passages.in_window(ref))
         # A framework that does not ask has all its calls already.
         is_framework = has_more and ref.turn.started is None
         return await self._step(ref, result, append, read, timeout_s, withholds=not is_framework)
@@ -489,8 +482,9 @@ class Turns(Operations):
         read_only: Collection[str] = ()
         if isinstance(writing, Store) and writing.starts_next:
             open_calls, read_only = await self._open_calls(ref), ref.tool_rules().read_only
+        takes_questions = reads_window and passages.own_block(ref) is None
         with ref.unchanged():
-            joining = await StoredAnswers(self.histories, ref).joining() if reads_window else 0
+            joining = await StoredAnswers(self.histories, ref).joining() if takes_questions else 0
         if isinstance(writing, Start):
             if output.started:
                 saved = ref.open_message(ref.turn.draft_seq)

@@ -35,10 +35,14 @@ class Passage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     `title` or a `url`, pages get it as a source, without its text."""
 
     text: Annotated[str, msgspec.Meta(min_length=1)]
-    id: Annotated[str, msgspec.Meta(min_length=1, max_length=200)] | None = None
-    """The name by which the model can cite it. By default its number, from 1."""
-    title: Annotated[str, msgspec.Meta(min_length=1, max_length=1_000)] | None = None
-    url: Annotated[str, msgspec.Meta(max_length=4_000, pattern="^(https?://|/)")] | None = None
+    id: str | None = None
+    """The name by which the model can cite it, cut at 200 characters. By default its number, from
+    1."""
+    title: str | None = None
+    """It is cut at 1,000 characters."""
+    url: str | None = None
+    """Pages get it as a link only if it is relative, `http` or `https`, and has at most 4,000
+    characters."""
     metadata: JsonObject | None = None
     """More for pages, which get it as `providerMetadata.app`. The model does not read it."""
 
@@ -58,6 +62,8 @@ class Withdrawing(msgspec.Struct, frozen=True):
     reason: str
     with_question: bool | None
     """Whether its question goes too. If None, it does if the request has named it."""
+    with_unanswered: bool = False
+    """From a turn's writer: whether its sender's earlier questions that lack an answer go too."""
 
 
 class PageRequest(msgspec.Struct, frozen=True):
@@ -243,8 +249,8 @@ class TurnResult(msgspec.Struct, frozen=True):
     been heard since the caller first asked."""
     query: str | None = None
     """For a writer with passages to give, if the answer needs them: the text of its questions."""
-    passages: int | None = None
-    """After a write with passages: how many of them have fitted."""
+    passages: list[int] | None = None
+    """After a write with passages: the indexes of those that have fitted."""
     asks_again: bool = False
     """After a refusal: whether the window has changed, so that the model may take it now."""
     token_budget: int = 0
