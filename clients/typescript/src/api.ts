@@ -1057,7 +1057,7 @@ export interface components {
             token_estimate?: number;
             /** @description After a begin with `passages`: the text of the questions. It is absent if the answer goes on with the passages that it has. */
             query?: string;
-            /** @description After a write with `passages`: how many of the first ones have fitted the budget. */
+            /** @description After a write with `passages`: how many of them have fitted the budget. */
             passages?: number;
             /** @description Their parts for pages. Begin your answer with them. */
             sources?: Record<string, unknown>[];
