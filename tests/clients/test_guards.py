@@ -7,9 +7,9 @@ import threading
 import httpx
 import pytest
 
-from contextstore import Passage, Rejected
+from contextstore import Passage, Rejected, Withdrawn
 from support.nodes.processes import run_command
-from support.requests.scripts import Model, call, question, seen_in
+from support.requests.scripts import Model, Refused, call, question, seen_in, steps_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
@@ -186,6 +186,42 @@ def test_the_calls_of_an_answer_that_is_withdrawn_on_another_branch_stay_there(c
     assert "Receipt" not in seen_in(chat.window("openai"))
     chat.switch_branch(through=head_seq)
     assert next_request(chat, question(5)).count("Receipt 7") == 1
+
+
+def test_a_question_that_has_waited_comes_after_the_kept_calls_and_has_its_own_answer(chat):
+    later, replies = Model("Rude again."), []
+
+    def ask(window):
+        if "Receipt" not in seen_in(window):
+            return call(1)
+        replies.append(chat.respond(question(2), later))
+        raise Withdrawn("No.")
+
+    chat.respond(question(1), ask, run_tool=lambda _: "Receipt 7").result()
+    replies[0].result()
+
+    assert seen_in(later.windows[0]).count("Receipt 7") == 1
+    assert later.windows[0].messages[-1]["content"] == "Question 2"
+    assert chat.respond(question(2), later).result().text == "Rude again."
+    chat.withdraw(steps_of(chat)[-1], "No.")
+    request = next_request(chat, question(3))
+    assert (request.count("Receipt 7"), request.count("Rude")) == (1, 0)
+
+
+def test_kept_calls_do_not_pass_for_an_answer_that_the_provider_has_accepted(chat):
+    def ask(window):
+        if "poison" in seen_in(window):
+            raise Refused("Filtered.")
+        return "Fine."
+
+    paid(chat)
+    chat.respond(question(4), ask).result()
+    chat.respond(question(2, "poison"), ask).result()
+    chat.withdraw(4, "No.")
+
+    answer = chat.respond(question(3), ask).result()
+
+    assert (answer.ending, answer.hidden) == ("completed", (7,))
 
 
 def test_no_withdrawn_call_comes_back_after_a_clear(chat):

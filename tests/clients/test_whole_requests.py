@@ -39,7 +39,8 @@ def model(request: Request) -> Answer:
     """Calls its tool once for each "pay" in the question."""
     asked = [at.text for step in request.steps if step.role == "user" for at in step.items]
     question = [*filter(None, asked)][-1]
-    if steps_since_question(request.steps) < question.split().count("pay"):
+    is_note = "[End of excerpts]" in question  # It names the calls that have left a small window.
+    if not is_note and steps_since_question(request.steps) < question.split().count("pay"):
         return Answer("I will pay.", "One moment.", [Call("pay")])
     return Answer("I know.", "Something unsafe." if "risky" in question else "Fine.")
 

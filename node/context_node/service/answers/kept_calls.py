@@ -143,6 +143,8 @@ class KeptCalls:
             append = Append([*_without_words(ref, answer), note])
             if ref.state in ("running", "paused") and ref.turn.last.seq in ref.meta.branch:
                 await self.log.add_asides(ref, append)
+            elif ref.newest and ref.turn.waiting and ref.turn.waiting[0].seq in ref.meta.branch:
+                await self.log.add_before_waiting(ref, append)
             else:
                 await self.log.appends.append(ref.id, append)
 

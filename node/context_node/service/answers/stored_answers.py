@@ -506,6 +506,8 @@ class _Search:
         asked = self.questions.get(id) or self.questions.get(id.partition(" ")[0])
         if name is None and message.is_hidden and not self.question.is_hidden:
             return  # No model reads it, so it is neither a question nor an answer.
+        if name is None and message.metadata.get(KEPT) is True:
+            return  # It only repeats a call of a withdrawn answer.
         if message.is_question and asked is None and name is None and self._is_foreign(message):
             self.foreign.add(message.name)
         elif name in self.foreign:

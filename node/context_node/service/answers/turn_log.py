@@ -141,6 +141,10 @@ class TurnLog:
         """Store messages that the window shows before the running turn's question."""
         await self._propose(ref, turn or ref.turn, append, before_seq=ref.turn.last.seq)
 
+    async def add_before_waiting(self, ref: ContextRef, append: Append) -> None:
+        """Store messages that the window shows before the questions that wait."""
+        await self._propose(ref, ref.turn, append, before_seq=ref.turn.waiting[0].seq)
+
     async def add_passages(self, ref: ContextRef, append: Append, given: Sequence[Passage]) -> None:
         """Put an app's passages before the running turn's question. `append` has no messages."""
         await ref.replica.load_window(ref.id)
