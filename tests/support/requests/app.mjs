@@ -64,7 +64,7 @@ async function answer(asked, onStored) {
   let stored;
   const response = await respond(store.context(asked.chat, { model, budget }), body, ask, {
     tools: { pay: { description: "Pays.", inputSchema, execute } },
-    name: asked.name,
+    name: asked.name ?? undefined,
     passages,
     onAnswer,
     waitUntil: (promise) => (stored = promise),
