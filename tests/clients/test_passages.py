@@ -13,7 +13,7 @@ from uuid import UUID
 import httpx
 import pytest
 
-from contextstore import Conflict, Decision, InvalidRequest, Passage, Store, Withdrawn
+from contextstore import Conflict, Data, Decision, InvalidRequest, Passage, Store, Withdrawn
 from support.machine.waiting import wait_until
 from support.nodes.processes import running_node
 from support.requests.scripts import Model, Refused, call, question, seen_in, steps_of
@@ -143,6 +143,22 @@ def test_the_sources_are_those_that_the_model_has_read_after_a_lower_budget(stor
     assert [at["title"] for at in sources_of(chat)] == sorted(read)
 
 
+def test_ui_chunks_go_on_after_a_lower_budget_has_taken_all_sources(store):
+    chat, windows = store.context("refitted-chunks", budget=7_000), []
+
+    def ask(window):
+        windows.append(window)
+        yield Data("status", "Thinking")
+        if len(windows) == 1:
+            raise Refused("prompt is too long: 5000 tokens > 3000 maximum")
+        yield {"type": "text-start", "id": "1"}
+        yield {"type": "text-delta", "id": "1", "delta": "Fine."}
+
+    answer = chat.respond(question(1), ask, passages=[Passage("word " * 4_800, title="A")]).result()
+
+    assert (answer.text, len(windows), sources_of(chat)) == ("Fine.", 2, [])
+
+
 @pytest.mark.parametrize("end", ["Fine.", OSError(), Withdrawn("No."), "stop"], ids=repr)
 def test_w10_passages_leave_the_window_when_their_answer_ends(chat, end):
     model = Model(call(1), call(2), end)
@@ -267,7 +283,19 @@ def test_w24_a_request_is_not_exact_once_an_erasure_has_taken_a_quote_from_it(st
     kept = chat.window("openai", for_seq=first)
     assert kept.request != model.windows[0].request
     assert not kept.body["sent"]["exact"]
-    assert "erased" in kept.body["warnings"][0]
+    assert "a summary, a quote or the passages" in kept.body["warnings"][-1]
+
+
+def test_w24_a_request_that_has_quoted_another_chat_is_not_exact(store):
+    settings = {"metadata": {"user": "ivan"}, "policy": {"recall": {"scope": "user"}}}
+    old, new = (store.context(f"ivan-{at}", **settings) for at in (1, 2))
+    old.append(question(1, "The code of my locker is zq4711."))
+
+    new.respond(question(2, "Which code opens my locker?"), model := Model(), recall=True).result()
+
+    kept = new.window("openai", for_seq=2)
+    assert ("zq4711" in seen_in(model.windows[0]), "zq4711" in seen_in(kept)) == (True, False)
+    assert not kept.body["sent"]["exact"]
 
 
 def test_w24_a_request_that_was_made_after_an_erasure_is_exact(chat):

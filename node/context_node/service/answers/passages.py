@@ -65,7 +65,7 @@ async def fitted(ref: ContextRef, preparer: MessagePreparer, given: Sequence[Pas
             tokens += size
             indexes.append(index)
     text = "".join([OPENING, *[texts[index + 1] for index in indexes], CLOSING])
-    metadata = {"passages": {"question_seq": seq, "indexes": indexes}}
+    metadata = {"passages": {"question_seq": seq, "count": len(indexes), "indexes": indexes}}
     body = own_body("user", {"type": "text", "text": text}, metadata, tokens)
     return Passages(seq, body if indexes else b"", tokens)
 
