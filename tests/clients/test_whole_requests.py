@@ -3,7 +3,7 @@
 import json
 import random
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import httpx
@@ -16,6 +16,7 @@ from formats.provider import Answer, Call, Meter, Provider, Rejection, Request, 
 from formats.provider.answers import steps_since_question
 from formats.provider.billing import input_cost
 from formats.validators.rules import READERS
+from formats.validators.rules.steps import Item, Step
 from support.machine.environments import PYTHON_SDKS
 from support.nodes.processes import RunningNode
 from support.requests.apps import FORMATS, MODELS, App, running_app
@@ -95,6 +96,11 @@ def page(node: RunningNode, chat: Context) -> list[Json]:
     return list(httpx.get(f"{node.url}/v1/contexts/{chat.id}/ui/messages").json()["messages"])
 
 
+def items_of(steps: Iterable[Step]) -> list[tuple[str, Item]]:
+    """Our format joins an answer and the kept call after it in one message. The AI SDK does not."""
+    return [(step.role, item) for step in steps for item in step.items]
+
+
 def assert_requests_are_kept(name: str, chat: Context, provider: Provider) -> None:
     seqs = steps_of(chat)
     assert len(seqs) == len(provider.answered)
@@ -102,7 +108,7 @@ def assert_requests_are_kept(name: str, chat: Context, provider: Provider) -> No
         window = chat.window(FORMATS[name], for_seq=seq)
         assert window.body["sent"]["exact"], window.body["warnings"]
         if name == "typescript":  # The AI SDK writes the request, in its own spelling.
-            assert [*READERS["openai"](window.request)] == received.steps
+            assert items_of(READERS["openai"](window.request)) == items_of(received.steps)
             assert [at["function"]["name"] for at in window.request["tools"]] == [*received.tools]
         else:
             assert window.request == {name: received.body[name] for name in window.request}
