@@ -17,7 +17,7 @@ from typing import Any
 
 from context_node.service.answers import calls, tool_parts
 from context_node.service.answers.messages import Stored
-from context_node.state.api.marks import LEFT_OUT, REFUSED
+from context_node.state.api.marks import KEPT, LEFT_OUT, REFUSED
 from context_node.state.shard.turns import Trial
 from context_windows.messages.media import Media, parse_media
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, part_kind
@@ -104,6 +104,8 @@ def _exchanges(messages: Sequence[Stored]) -> list[Exchange]:
     """Group messages by their turns. An answer without a turn stands alone."""
     by_name: dict[str, Exchange] = {}
     for message in messages:
+        if KEPT in message.metadata:  # It only repeats a call of a withdrawn answer.
+            continue
         if (name := message.marks.turn) is not None and not message.is_question:
             names = [*by_name]
             if name in by_name and (last := message.marks.joined) in by_name:
