@@ -395,3 +395,21 @@ def test_a_request_outlasts_a_restart_in_the_middle_of_its_step(tmp_path: Path):
 
     assert kept.messages == sent["messages"]
     assert not kept.body["sent"]["exact"]
+
+
+def test_a_takeover_goes_on_with_the_same_passages(node, chat):
+    def pay(_call):
+        closing.start()
+        wait_until(lambda: first._responder.is_closed, "the shutdown")
+
+    def resume(takeover):
+        takeover.chat.respond(takeover, model, run_tool=pytest.fail).result()
+
+    first, model = Store(node.url, app=chat.id), Model(call(1))
+    closing = threading.Thread(target=first.close)
+    first.context(chat.id).respond(question(1), model, run_tool=pay, passages=["Walrus"]).result()
+    closing.join()
+    with Store(node.url, app=chat.id) as second:
+        wait_until(lambda: second.take_over(resume), "the offer", every_s=0.1)
+
+    assert ["Walrus" in seen_in(window) for window in model.windows] == [True, True]
