@@ -4,11 +4,12 @@ The answer streams only in the response to its question, so a reload or a second
 """
 
 import json
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
-from agents import Agent, RunConfig, Runner, SessionSettings, function_tool
+from agents import Agent, RunConfig, Runner, SessionSettings, function_tool, set_default_openai_api
 from agents.extensions.memory import SQLAlchemySession
 from fastapi import FastAPI, HTTPException
 from fastapi.responses import StreamingResponse
@@ -24,12 +25,7 @@ CREATE = sql("INSERT INTO chats VALUES (:id, :owner) ON CONFLICT DO NOTHING")
 url = SERVER_URLS[0].replace("postgresql:", "postgresql+asyncpg:").replace("sslmode", "ssl")
 engine = create_async_engine(url, pool_size=10)
 agent = Agent(name="Shop", model=MODEL, tools=[function_tool(track)])
-import os
-
-import agents
-
-if os.environ.get("CHAT"):
-    agents.set_default_openai_api("chat_completions")
+set_default_openai_api(os.environ["API"])
 
 
 @asynccontextmanager

@@ -31,7 +31,6 @@ from machine import machine
 from runs import SETTLE_S, Run
 from scripted_model import ScriptedModel
 from sides import Side, all_sides
-from support.formats.datasets import SAMPLE, read_conversations
 from workload import TOOL_STEPS, Texts
 
 WARM_UP_SIZE = 2
@@ -49,7 +48,6 @@ def main() -> None:
     add("--kinds", nargs="+", default=[*TOOL_STEPS], choices=TOOL_STEPS)
     add("--rounds", type=int, default=3, choices=range(1, 10), help="waves for each figure")
     add("--users", type=int, default=8, choices=range(1, 41), metavar="USERS")
-    add("--data", type=Path, default=SAMPLE, help="conversations, for their words; make's DATA")
     options = parser.parse_args()
     sides = all_sides(options.ref)
     if unknown := set(options.sides or ()) - set(sides):
@@ -60,6 +58,7 @@ def main() -> None:
         tables.print_cpu(runs, kind, options.sizes)
     for kind in options.kinds:
         tables.print_details(runs, kind)
+    tables.print_idle(runs)
 
 
 def at_least_4(text: str) -> int:
@@ -69,7 +68,7 @@ def at_least_4(text: str) -> int:
 
 
 async def compare(sides: dict[str, Side], options: argparse.Namespace) -> dict[str, Run]:
-    texts = Texts(read_conversations(options.data))
+    texts = Texts()
     model = ScriptedModel(texts.results)
     async with AsyncExitStack() as stack:
         results = Path(stack.enter_context(tempfile.TemporaryDirectory()), "results.txt")
@@ -94,9 +93,10 @@ async def compare(sides: dict[str, Side], options: argparse.Namespace) -> dict[s
             for name, run in runs.items():
                 print(f"filling {name}", file=sys.stderr)
                 await prepare(run, http, options)
-            await asyncio.sleep(SETTLE_S)
             await take_turns([*runs.values()], options)
-        await asyncio.gather(*(run.measure_idle() for run in runs.values()))
+            await asyncio.gather(*(run.measure_idle() for run in runs.values()))
+            for run, size in product(runs.values(), options.sizes):
+                await run.hold_quickly("plain", size)  # This checks the last measured answers.
     return runs
 
 
@@ -104,20 +104,27 @@ async def prepare(run: Run, http: aiohttp.ClientSession, options: argparse.Names
     """Fill the chats, and hold a turn in each, so that caches and compilers are warm."""
     for size in options.sizes:
         await run.fill(http, size, options.users)
-        await run.warm_up("plain", size)
+        await run.hold_quickly("plain", size)
     await run.fill(http, WARM_UP_SIZE, options.users)
-    await run.warm_up("tools", WARM_UP_SIZE)
+    await run.hold_quickly("tools", WARM_UP_SIZE)
 
 
 async def take_turns(runs: list[Run], options: argparse.Namespace) -> None:
     """Run one side at a time, so that a drift of the machine's speed affects all alike. The plain
     turns come first, because tool results soon fill a small chat's window."""
-    kinds = [kind for kind in TOOL_STEPS if kind in options.kinds]
-    async with asyncio.TaskGroup() as background:
-        for kind, number, size in product(kinds, range(options.rounds), options.sizes):
+    await settle(runs, "filling")
+    for kind in (kind for kind in TOOL_STEPS if kind in options.kinds):
+        for number, size in product(range(options.rounds), options.sizes):
             print(f"{kind}, round {number + 1}, {size} messages", file=sys.stderr)
             for run in runs:
-                await run.measure(kind, size, background)
+                await run.measure(kind, size)
+        await settle(runs, kind)
+
+
+async def settle(runs: list[Run], kind: str) -> None:
+    await asyncio.sleep(SETTLE_S)
+    for run in runs:
+        await run.end_kind(kind)
 
 
 if __name__ == "__main__":

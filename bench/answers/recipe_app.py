@@ -14,7 +14,8 @@ from contextstore import AsyncStore, ToolCall
 from shop import BUDGET_TOKENS, MODEL, SERVER_URLS, TRACK, Field, Json, User, track
 
 CLAUDE = "claude-sonnet-4-5"
-IS_CLAUDE = os.environ["SDK"] == "anthropic"
+IS_CLAUDE = os.environ.get("SDK") == "anthropic"
+IS_WRAPPED = "IS_WRAPPED" in os.environ
 FORMAT: Literal["anthropic", "openai"] = "anthropic" if IS_CLAUDE else "openai"
 SETTINGS: Json = {
     "model": CLAUDE if IS_CLAUDE else MODEL,
@@ -41,6 +42,13 @@ def ask(window: Any) -> Any:
     return model.chat.completions.create(model=MODEL, **options, **window.request)
 
 
+async def ask_wrapped(window: Any) -> AsyncIterator[Any]:
+    """Hide the stream from the client, as a tracer does. The SDK then parses each chunk."""
+    async with await ask(window) as stream:
+        async for chunk in stream:
+            yield chunk
+
+
 async def run_tool(call: ToolCall) -> str:
     return await track(**call.arguments)
 
@@ -53,7 +61,8 @@ async def fill(chat_id: str, user: User, messages: list[Json]) -> None:
 @app.post("/chats/{chat_id}")
 async def send(chat_id: str, user: User, id: Field, text: Field) -> None:
     chat, question = store.context(chat_id, **SETTINGS), {"id": id, "role": "user", "content": text}
-    await chat.respond(question, ask, owner=user, format=FORMAT, run_tool=run_tool)
+    asking = ask_wrapped if IS_WRAPPED else ask
+    await chat.respond(question, asking, owner=user, format=FORMAT, run_tool=run_tool)
 
 
 @app.get("/chats/{chat_id}")

@@ -7,22 +7,23 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import count, pairwise
 from statistics import median
 
 import aiohttp
 
+from context_node.base.config.settings import MaintenanceLimits
 from processes import Server, cpu_of_tree_s
 from scripted_model import ScriptedModel
 from sides import Servers, Side
 from users import User
 from workload import Texts, Turn
 
-SETTLE_S = 6.5
-"""A node puts its writes to SQLite off for five seconds. They count for the wave."""
+SETTLE_S = MaintenanceLimits().dirty_age_s_max + 1
+"""A node puts its writes to SQLite off for this long."""
 WAVE_S_MAX = 120
-IDLE_SAMPLES = 5
+IDLE_SAMPLES, IDLE_SAMPLE_S = 3, 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +48,8 @@ class Wave:
     size: int
     turns: list[Turn]
     usage: Usage
-    """It includes what the processes would have used while idle."""
-    disk_bytes: float
+    """Until the side's next wave, so that work that was put off counts too. It includes what the
+    processes would have used while idle."""
 
 
 class Run:
@@ -61,13 +62,17 @@ class Run:
         self.waves: list[Wave] = []
         self.idle = Usage(0, 0, 1)
         """What the processes use in a second without requests."""
+        self.disk_bytes: dict[str, float] = {}
+        """What all waves of each kind have added."""
         self._app = app
         self._servers = servers
         self._texts = texts
         self._model = model
         self._users: dict[int, list[User]] = {}
         self._numbers = count()
-        self._settling: asyncio.Task[None] | None = None
+        self._last: Wave | None = None
+        """The wave that is still being measured, with the reading from its start."""
+        self._stored_bytes = 0.0
 
     async def fill(self, http: aiohttp.ClientSession, size: int, users: int) -> None:
         """Create a chat of `size` messages for each user."""
@@ -75,7 +80,7 @@ class Run:
         for user in self._users[size]:
             await user.store(self._texts.history(user.chat_id, size))
 
-    async def warm_up(self, kind: str, size: int) -> None:
+    async def hold_quickly(self, kind: str, size: int) -> None:
         """Hold a wave that is not measured, with a faster model."""
         turns = self._script(kind, size)
         for turn in turns:
@@ -83,33 +88,34 @@ class Run:
         async with self._open_tabs(size):
             await self._ask(size, turns)
 
-    async def measure(self, kind: str, size: int, background: asyncio.TaskGroup) -> None:
-        """Hold a wave. It is added to `waves` in the background, when the servers have settled."""
-        if self._settling:
-            await self._settling
+    async def measure(self, kind: str, size: int) -> None:
+        """Hold a wave. The next one adds it to `waves`, or else `end_kind` does."""
+        self._end_wave()
         turns = self._script(kind, size)
-        disk_bytes = await self._servers.disk_bytes()
         async with self._open_tabs(size):
-            before = self._read_usage()
+            self._last = Wave(kind, size, turns, self._read_usage())
             await self._ask(size, turns)
 
-        async def settle() -> None:
-            await asyncio.sleep(SETTLE_S)
-            usage = self._read_usage() - before
-            grown_bytes = await self._servers.disk_bytes() - disk_bytes
-            self.waves.append(Wave(kind, size, turns, usage, grown_bytes))
-
-        self._settling = background.create_task(settle())
+    async def end_kind(self, kind: str) -> None:
+        """Note what has been stored since the last call. The servers must have settled."""
+        self._end_wave()
+        before, self._stored_bytes = self._stored_bytes, await self._servers.disk_bytes()
+        self.disk_bytes[kind] = self._stored_bytes - before
 
     async def measure_idle(self) -> None:
         """Set `idle` to a median, which leaves out rare work such as a checkpoint."""
         readings = [self._read_usage()]
         for _ in range(IDLE_SAMPLES):
-            await asyncio.sleep(1)
+            await asyncio.sleep(IDLE_SAMPLE_S)
             readings.append(self._read_usage())
         samples = [later - earlier for earlier, later in pairwise(readings)]
         app_s = median(each.app_s / each.elapsed_s for each in samples)
         self.idle = Usage(app_s, median(each.servers_s / each.elapsed_s for each in samples), 1)
+
+    def _end_wave(self) -> None:
+        if last := self._last:
+            self.waves.append(replace(last, usage=self._read_usage() - last.usage))
+        self._last = None
 
     def _script(self, kind: str, size: int) -> list[Turn]:
         wave = next(self._numbers)

@@ -14,10 +14,9 @@ from dataclasses import dataclass
 from aiohttp import web
 
 from processes import free_port
-from workload import Json, Turn
+from workload import RESULT_CHARS, Json, Turn
 
 TURN_ID = re.compile(r"\[turn ([\w-]+)\]")
-RESULT_PROBE_CHARS = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,8 +31,8 @@ class Step:
 
 
 class ScriptedModel:
-    """Refuses a request that lacks the chat's previous answer or the last tool result. So a side
-    fails unless it stores what it has streamed."""
+    """Refuses a request unless it has the chat's previous answer or the last tool result, whole
+    and once. So a side fails unless it stores what it has streamed."""
 
     def __init__(self, results: str) -> None:
         self.turns: dict[str, Turn] = {}
@@ -69,11 +68,11 @@ class ScriptedModel:
         number = len(turn.request_bytes)
         turn.request_bytes.append(len(body))
         if number:
-            needed = self._results[turn.orders[number - 1] :][:RESULT_PROBE_CHARS]
+            needed = self._results[turn.orders[number - 1] :][:RESULT_CHARS]
         else:
             needed = turn.previous_answer
-        if needed.strip() not in body:
-            raise web.HTTPBadRequest(text="The window lacks the last answer or tool result.")
+        if body.count(needed.strip()) != 1:
+            raise web.HTTPBadRequest(text="The last answer or tool result is missing or repeated.")
         is_call = number < len(turn.orders)
         pieces = ['{"', "order", '":', str(turn.orders[number]), "}"] if is_call else turn.tokens
         return Step(f"{turn.id}-{number}", is_call, pieces, len(body) // 4)

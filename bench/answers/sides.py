@@ -10,7 +10,7 @@ import subprocess
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache, partial
 from pathlib import Path
 
@@ -65,38 +65,45 @@ class Side:
 def all_sides(ref: str | None) -> dict[str, Side]:
     """Return the sides by their names. `ref` adds the nodes and the Python client of a commit."""
 
-    def ours(title: str, rival: str, command: Path, sdk: str = "openai", nodes: int = 1) -> Side:
-        app = partial(_python_app, "recipe_app", command, sdk)
-        return Side(title, app, partial(_nodes, command, nodes), rival)
+    def ours(title: str, rival: str, command: Path = OUR_COMMAND, **settings: str) -> Side:
+        app = partial(_python_app, "recipe_app", command, settings)
+        return Side(title, app, partial(_nodes, command), rival)
 
-    agents = partial(_python_app, "agents_app", OUR_COMMAND, "openai")
-    tuned = partial(_python_app, "tuned_app", OUR_COMMAND, "openai")
+    def agents(title: str, rival: str, api: str) -> Side:
+        app = partial(_python_app, "agents_app", OUR_COMMAND, {"API": api})
+        return Side(title, app, _postgres, rival, has_tabs=False)
+
+    tuned = partial(_python_app, "tuned_app", OUR_COMMAND, {})
     recipe, ai_sdk = partial(_node_app, "recipe_app.mjs"), partial(_node_app, "ai_sdk_app.mjs")
+    cluster = partial(_nodes, OUR_COMMAND, 3)
     sides = {
-        "agents": Side("OpenAI's Agents SDK on Postgres", agents, _postgres, has_tabs=False),
-        "python": ours("Python, one node", "agents", OUR_COMMAND),
-        "cluster": ours("Python, three nodes", "agents", OUR_COMMAND, nodes=3),
+        "agents": agents("OpenAI's Agents SDK on Postgres", "", "responses"),
+        "agents-chat": agents("the same with Chat Completions", "agents", "chat_completions"),
+        "python": ours("Python, one node", "agents"),
+        "cluster": replace(ours("Python, three nodes", "agents"), servers=cluster),
         "tuned": Side("hand-tuned, on Postgres and Redis", tuned, _postgres_and_redis, "agents"),
         "ai-sdk": Side("the AI SDK, Postgres and Redis", ai_sdk, _postgres_and_redis, "", False),
         "typescript": Side("TypeScript, one node", recipe, partial(_nodes, OUR_COMMAND), "ai-sdk"),
-        "anthropic": ours("Python with Anthropic's SDK", "anthropic-ref", OUR_COMMAND, "anthropic"),
+        "parsed": ours("Anthropic's SDK parses each chunk", "", SDK="anthropic", IS_WRAPPED="1"),
+        "anthropic": ours("Anthropic's SDK, by the recipe", "parsed", SDK="anthropic"),
     }
     if ref:
         command = set_up(ref)
-        sides["anthropic-ref"] = ours(f"{ref} with Anthropic's SDK", "", command, "anthropic")
         sides["python-ref"] = ours(f"{ref} in Python, one node", "agents", command)
+        title = f"{ref} with Anthropic's SDK"
+        sides["anthropic-ref"] = ours(title, "anthropic", command, SDK="anthropic")
     return sides
 
 
 def _python_app(
-    module: str, command: Path, sdk: str, environment: Mapping[str, str]
+    module: str, command: Path, settings: Mapping[str, str], environment: Mapping[str, str]
 ) -> AbstractContextManager[Server]:
     """`command` is the `contextstore` of the build whose Python and client the app uses."""
     # The hand-tuned app shares its SQL with `make bench NAME=step`.
     path = f"{HERE}:{install('answers')}:{HERE.parent / 'report'}"
     line = [str(command.with_name("python")), *UVICORN, f"{module}:app"]
     line += ["--timeout-graceful-shutdown", "1"]
-    return server(line, "/docs", {**environment, "PYTHONPATH": path, "SDK": sdk})
+    return server(line, "/docs", {**environment, **settings, "PYTHONPATH": path})
 
 
 def _node_app(script: str, environment: Mapping[str, str]) -> AbstractContextManager[Server]:

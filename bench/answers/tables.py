@@ -26,12 +26,18 @@ def print_details(runs: Mapping[str, Run], kind: str) -> None:
     for run in runs.values():
         waves = [wave for wave in run.waves if wave.kind == kind]
         turns = [turn for wave in waves for turn in wave.turns]
-        disk_bytes = sum(wave.disk_bytes for wave in waves) / len(turns)
+        disk_bytes = run.disk_bytes[kind] / len(turns)
         request_bytes = mean(size for turn in turns for size in turn.request_bytes)
         wait_s = median(turn.shown_at[0] - turn.asked_at for turn in turns)
         updates = median(len(turn.shown_at) / (len(turn.tokens) * turn.token_s) for turn in turns)
         figures = disk_bytes / 1000, request_bytes / 1000, 1000 * wait_s, updates
         _print_row(run.side.title, *(f"{each:,.0f}" for each in figures))
+
+
+def print_idle(runs: Mapping[str, Run]) -> None:
+    _print_header("idle, and left out above", "CPU ms of app + servers in a second")
+    for run in runs.values():
+        _print_row(run.side.title, f"{1000 * run.idle.app_s:.1f} + {1000 * run.idle.servers_s:.1f}")
 
 
 def _cpu_cell(run: Run, rival: Run | None, kind: str, size: int) -> str:

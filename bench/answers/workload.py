@@ -1,7 +1,8 @@
 """The texts and the turns of `make bench NAME=answers`, which are the same for every side."""
 
-from collections.abc import Sequence
+import re
 from dataclasses import dataclass, field
+from pydoc_data.topics import topics
 from random import Random
 from typing import Any
 
@@ -13,7 +14,7 @@ QUESTION_WORDS, EARLIER_ANSWER_WORDS = 25, 250
 ANSWER_TOKENS, TOKEN_S = 300, 0.01
 TOOL_STEPS = {"plain": 0, "tools": 5}
 """By the kind of a turn."""
-RESULTS_CHARS = 2_000_000
+RESULTS_CHARS, RESULT_CHARS = 2_000_000, 4200
 RUN_WORDS = 5
 
 
@@ -41,13 +42,12 @@ class Turn:
 
 
 class Texts:
-    """Joins short runs of words from conversations. No text repeats, so no cache has it."""
+    """Joins short runs of words from Python's manual. No text repeats, so no cache has it, and the
+    words are varied enough that a store cannot compress them better than prose."""
 
-    def __init__(self, conversations: Sequence[Json]) -> None:
-        messages = [message for each in conversations for message in each["messages"]]
-        words = " ".join(message.get("content") or "" for message in messages).split()
+    def __init__(self) -> None:
         # JSON spells these in only one way, so the model finds them in a request's bytes.
-        self._words = [word for word in words if word.isascii() and not {*word} & {*'"\\'}]
+        self._words = re.findall(r"(?<!\S)[A-Za-z0-9]+[,.]?(?!\S)", " ".join(topics.values()))
         self.results = self._take(Random(0), RESULTS_CHARS // 2)[:RESULTS_CHARS]
         """The tool returns a slice of this."""
 
@@ -62,7 +62,7 @@ class Texts:
     def turn(self, id: str, kind: str, previous_answer: str) -> Turn:
         random, tokenizer = Random(id), encoding("o200k_base")
         question = f"[turn {id}] {self._take(random, QUESTION_WORDS)}"
-        orders = random.sample(range(RESULTS_CHARS - 10_000), TOOL_STEPS[kind])
+        orders = random.sample(range(RESULTS_CHARS - RESULT_CHARS), TOOL_STEPS[kind])
         numbers = tokenizer.encode_ordinary(self._take(random, ANSWER_TOKENS))[:ANSWER_TOKENS]
         tokens = [tokenizer.decode([number]) for number in numbers]
         return Turn(id, question, orders, tokens, previous_answer)
