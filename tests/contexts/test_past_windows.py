@@ -193,6 +193,27 @@ def test_a_version_with_an_earlier_form_of_a_message_is_gone() -> None:
     assert [len(shard.past_window(version)["messages"]) for version in (0, 3, 4)] == [0, 1, 2]
 
 
+def test_a_compaction_during_a_turn_does_not_make_each_later_save_store_a_snapshot() -> None:
+    shard = StoredShard()
+    shard.put(token_budget=400)
+    while not shard.window().get("rewritten_version", 0) > 1:
+        shard.append(user(20), Message("assistant", (("text", 20),), f"{shard.seqs()}", open=True))
+    context = shard.context("c")
+    assert context is not None
+    compacted, step_id = context.meta.version, context.meta.opened[-1].id
+
+    for number in range(5):  # As the TypeScript client saves tool steps.
+        draft = Message("assistant", (("mark", 0),), f"step-{number}", open=True)
+        shard.append(Message("assistant", (("text", 3),), step_id), draft)
+        assert compared(shard.past_window(context.meta.version)) == compared(shard.window())
+        shard.append(Message("assistant", (("text", 2),), step_id := f"step-{number}", open=True))
+        assert compared(shard.past_window(context.meta.version)) == compared(shard.window())
+
+    shard.flush()
+    snapshots = [version for _, version in shard.rewrites if version >= compacted]
+    assert snapshots == [compacted, compacted + 1]
+
+
 def test_an_open_message_of_a_result_without_a_call_enters_with_its_next_revision() -> None:
     shard = StoredShard()
     shard.put()

@@ -470,7 +470,8 @@ def _carry_out_append(
         has_hidden = meta.history.hiding is not None and any(m.hidden for m in command.messages)
         needs_record = has_quotes or has_hidden
         at_end = None if is_inside else former
-        _note_extension(state, context, items[is_inside:], items_before, at_end, needs_record)
+        added = items[is_inside:]
+        _note_extension(state, context, added, items_before, at_end, needs_record, plan.revision)
     first_seq, last_seq = items[0].seq, items[-1].seq
     estimate = sum([message.tokens for message in command.messages])
     if resent is not None:
@@ -709,6 +710,7 @@ def _note_extension(
     items_before: int,
     former: FormerRevision | None,
     needs_record: bool,
+    revision: int,
 ) -> None:
     """Update a window's bookkeeping after an append that only added messages at its end. If
     necessary, save a snapshot so that this window can be looked up later.
@@ -728,12 +730,14 @@ def _note_extension(
         window.mark_stable(first_seq - 1, first_seq)
     # Past windows are normally reconstructed from the history. That does not show whether a message
     # was pinned, truncated, hidden or given quotes, so these cases need a snapshot.
-    if (
-        needs_record
-        or (former is not None and former.opened.is_recorded)
-        or any(item.is_edited() for item in added)
-    ):
+    if needs_record or any(item.is_edited() for item in added):
         state.record_window(context)
+    elif former is not None and former.opened.is_recorded:
+        # A step may come with the empty draft of the next. If the snapshot had that draft, each
+        # later save of the turn would need another.
+        has_draft = len(added) > 1 and added[-1].seq == meta.open_seq and added[-1].is_blank()
+        is_without_last = has_draft and not previous_rules.apply_to(revision, up_to=5)
+        state.record_window(context, is_without_last=is_without_last)
 
 
 def _record_message(

@@ -91,7 +91,11 @@ read_rewrite = msgspec.msgpack.Decoder(RewriteRecord).decode
 
 
 def rewrite_record(
-    context: Context, limits: Limits, why: Why = UNCHANGED, base_version: int | None = None
+    context: Context,
+    limits: Limits,
+    why: Why = UNCHANGED,
+    base_version: int | None = None,
+    last_seq: int | None = None,
 ) -> bytes:
     """Encode a snapshot of a context's window, so that the window can be looked up later. Text
     recalled from other chats is left out.
@@ -100,7 +104,9 @@ def rewrite_record(
         limits: The context's token budget and related settings.
         why: What has changed in the window, and for what reason.
         base_version: If the window was rebuilt from an older snapshot, that one's version.
+        last_seq: The newest message that it covers, by default the context's.
     """
+    last_seq = context.meta.last_seq if last_seq is None else last_seq
     version, window = context.meta.version, context.window
     trimmed_for = context.meta.window.trimmed_for
     own, stable_count = context.window_extents(), window.stable_count
@@ -115,7 +121,7 @@ def rewrite_record(
     ]
     return encode_rewrite(
         RewriteRecord(
-            context.meta.last_seq,
+            last_seq,
             extents,
             window.forced,
             window.stable_seq,
@@ -125,7 +131,7 @@ def rewrite_record(
             context.meta.tree.head,
             base_version,
             rewrites=window.rewrites,
-            open_seqs=_open_seqs(context),
+            open_seqs=tuple(seq for seq in _open_seqs(context) if seq <= last_seq),
             limits=trimmed_for or limits,
             is_trimmed=trimmed_for is not None,
             speakers=window.speakers,

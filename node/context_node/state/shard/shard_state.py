@@ -524,7 +524,12 @@ class ShardState:
         self.record_window(context, why, base_version)
 
     def record_window(
-        self, context: Context, why: Why = UNCHANGED, base_version: int | None = None
+        self,
+        context: Context,
+        why: Why = UNCHANGED,
+        base_version: int | None = None,
+        *,
+        is_without_last: bool = False,
     ) -> None:
         """Save a snapshot of the context's current window, so that clients can later look up what
         the model saw.
@@ -532,10 +537,13 @@ class ShardState:
         Args:
             why: The reason that the window changed.
             base_version: The version of the older window that it was rebuilt from, if any.
+            is_without_last: Whether to leave out the newest message, which must be blank.
+                Readers add it, as they add any later message.
         """
+        last_seq = context.meta.last_seq - is_without_last
         for opened in context.meta.opened:
-            opened.is_recorded = True
-        record = rewrite_record(context, self.limits(context), why, base_version)
+            opened.is_recorded = opened.seq <= last_seq
+        record = rewrite_record(context, self.limits(context), why, base_version, last_seq)
         context.meta.history.size_bytes += len(record)
         self.changes.add_rewrite(context, context.meta.version, record)
 
