@@ -58,7 +58,7 @@ T = TypeVar("T")
 LEAVE_S = 2.0
 """How long a client that closes waits for the store to mark the answers that it gives up."""
 
-READ_EVERY_S = 0.08
+READ_EVERY_S = 0.09
 """How often the models' streams are read while only text comes. All are read at the same moments,
 so that their text shares a request."""
 
@@ -506,11 +506,12 @@ async def _raw_items(stream: Any) -> AsyncGenerator[Any, None]:
     async with aclosing(stream.response.aiter_bytes()) as pieces:
         async for piece in pieces:
             # The response gives one chunk at a time, so only a wait shows that it holds no more.
-            has_waited, item = time.monotonic() - asked_s > BUFFERED_S, None
+            has_waited = time.monotonic() - asked_s > BUFFERED_S
             for item in events.feed(piece):
+                if has_waited and type(item) is MoreText:
+                    await asyncio.sleep(-time.monotonic() % READ_EVERY_S)
+                    has_waited = False
                 yield item
-            if has_waited and type(item) is MoreText:
-                await asyncio.sleep(-time.monotonic() % READ_EVERY_S)
             asked_s = time.monotonic()
 
 

@@ -3,12 +3,13 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import { isStepCount, jsonSchema, streamText } from "ai";
 import { load, respond, stop } from "contextstore-client/ai-sdk";
 
 import { mockModel } from "./models.mjs";
-import { newChat } from "./support.mjs";
+import { network, newChat } from "./support.mjs";
 
 const inputSchema = jsonSchema({ type: "object" });
 const question = { id: "q", role: "user", parts: [{ type: "text", text: "Pay." }] };
@@ -135,4 +136,23 @@ test("arguments that are no object do not reach a tool that takes an object", as
   assert.deepEqual(inputs, ["Hi"]);
   assert.match(JSON.stringify(model.doStreamCalls[1].prompt), /no JSON object/);
   assert.equal((await chat.info()).turn.state, "completed");
+});
+
+test("a tool step takes two requests, however slow the model and the tool are", async () => {
+  const counted = network();
+  const calls = Array.from({ length: 5 }, () => ({ toolName: "look" }));
+  const model = mockModel([...calls, "Done."]);
+  const { doStream } = model;
+  const counts = [];
+  model.doStream = async (options) => {
+    counts.push(counted.requests);
+    await sleep(120);
+    return doStream(options);
+  };
+  const tools = { look: { inputSchema, execute: () => sleep(120, "Sunny.") } };
+
+  await post(counted.store.context(newChat().id), question, model, { tools });
+
+  // On a busy machine, some steps take long enough for a snapshot in between.
+  assert.equal(Math.min(...counts.slice(1).map((count, step) => count - counts[step])), 2);
 });

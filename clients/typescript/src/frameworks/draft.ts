@@ -16,6 +16,8 @@ const SAVE_MS = 2_000;
 const SAVE_MS_PER_TOKEN = 0.2;
 /** The fraction of that interval that applies to tool steps and new text parts. */
 const URGENT_SHARE = 0.05;
+/** A call usually starts within this time, and the next step follows a result. Both write anyway. */
+const GATHER_MS = 50;
 /**
  * A step may have many large results. So the snapshots that only add results may add up to
  * `FREE_CHARS`, or half as much again as the draft has, plus `CHARS_PER_MS` of its age.
@@ -67,7 +69,8 @@ export class Draft {
     if (isBehind || part < 0) this.turn.show("");
     else this.turn.show((parts[part] as { text: string }).text, part);
     const intervalMs = Math.max(SAVE_MS, this.saved.tokens * SAVE_MS_PER_TOKEN);
-    const soon = this.savedAt + intervalMs * URGENT_SHARE;
+    const gatherMs = "toolCallId" in (parts.at(-1) ?? {}) ? GATHER_MS : 0;
+    const soon = Math.max(this.savedAt + intervalMs * URGENT_SHARE, performance.now() + gatherMs);
     if (isBehind || results.some(isReceipt)) this.saveBy(soon);
     else if (results.length) this.saveBy(Math.max(soon, this.affordableAt()));
     else this.saveBy(this.savedAt + intervalMs);

@@ -4,7 +4,7 @@
  */
 
 /** All answers pass their text on at the same moments, so that it shares a request. */
-const JOIN_MS = 80;
+const JOIN_MS = 90;
 
 /**
  * Return a stream with fewer and longer deltas. The first of each text passes at once.
