@@ -6,7 +6,7 @@ has five tool steps of 4 kB. The sides take turns, so compare only the figures o
 
 Fails unless every user has seen the model's answer, and the model gets it back in the next turn.
 
-    in two minutes:            --sides agents python --sizes 200 --rounds 2
+    in three minutes:          --sides agents python --sizes 200 --rounds 2
     against another commit:    --ref COMMIT --sides python python-ref anthropic anthropic-ref
 """
 

@@ -1,7 +1,7 @@
 """Prints the results of `make bench NAME=answers` as Markdown tables.
 
-A CPU time is the median of the rounds. A ratio is the median of the rounds' ratios, because the two
-waves of a round ran within seconds of each other.
+A CPU time is the mean of the rounds, because a median would leave out the turns that compact. The
+range of the rounds' ratios shows the noise.
 """
 
 from collections.abc import Mapping, Sequence
@@ -42,13 +42,13 @@ def print_idle(runs: Mapping[str, Run]) -> None:
 
 def _cpu_cell(run: Run, rival: Run | None, kind: str, size: int) -> str:
     rounds = _cpu_ms(run, kind, size)
-    app_ms, servers_ms = map(median, zip(*rounds, strict=True))
+    app_ms, servers_ms = map(mean, zip(*rounds, strict=True))
     cell = f"{app_ms:.0f} + {servers_ms:.0f}"
     if rival is None:
         return cell
-    pairs = zip(rounds, _cpu_ms(rival, kind, size), strict=True)
-    ratios = [sum(own) / sum(other) for own, other in pairs]
-    return f"{cell} (**{median(ratios):.2f}**; {min(ratios):.2f} to {max(ratios):.2f})"
+    totals, others = [*map(sum, rounds)], [*map(sum, _cpu_ms(rival, kind, size))]
+    ratios = [own / other for own, other in zip(totals, others, strict=True)]
+    return f"{cell} (**{sum(totals) / sum(others):.2f}**; {min(ratios):.2f} to {max(ratios):.2f})"
 
 
 def _cpu_ms(run: Run, kind: str, size: int) -> list[tuple[float, float]]:

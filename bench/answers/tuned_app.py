@@ -6,13 +6,13 @@ It has the features that the recipe uses, and saves work wherever our client and
 - Messages have a full-text index, and are stored with their token counts.
 - A tool call is stored before it runs. The window is read once for all steps.
 - It decodes the bytes under the SDK's stream with msgspec, and reads all streams once a tick.
-- One request carries the text and the heartbeats of all turns: every 80 ms for the turns that a
+- One request carries the text and the heartbeats of all turns: every 90 ms for the turns that a
   tab follows, and twice a second for all.
 - Text stays in memory, and a draft is saved every ten seconds.
 - A tab can join in the middle of an answer. All tabs of the process share one connection.
 
-It also passes the window as `extra_body`, which the SDK does not walk through. It has no queue for a
-second question, no retries and no branches, which the workload never needs.
+It also passes the window as `extra_body`, which the SDK does not walk through. It has no queue for
+a second question, no retries and no branches, which the workload never needs.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ from context_windows.tokens.tokenizers import encoding
 from postgres_table import APPEND, SCHEMA, WINDOW
 from shop import BUDGET_TOKENS, MODEL, SERVER_URLS, TRACK, Field, Json, User, track
 
-TICK_S, HEARTBEAT_TICKS = 0.08, 6
+TICK_S, HEARTBEAT_TICKS = 0.09, 5
 READ_BEFORE_S = 0.002
 """How long before a tick the models' streams are read."""
 DRAFT_S, LOCK_S = 10, 12
