@@ -1,6 +1,6 @@
 """A backend on OpenAI's Agents SDK, with its `SQLAlchemySession` on Postgres.
 
-The answer streams only in the response to its question, so a reload or a second tab does not see it.
+The answer streams only in the response to its question, so a reload or a second tab misses it.
 """
 
 import json

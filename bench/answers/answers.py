@@ -1,8 +1,8 @@
 """`make bench NAME=answers`: the CPU time and the disk that a real app's turn takes.
 
-Each side is an app with a web framework and a model's SDK, and its servers. Eight users ask at once,
-and a scripted model streams 300 tokens to each in three seconds. A turn of the kind `tools` first
-has five tool steps of 4 kB. The sides take turns, so compare only the figures of one run.
+Each side is an app with a web framework and a model's SDK, and its servers. Eight users ask at
+once, and a scripted model streams 300 tokens to each in three seconds. A turn of the kind `tools`
+first has five tool steps of 4 kB. The sides take turns, so compare only the figures of one run.
 
 Fails unless every user has seen the model's answer, and the model gets it back in the next turn.
 
@@ -14,6 +14,7 @@ import argparse
 import asyncio
 import sys
 import tempfile
+from collections.abc import Collection
 from contextlib import AsyncExitStack
 from itertools import product
 from pathlib import Path
@@ -53,12 +54,7 @@ def main() -> None:
     if unknown := set(options.sides or ()) - set(sides):
         parser.error(f"unknown sides: {', '.join(unknown)}; choose from {', '.join(sides)}")
     print(machine(), flush=True)
-    runs = asyncio.run(compare({name: sides[name] for name in options.sides or sides}, options))
-    for kind in options.kinds:
-        tables.print_cpu(runs, kind, options.sizes)
-    for kind in options.kinds:
-        tables.print_details(runs, kind)
-    tables.print_idle(runs)
+    asyncio.run(compare({name: sides[name] for name in options.sides or sides}, options))
 
 
 def at_least_4(text: str) -> int:
@@ -67,12 +63,12 @@ def at_least_4(text: str) -> int:
     return int(text)
 
 
-async def compare(sides: dict[str, Side], options: argparse.Namespace) -> dict[str, Run]:
+async def compare(sides: dict[str, Side], options: argparse.Namespace) -> None:
     texts = Texts()
     model = ScriptedModel(texts.results)
     async with AsyncExitStack() as stack:
         results = Path(stack.enter_context(tempfile.TemporaryDirectory()), "results.txt")
-        results.write_text(texts.results)
+        await asyncio.to_thread(results.write_text, texts.results)
         model_url = await stack.enter_async_context(model.serving())
         environment = {
             "RESULTS_FILE": str(results),
@@ -93,11 +89,16 @@ async def compare(sides: dict[str, Side], options: argparse.Namespace) -> dict[s
             for name, run in runs.items():
                 print(f"filling {name}", file=sys.stderr)
                 await prepare(run, http, options)
-            await take_turns([*runs.values()], options)
+            await settle(runs.values(), "filling")
             await asyncio.gather(*(run.measure_idle() for run in runs.values()))
+            tables.print_idle(runs)
+            # The plain turns come first, because tool results soon fill a small chat's window.
+            for kind in (kind for kind in TOOL_STEPS if kind in options.kinds):
+                await take_turns(runs.values(), kind, options)
+                tables.print_cpu(runs, kind, options.sizes)
+                tables.print_details(runs, kind)
             for run, size in product(runs.values(), options.sizes):
                 await run.hold_quickly("plain", size)  # This checks the last measured answers.
-    return runs
 
 
 async def prepare(run: Run, http: aiohttp.ClientSession, options: argparse.Namespace) -> None:
@@ -109,19 +110,16 @@ async def prepare(run: Run, http: aiohttp.ClientSession, options: argparse.Names
     await run.hold_quickly("tools", WARM_UP_SIZE)
 
 
-async def take_turns(runs: list[Run], options: argparse.Namespace) -> None:
-    """Run one side at a time, so that a drift of the machine's speed affects all alike. The plain
-    turns come first, because tool results soon fill a small chat's window."""
-    await settle(runs, "filling")
-    for kind in (kind for kind in TOOL_STEPS if kind in options.kinds):
-        for number, size in product(range(options.rounds), options.sizes):
-            print(f"{kind}, round {number + 1}, {size} messages", file=sys.stderr)
-            for run in runs:
-                await run.measure(kind, size)
-        await settle(runs, kind)
+async def take_turns(runs: Collection[Run], kind: str, options: argparse.Namespace) -> None:
+    """Run one side at a time, so that a drift of the machine's speed affects all alike."""
+    for number, size in product(range(options.rounds), options.sizes):
+        print(f"{kind}, round {number + 1}, {size} messages", file=sys.stderr)
+        for run in runs:
+            await run.measure(kind, size)
+    await settle(runs, kind)
 
 
-async def settle(runs: list[Run], kind: str) -> None:
+async def settle(runs: Collection[Run], kind: str) -> None:
     await asyncio.sleep(SETTLE_S)
     for run in runs:
         await run.end_kind(kind)
