@@ -90,13 +90,13 @@ async def compare(sides: dict[str, Side], options: argparse.Namespace) -> None:
                 print(f"filling {name}", file=sys.stderr)
                 await prepare(run, http, options)
             await settle(runs.values(), "filling")
-            await asyncio.gather(*(run.measure_idle() for run in runs.values()))
-            tables.print_idle(runs)
             # The plain turns come first, because tool results soon fill a small chat's window.
             for kind in (kind for kind in TOOL_STEPS if kind in options.kinds):
                 await take_turns(runs.values(), kind, options)
+                await asyncio.gather(*(run.measure_idle() for run in runs.values()))
                 tables.print_cpu(runs, kind, options.sizes)
                 tables.print_details(runs, kind)
+            tables.print_idle(runs)
             for run, size in product(runs.values(), options.sizes):
                 await run.hold_quickly("plain", size)  # This checks the last measured answers.
 
