@@ -8,7 +8,7 @@ part = $(or $(filter $(2),$(firstword $(ARGS))),$(1)).py $(if $(DATA),--data "$(
 bench-step: setup-optimized ## Compare an agent's step with a table in Postgres (20 min; 1 min with ARGS="--sizes 100k --formats openai --ways python"), or measure disk and memory (ARGS=footprint)
 	$(WITH) postgres,node $(BIN)/python bench/report/$(call part,report,footprint)
 
-bench-answers: setup-optimized clients/typescript/node_modules/.installed ## Compare the CPU time and the disk of a real app's turn with OpenAI's Agents SDK, the AI SDK and a hand-tuned stack (15 min; ARGS=--help for a shorter run), or with another commit (ARGS="--ref COMMIT")
+bench-answers: setup-optimized clients/typescript/node_modules/.installed ## Compare the CPU time and the disk of a real app's turn with OpenAI's Agents SDK, the AI SDK and a hand-tuned stack (about 20 min; ARGS=--help for a shorter run), or with another commit (ARGS="--ref COMMIT")
 	$(WITH) postgres,redis,node $(BIN)/python bench/answers/answers.py $(ARGS)
 
 bench-growth: setup-optimized ## Compare a letter of a long answer with one of a short, and a regeneration with a plain turn; time a stop during a refill (9 min; ARGS="--ref COMMIT")

@@ -6,7 +6,7 @@ first has five tool steps of 4 kB. The sides take turns, so compare only the fig
 
 Fails unless every user has seen the model's answer, and the model gets it back in the next turn.
 
-    in three minutes:          --sides agents python --sizes 200 --rounds 2
+    a shorter run:             --sides agents python --sizes 200 --rounds 2
     against another commit:    --ref COMMIT --sides python python-ref anthropic anthropic-ref
 """
 
