@@ -371,7 +371,7 @@ class StoredShard:
         since = rewrite.last_seq if rewrite is not None else 0
         later = [(seq, *row) for seq, row in rows.items() if seq > since]
         held = {seq: row for seq, row in rows.items() if _holds(extents, seq)}
-        window, last_seq, head, _ = past_window(version, rewrite, extents, held, later)
+        window, last_seq, head, *_ = past_window(version, rewrite, extents, held, later)
         hidden = spans(each for each in context.meta.hidden() if each.version <= version)
         branch = context.meta.tree.branch(head).ranges
         explanation = Explanation(window.items, last_seq, branch, hidden)
