@@ -6,11 +6,10 @@ them.
 
 import sys
 from importlib.metadata import PackageNotFoundError, version
-from pathlib import Path
 
 # A built package has its own library and client (setup.py). They come first, because an app in the
 # same environment may use another release of them.
-sys.path.insert(0, str(Path(__file__).with_name("_vendor")))
+sys.path.insert(0, f"{__path__[0]}/_vendor")
 
 try:
     __version__ = version("contextstore-server")
