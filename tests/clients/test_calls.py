@@ -495,6 +495,7 @@ def test_the_client_imports_only_what_it_installs() -> None:
     package = ROOT / "clients/python/contextstore"
     sources = [*package.glob("*.py"), *package.glob("core/*.py")]
     sources.remove(package / "core/aiohttp_transport.py")  # Only for an app that has aiohttp.
+    sources.remove(package / "core/tracing.py")  # Only for one that has imported OpenTelemetry.
     trees = itertools.chain.from_iterable(ast.walk(ast.parse(each.read_text())) for each in sources)
     roots = set()
     for statement in trees:

@@ -40,6 +40,7 @@ SAMPLES: dict[str, list[dict[str, Any]]] = {
     "context_windows.formats.writing.labels._lookalike": [
         {"bracket": "[<{]", "letters": [f"[{each}{each.upper()}]" for each in "saidby"]}
     ],
+    "context_windows.refusals.names": [{"link": "a.a.b"}],
     "context_node.http.openapi.document": [{"name": "ContextView"}],
     "context_node.state.search.snippets._matches": [{"term": "a.a.b"}],
     "context_node.state.messages.inline_files._line_patterns": [
