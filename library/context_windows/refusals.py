@@ -63,7 +63,7 @@ _STATED_STATUS = re.compile(
     r"(?:^(?:\w*Error: )?|(?:status[ _]?(?:code)?|error code|HTTP)\W{1,4})([45]\d\d)\b",
     re.IGNORECASE,
 )
-_INVALID = re.compile(r"invalid_(?:request|prompt|argument|\w*image)|image_|_image", re.IGNORECASE)
+_INVALID = re.compile(r"invalid_(?:request|prompt|argument)|image_|_image", re.IGNORECASE)
 """The codes of errors that would have the status 400 outside a stream."""
 _QUOTED_PARAM = re.compile(r"""["']param["']: ?["']([^"']+)""")
 _MODEL_NAME = re.compile(r"model_name: \S+")
