@@ -91,6 +91,8 @@ export class AnswerWriter {
   private readonly streamed: FinishedStep[] = [];
   /** The SDK's list of finished steps, used if the app returns only a stream of UI messages. */
   private listed: readonly FinishedStep[] = [];
+  /** The SDK's own list of the running call's steps. Only it gets the last one. */
+  private growing: readonly FinishedStep[] = [];
   /** The steps from before the app's callback was called again. */
   private earlier: readonly FinishedStep[] = [];
   /** How often that has happened. */
@@ -205,6 +207,7 @@ export class AnswerWriter {
   /** Note that the app's callback is called again, and counts its steps from zero. */
   noteAskedAgain(): void {
     this.earlier = this.listed;
+    this.growing = [];
     this.repeatCount++;
     // The refused response is no step, but its tokens may be billed.
     const refused = this.streamed.splice(this.earlier.length);
@@ -428,7 +431,7 @@ export class AnswerWriter {
   }
 
   private get steps(): readonly FinishedStep[] {
-    return this.streamed.length ? this.streamed : this.listed;
+    return this.streamed.length ? this.streamed : [...this.earlier, ...this.growing];
   }
 
   /** The finish reasons of the draft's last response: the provider's own, and the SDK's. */
@@ -454,6 +457,7 @@ export class AnswerWriter {
   /** Save the answer so far, and return the window as the input of the next step. */
   async stepInput(step: Step, changes: AppChanges): Promise<StepInput> {
     const { stepNumber, initialInstructions: instructions, responseMessages } = step;
+    this.growing = step.steps;
     this.listed = [...this.earlier, ...step.steps];
     const hasNews = stepNumber || instructions || responseMessages.length;
     if (!hasNews) return {};
