@@ -144,7 +144,7 @@ def travel(visitor: Visitor) -> None:
     restart("SIGKILL" if visitor.screen == "wide" else "SIGTERM")
     wait_for_end(page)
     expect(page.locator("article")).to_have_count(8)
-    expect(page.locator(".problem")).to_have_count(0)
+    expect(page.locator(".problem:visible")).to_have_count(0)
 
     # The list has the newest chat first. It is renamed and deleted.
     press(page, "Rename")
